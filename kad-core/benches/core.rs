@@ -37,7 +37,8 @@ fn now(micros: u64) -> Now {
     }
 }
 
-/// A state machine that received requests from 100,000 nodes, each of which answered the resulting PING.
+/// A state machine that received requests from 100,000 nodes, each of which answered the resulting
+/// PING.
 fn full(rng: &mut Rng) -> Kademlia<u32> {
     let mut machine = Kademlia::new(
         rng.key().to_node_id(),

@@ -4,9 +4,9 @@
 //! cargo run -p kad-core --features std,mainline --example mainline -- dht.libtorrent.org:25401
 //! ```
 //!
-//! The argument is any node of the DHT. Each line of standard input is a command: `announce TOPIC PORT`, `peers TOPIC`,
-//! `put SALT VALUE` or `get PUBLIC_KEY SALT`. The info hash of a topic is its SHA-1 hash. `put` signs with a new key
-//! and prints it.
+//! The argument is any node of the DHT. Each line of standard input is a command:
+//! `announce TOPIC PORT`, `peers TOPIC`, `put SALT VALUE` or `get PUBLIC_KEY SALT`. The info hash
+//! of a topic is its SHA-1 hash. `put` signs with a new key and prints it.
 #![allow(clippy::print_stdout, clippy::disallowed_methods)] // An example has output and clocks.
 
 use std::collections::BTreeSet;

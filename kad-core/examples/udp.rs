@@ -1,4 +1,5 @@
-//! A transport of your own: nodes that join, store, read and serve over UDP, without an async runtime.
+//! A transport of your own: nodes that join, store, read and serve over UDP, without an async
+//! runtime.
 #![allow(clippy::print_stdout, clippy::disallowed_methods)] // An example has output, clocks and threads.
 
 use std::hash::{BuildHasher as _, RandomState};

@@ -1,50 +1,53 @@
 //! Estimates from the clocks of peers how wrong the wall clock of this node is.
 //!
-//! Every PONG has the wall clock of its sender. Its difference to the *monotonic* clock of this node is stored, so that
-//! a change of this node's wall clock has its full effect at once. If the wall clock jumps ahead, the machine may have
-//! slept while its monotonic clock stood still: then all differences are dropped, and some contacts are pinged again.
+//! Every PONG has the wall clock of its sender. Its difference to the *monotonic* clock of this
+//! node is stored, so that a change of this node's wall clock has its full effect at once. If the
+//! wall clock jumps ahead, the machine may have slept while its monotonic clock stood still: then
+//! all differences are dropped, and some contacts are pinged again.
 //!
-//! The offset is the median over the 32 contacts of the table that answered a PING last: it is between two honest ones
-//! while fewer than half of these lie. Peers that are pinged more often, because they are new or idle, are
-//! overrepresented. Each address group (IPv4 /24, IPv6 /48) counts once, with its latest reading.
+//! The offset is the median over the 32 contacts of the table that answered a PING last: it is
+//! between two honest ones while fewer than half of these lie. Peers that are pinged more often,
+//! because they are new or idle, are overrepresented. Each address group (IPv4 /24, IPv6 /48)
+//! counts once, with its latest reading.
 //!
-//! The offset is reported and can only delay the removal of records: they are removed once they have expired by this
-//! node's clock and by those of the contacts ([`Clocks::earliest`]). If a node set its clock by its peers, they could
-//! make it drop records.
+//! The offset is reported and can only delay the removal of records: they are removed once they
+//! have expired by this node's clock and by those of the contacts ([`Clocks::earliest`]). If a node
+//! set its clock by its peers, they could make it drop records.
 
 use alloc::vec::Vec;
 
 use crate::raw::Event;
 use crate::{Duration, Instant, NodeId, Now, UnixTime};
 
-/// Contacts whose clocks are stored; beyond, the oldest is dropped. Their median is as precise as that of the samples
-/// of the network size.
+/// Contacts whose clocks are stored; beyond, the oldest is dropped. Their median is as precise as
+/// that of the samples of the network size.
 const MAX_CLOCKS: usize = 32;
 
 /// The least number of clocks for an estimate: two of five may be wrong.
 const MIN_READINGS: usize = 5;
 
-/// The least share of the contacts that could count, in percent: most of the first few may be wrong by chance.
+/// The least share of the contacts that could count, in percent: most of the first few may be wrong
+/// by chance.
 const MIN_PERCENT: usize = 75;
 
 /// The offset in seconds that causes a warning. Records are refused from
-/// [`MAX_CLOCK_SKEW`](crate::record::MAX_CLOCK_SKEW) on, ten times as much; synchronized clocks are right to a fraction
-/// of a second.
+/// [`MAX_CLOCK_SKEW`](crate::record::MAX_CLOCK_SKEW) on, ten times as much; synchronized clocks are
+/// right to a fraction of a second.
 const WARNING_OFFSET: u64 = 60;
 
 /// The offset in seconds at which a warning ends, lower to prevent repeated warnings.
 const RECOVERY_OFFSET: u64 = 30;
 
-/// If the wall clock advances by this many seconds more than the monotonic one between two inputs, it was set, or the
-/// monotonic clock stood still.
+/// If the wall clock advances by this many seconds more than the monotonic one between two inputs,
+/// it was set, or the monotonic clock stood still.
 const JUMP_THRESHOLD: i64 = WARNING_OFFSET.cast_signed();
 
-/// No record is removed in this time after a start, and after the wall clock jumped ahead: without a network, or with a
-/// wrong time server, it may be years ahead until it is set.
+/// No record is removed in this time after a start, and after the wall clock jumped ahead: without
+/// a network, or with a wrong time server, it may be years ahead until it is set.
 const DISTRUST_PERIOD: Duration = Duration::from_secs(3600);
 
-/// Contacts that are pinged at once after all clocks were dropped. The network of a machine that has just resumed may
-/// still be down, and contacts that fail twice leave the table.
+/// Contacts that are pinged at once after all clocks were dropped. The network of a machine that
+/// has just resumed may still be down, and contacts that fail twice leave the table.
 const PINGS_AT_ONCE: usize = 8;
 
 /// The clock of one contact, in 24 bytes.
@@ -123,15 +126,16 @@ impl Clocks {
         self.readings.push(Reading { peer, subnet, skew });
     }
 
-    /// By how many seconds the clocks of the contacts are ahead of this node's one, less than zero if they are behind;
-    /// `None` if too few are known.
+    /// By how many seconds the clocks of the contacts are ahead of this node's one, less than zero
+    /// if they are behind; `None` if too few are known.
     pub(crate) fn offset(&self, now: Now, contacts: usize) -> Option<i64> {
         let enough = (contacts.min(MAX_CLOCKS) * MIN_PERCENT / 100).max(MIN_READINGS);
         self.median(now).filter(|_| self.readings.len() >= enough)
     }
 
-    /// This node's wall clock, or that of the contacts if it is earlier, because removing a record is final. `None`
-    /// while this node's clock is not [trusted](DISTRUST_PERIOD), and while there are contacts but no clock is known.
+    /// This node's wall clock, or that of the contacts if it is earlier, because removing a record
+    /// is final. `None` while this node's clock is not [trusted](DISTRUST_PERIOD), and while there
+    /// are contacts but no clock is known.
     pub(crate) fn earliest(&self, now: Now, contacts: usize) -> Option<UnixTime> {
         if now.monotonic < self.trusted_from {
             return None;

@@ -14,48 +14,56 @@ pub enum NetworkKind {
     Open,
 }
 
-/// The configuration of a node: [`Config::for_network`] has the defaults. Any number of nodes can share one
-/// `Arc<Config>`.
+/// The configuration of a node: [`Config::for_network`] has the defaults. Any number of nodes can
+/// share one `Arc<Config>`.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Config {
     /// Replicas of a record, and results of a lookup. Default 20 (paper, section 2.2); at most
-    /// [`MAX_CLOSER`](crate::raw::MAX_CLOSER). It is a parameter of the network: see [`Parameters::k`].
+    /// [`MAX_CLOSER`](crate::raw::MAX_CLOSER). It is a parameter of the network: see
+    /// [`Parameters::k`].
     pub k: usize,
-    /// Replicas of a chunk of a file, from 1 to k. Default: a quarter of k, rounded up. All nodes of a network should have
-    /// the same number. It is a part of no key and not of the network's id, so it can be changed one node at a time.
+    /// Replicas of a chunk of a file, from 1 to k. Default: a quarter of k, rounded up. All nodes
+    /// of a network should have the same number. It is a part of no key and not of the network's
+    /// id, so it can be changed one node at a time.
     pub chunk_replicas: usize,
-    /// Requests that a lookup has in flight while it makes progress. Default 3 (paper, section 2.3).
+    /// Requests that a lookup has in flight while it makes progress. Default 3 (paper, section
+    /// 2.3).
     pub alpha: usize,
-    /// Whether this node starts in client mode, in which it does not enter routing tables and stores nothing for
-    /// others. Default false. [`Input::SetMode`](crate::raw::Input::SetMode) changes it.
+    /// Whether this node starts in client mode, in which it does not enter routing tables and
+    /// stores nothing for others. Default false. [`Input::SetMode`](crate::raw::Input::SetMode)
+    /// changes it.
     pub client_mode: bool,
-    /// Whether this node stores records for others. Default true. Without it, the node still answers
-    /// lookups and keeps its own records. It answers a STORE with [`Verdict::StoresNothing`](crate::Verdict), and the
-    /// writer takes the next closest node. `docs/security.md` has the cost for the network.
+    /// Whether this node stores records for others. Default true. Without it, the node still
+    /// answers lookups and keeps its own records. It answers a STORE with
+    /// [`Verdict::StoresNothing`](crate::Verdict), and the writer takes the next closest node.
+    /// `docs/security.md` has the cost for the network.
     pub stores: bool,
     /// Whose machines the peers are. Default [`NetworkKind::Open`].
     pub network_kind: NetworkKind,
     /// The routing table.
     pub table: TableConfig,
-    /// The node refreshes a bucket with a lookup after this time without one. Default 1 h (paper, section 2.3). The
-    /// closest buckets, which together have fewer than k contacts, share one lookup of this node's id. The node also
-    /// looks up a random key of the far half at this interval, to estimate the size of the network.
+    /// The node refreshes a bucket with a lookup after this time without one. Default 1 h (paper,
+    /// section 2.3). The closest buckets, which together have fewer than k contacts, share one
+    /// lookup of this node's id. The node also looks up a random key of the far half at this
+    /// interval, to estimate the size of the network.
     ///
-    /// Contacts that were idle for this time have been pinged. Dead ones were pinged twice and have left the table.
+    /// Contacts that were idle for this time have been pinged. Dead ones were pinged twice and have
+    /// left the table.
     pub refresh_interval: Duration,
-    /// Interval at which this node compares its records with those of other holders, and fetches missing ones. Default
-    /// 1 h: half of the nodes of IPFS stay for less than 2 h, and a record has 20 holders.
+    /// Interval at which this node compares its records with those of other holders, and fetches
+    /// missing ones. Default 1 h: half of the nodes of IPFS stay for less than 2 h, and a record
+    /// has 20 holders.
     ///
-    /// The first comparison runs when the node has filled its buckets. A census follows each comparison among one's own
-    /// machines, and every twelfth in an open network: the node sends missing replicas of its records to the nodes that
-    /// should hold them.
+    /// The first comparison runs when the node has filled its buckets. A census follows each
+    /// comparison among one's own machines, and every twelfth in an open network: the node sends
+    /// missing replicas of its records to the nodes that should hold them.
     pub repair_interval: Duration,
-    /// Interval at which the node republishes its own records, or half of their lifetime if that is shorter. Default 24
-    /// h (paper, section 2.5).
+    /// Interval at which the node republishes its own records, or half of their lifetime if that is
+    /// shorter. Default 24 h (paper, section 2.5).
     pub republish_interval: Duration,
-    /// Most concurrent queries of the application. Further ones end with [`QueryError::TooMany`](crate::QueryError).
-    /// Default 256.
+    /// Most concurrent queries of the application. Further ones end with
+    /// [`QueryError::TooMany`](crate::QueryError). Default 256.
     pub max_queries: usize,
     /// Measured values, which only simulations and tests change.
     pub tuning: Tuning,
@@ -65,32 +73,36 @@ pub struct Config {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Tuning {
-    /// Most disjoint paths of a lookup (S/Kademlia, section 4.2). A lookup starts with one path, and adds more if its
-    /// results lie implausibly far apart, which suggests that peers hide nodes. Each path costs about five requests.
-    /// Default and maximum 8, the most that S/Kademlia measured.
+    /// Most disjoint paths of a lookup (S/Kademlia, section 4.2). A lookup starts with one path,
+    /// and adds more if its results lie implausibly far apart, which suggests that peers hide
+    /// nodes. Each path costs about five requests. Default and maximum 8, the most that S/Kademlia
+    /// measured.
     pub max_paths: usize,
-    /// Sybil defence: whether writes and reads ask more than the k closest nodes if these lie closer together than
-    /// chance explains, as do ids that were generated to hide a key. Default true: among honest nodes it affects one
-    /// lookup in a thousand.
+    /// Sybil defence: whether writes and reads ask more than the k closest nodes if these lie
+    /// closer together than chance explains, as do ids that were generated to hide a key. Default
+    /// true: among honest nodes it affects one lookup in a thousand.
     pub sybil_defence: bool,
     /// Request timeouts.
     pub timeouts: RequestTimeouts,
     /// Time for which the node ignores an unreachable contact when peers return it. Default 120 s.
     pub failed_peer_timeout: Duration,
-    /// Most requests of peers that wait for the store. Further ones get [`Rejection::Busy`](crate::raw::Rejection). Default
-    /// 1024.
+    /// Most requests of peers that wait for the store. Further ones get
+    /// [`Rejection::Busy`](crate::raw::Rejection). Default 1024.
     pub max_pending_requests: usize,
-    /// Write rate limit: interval between new versions of one signed record that peers may store here, after a burst of
-    /// 16. Further ones get [`Verdict::RateLimited`](crate::Verdict). Default 1 s. [`Duration::ZERO`] turns the limit
-    /// off.
+    /// Write rate limit: interval between new versions of one signed record that peers may store
+    /// here, after a burst of
+    /// 16. Further ones get [`Verdict::RateLimited`](crate::Verdict). Default 1 s.
+    ///     [`Duration::ZERO`] turns the limit off.
     pub rewrite_interval: Duration,
 }
 
-/// A query that transfers records ends after this time without progress, and a lookup this long after its start. Both
-/// return what they have. A store operation without a reply for this time counts as failed.
+/// A query that transfers records ends after this time without progress, and a lookup this long
+/// after its start. Both return what they have. A store operation without a reply for this time
+/// counts as failed.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A signed record of this node needs no new version while it has this lifetime left (paper, section 2.5).
+/// A signed record of this node needs no new version while it has this lifetime left (paper,
+/// section 2.5).
 pub const RENEWED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Regions of the key space in which a node republishes its own records at once.
@@ -137,7 +149,8 @@ impl Config {
         class.count(self.k, self.chunk_replicas)
     }
 
-    /// Converts a number of replicas out of k, such as a quorum, to the same share of a class. Rounds up.
+    /// Converts a number of replicas out of k, such as a quorum, to the same share of a class.
+    /// Rounds up.
     #[must_use]
     pub fn scale_to(&self, class: ReplicaClass, replicas: usize) -> usize {
         replicas
@@ -145,16 +158,17 @@ impl Config {
             .div_ceil(self.k.max(1))
     }
 
-    /// Acknowledgements of the k closest nodes after which a write succeeds: three quarters of k, as in Optimistic
-    /// Provide of IPFS. The other requests continue in the background. Except for mutable records, nodes that answer
-    /// late do not count among the closest.
+    /// Acknowledgements of the k closest nodes after which a write succeeds: three quarters of k,
+    /// as in Optimistic Provide of IPFS. The other requests continue in the background. Except for
+    /// mutable records, nodes that answer late do not count among the closest.
     #[must_use]
     pub const fn write_quorum(&self) -> usize {
         (3 * self.k).div_ceil(4)
     }
 
-    /// Responses from holders of a mutable record after which a read returns the newest version. Default 6. The sum
-    /// with [`write_quorum`](Self::write_quorum) exceeds k, so a read finds the newest write.
+    /// Responses from holders of a mutable record after which a read returns the newest version.
+    /// Default 6. The sum with [`write_quorum`](Self::write_quorum) exceeds k, so a read finds the
+    /// newest write.
     #[must_use]
     pub fn read_quorum(&self) -> usize {
         let overlap = self.k + 1 - self.write_quorum();
@@ -164,27 +178,29 @@ impl Config {
 
 /// Request timeouts.
 ///
-/// The timeout of a contact with a known round-trip time is the larger of that time plus four deviations (RFC 6298) and
-/// four times that time, which allows for one lost packet. Added to this is four times the recent average delay of
-/// responses beyond the expected time, so that a busy machine waits longer. `docs/lookups.md` has the details.
+/// The timeout of a contact with a known round-trip time is the larger of that time plus four
+/// deviations (RFC 6298) and four times that time, which allows for one lost packet. Added to this
+/// is four times the recent average delay of responses beyond the expected time, so that a busy
+/// machine waits longer. `docs/lookups.md` has the details.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct RequestTimeouts {
-    /// Added to each known round-trip time. Default 100 ms: a dead neighbour costs little more than this.
+    /// Added to each known round-trip time. Default 100 ms: a dead neighbour costs little more than
+    /// this.
     pub floor: Duration,
     /// Longest timeout. Default 5 s.
     pub cap: Duration,
-    /// Longest timeout of contacts without a connection, which otherwise is three times the 95th percentile of their
-    /// response times. Also the timeout until there are enough samples. A contact that does not answer for this time is
-    /// considered dead. Default 2 s.
+    /// Longest timeout of contacts without a connection, which otherwise is three times the 95th
+    /// percentile of their response times. Also the timeout until there are enough samples. A
+    /// contact that does not answer for this time is considered dead. Default 2 s.
     pub initial: Duration,
-    /// Shortest timeout of a STORE, which waits for a disk. An eighth of it is the shortest timeout of the PING that
-    /// decides about a contact. Default 4 s.
+    /// Shortest timeout of a STORE, which waits for a disk. An eighth of it is the shortest timeout
+    /// of the PING that decides about a contact. Default 4 s.
     pub store_floor: Duration,
-    /// A request that takes longer than the 95th percentile, and exceeds its expected time by this much, is hedged: the
-    /// lookup asks another contact as well. After a late STORE, a PING checks whether the contact is alive; if that is
-    /// late by half of this time, another node replaces the contact. Default 50 ms: with 30 ms, a busy machine sent
-    /// many needless requests.
+    /// A request that takes longer than the 95th percentile, and exceeds its expected time by this
+    /// much, is hedged: the lookup asks another contact as well. After a late STORE, a PING checks
+    /// whether the contact is alive; if that is late by half of this time, another node replaces
+    /// the contact. Default 50 ms: with 30 ms, a busy machine sent many needless requests.
     pub hedge_floor: Duration,
 }
 

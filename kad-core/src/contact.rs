@@ -7,17 +7,17 @@ use crate::NodeId;
 
 /// The address of a node in some transport.
 ///
-/// The core stores, compares and returns addresses, and limits contacts by the groups of their addresses. It clones
-/// them often, so use an `Arc` for more than 16 bytes.
+/// The core stores, compares and returns addresses, and limits contacts by the groups of their
+/// addresses. It clones them often, so use an `Arc` for more than 16 bytes.
 pub trait Address: Clone + PartialEq + fmt::Debug {
-    /// The groups by which the table limits the contacts of one operator; `None` for no limit, as on loopback and
-    /// in private networks.
+    /// The groups by which the table limits the contacts of one operator; `None` for no limit, as
+    /// on loopback and in private networks.
     fn groups(&self) -> Option<AddressGroups> {
         None
     }
 
-    /// The groups of each host that this address names, at most [`MAX_HOSTS`]; the first are those of
-    /// [`groups`](Self::groups). They limit how many requests go to one host.
+    /// The groups of each host that this address names, at most [`MAX_HOSTS`]; the first are those
+    /// of [`groups`](Self::groups). They limit how many requests go to one host.
     fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
         let mut all = [None; MAX_HOSTS];
         all[0] = self.groups();
@@ -45,7 +45,8 @@ pub struct AddressGroups {
 }
 
 impl AddressGroups {
-    /// The groups of an IP address in global scope, `None` for loopback, private, link-local and unspecified ones.
+    /// The groups of an IP address in global scope, `None` for loopback, private, link-local and
+    /// unspecified ones.
     #[must_use]
     pub fn of_ip(ip: IpAddr) -> Option<Self> {
         match ip.to_canonical() {

@@ -1,7 +1,8 @@
-//! Checks the [contract](crate::raw#the-contract) between a driver and the core, for tests of drivers.
+//! Checks the [contract](crate::raw#the-contract) between a driver and the core, for tests of
+//! drivers.
 //!
-//! [`Checked`] has the methods of [`Kademlia`] that a driver calls. Run the driver on it in tests: it panics at the
-//! first input or output that breaks the contract.
+//! [`Checked`] has the methods of [`Kademlia`] that a driver calls. Run the driver on it in tests:
+//! it panics at the first input or output that breaks the contract.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -13,8 +14,9 @@ use crate::raw::{
 };
 use crate::{Address, Contact, Instant, NodeId, Now, QueryId};
 
-/// The most outputs of one input. A timeout handles at most 64 timers, and each can end one query: that cancels at most
-/// three requests to each of k contacts, starts one query, and emits one event.
+/// The most outputs of one input. A timeout handles at most 64 timers, and each can end one query:
+/// that cancels at most three requests to each of k contacts, starts one query, and emits one
+/// event.
 const MAX_OUTPUTS: usize = 64 * (3 * MAX_CLOSER + 8);
 
 /// A [`Kademlia`] that checks each input and output.
@@ -205,7 +207,8 @@ impl<A: Address> Checked<A> {
             self.running_queries.len() <= stats.queries,
             "a query was lost"
         );
-        // Twice those of the application with the repairs of its reads, republishing, one refresh, one repair, 64 OFFERs.
+        // Twice those of the application with the repairs of its reads, republishing, one refresh,
+        // one repair, 64 OFFERs.
         let most = 2 * self.config.max_queries + MAX_REPUBLISHED_REGIONS + 2 + 64;
         assert!(stats.queries <= most, "{} queries", stats.queries);
         assert_eq!(

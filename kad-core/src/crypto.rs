@@ -1,10 +1,11 @@
 //! Hashes and signatures.
 //!
-//! All hashes are BLAKE3 in `derive_key` mode with one context string for each purpose. So a value cannot have the hash
-//! of a mutable key, nor a chunk of a file that of an index.
+//! All hashes are BLAKE3 in `derive_key` mode with one context string for each purpose. So a value
+//! cannot have the hash of a mutable key, nor a chunk of a file that of an index.
 //!
-//! Signatures are Ed25519 over such a hash. They are verified strictly (no small-order keys) and one by one, because
-//! all nodes must agree on what is valid, and batch verification does not ensure that.
+//! Signatures are Ed25519 over such a hash. They are verified strictly (no small-order keys) and
+//! one by one, because all nodes must agree on what is valid, and batch verification does not
+//! ensure that.
 
 use core::fmt;
 
@@ -96,7 +97,8 @@ impl PublicKey {
         &self.0
     }
 
-    /// Whether this key has signed `message`, by strict rules (RFC 8032 without small-order points).
+    /// Whether this key has signed `message`, by strict rules (RFC 8032 without small-order
+    /// points).
     #[must_use]
     pub fn verifies(&self, message: &[u8], signature: &[u8; SIGNATURE_BYTES]) -> bool {
         let Ok(key) = VerifyingKey::from_bytes(&self.0) else {
@@ -128,7 +130,8 @@ impl core::str::FromStr for PublicKey {
     }
 }
 
-/// An Ed25519 key pair: the identity of a node, or the owner of mutable records. Dropping it wipes the secret.
+/// An Ed25519 key pair: the identity of a node, or the owner of mutable records. Dropping it wipes
+/// the secret.
 #[derive(Clone)]
 pub struct Keypair(SigningKey);
 

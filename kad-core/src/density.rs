@@ -1,11 +1,13 @@
-//! How dense nodes are in the key space: the size of the network, and whether a result is plausible.
+//! How dense nodes are in the key space: the size of the network, and whether a result is
+//! plausible.
 //!
-//! There are two estimates. The *sampled* one comes from lookups of random keys (`network_size.rs`). It is hard to
-//! distort, but up to a day old. The *local* one comes from the k contacts closest to this node. It is current, but
-//! Sybil nodes can distort it. [`Density`] combines them for each decision that depends on the size of the network.
+//! There are two estimates. The *sampled* one comes from lookups of random keys
+//! (`network_size.rs`). It is hard to distort, but up to a day old. The *local* one comes from the
+//! k contacts closest to this node. It is current, but Sybil nodes can distort it. [`Density`]
+//! combines them for each decision that depends on the size of the network.
 //!
-//! Results that are implausibly *dense* are a Sybil cluster (`sybil_defence.rs`). Results that are implausibly *sparse*
-//! make a lookup open further paths (`lookup/paths.rs`).
+//! Results that are implausibly *dense* are a Sybil cluster (`sybil_defence.rs`). Results that are
+//! implausibly *sparse* make a lookup open further paths (`lookup/paths.rs`).
 
 mod network_size;
 mod sybil_defence;
@@ -70,8 +72,9 @@ impl<'a, A: Address> Density<'a, A> {
 
     /// The size with which Sybil clusters are detected; `None` if the defence is off.
     ///
-    /// In a network that has grown since the samples, honest nodes would look like a cluster, so the local estimate
-    /// counts as well. An attacker who adds nodes around this node hides a cluster from this node alone.
+    /// In a network that has grown since the samples, honest nodes would look like a cluster, so
+    /// the local estimate counts as well. An attacker who adds nodes around this node hides a
+    /// cluster from this node alone.
     pub(crate) fn for_sybil_defence(&self) -> Option<NetworkSize> {
         let size = self
             .estimate()
@@ -81,12 +84,12 @@ impl<'a, A: Address> Density<'a, A> {
         Some(NetworkSize { high, ..size })
     }
 
-    /// The distance from a key within which the results of a lookup are expected, and the distance that they should not
-    /// exceed by much. Both are zero without an estimate.
+    /// The distance from a key within which the results of a lookup are expected, and the distance
+    /// that they should not exceed by much. Both are zero without an estimate.
     ///
-    /// If the local estimate is twice the sampled one, the network has grown, and the second distance uses the local
-    /// one. Otherwise colluding peers look as dense as honest ones: 30 % of such peers hid 2.7 % of the targets from
-    /// lookups, against 1.3 % with this rule.
+    /// If the local estimate is twice the sampled one, the network has grown, and the second
+    /// distance uses the local one. Otherwise colluding peers look as dense as honest ones: 30 % of
+    /// such peers hid 2.7 % of the targets from lookups, against 1.3 % with this rule.
     pub(crate) fn radii(&self, results: usize) -> (Distance, Distance) {
         let Some(size) = self.estimate() else {
             return (Distance::ZERO, Distance::ZERO);

@@ -35,36 +35,42 @@ use crate::{
     Contact, Instant, Key, Keypair, Kind, NodeId, Now, QueryId, Record, RecordStore, Rules,
 };
 
-/// A Kademlia node that exchanges datagrams with addresses of type `A`, and keeps its records in `S`. It does no I/O.
+/// A Kademlia node that exchanges datagrams with addresses of type `A`, and keeps its records in
+/// `S`. It does no I/O.
 ///
 /// # Driving an endpoint
 ///
-/// 1. Call [`poll_output`](Self::poll_output) and carry out each output, until it returns [`Output::Timeout`].
+/// 1. Call [`poll_output`](Self::poll_output) and carry out each output, until it returns
+///    [`Output::Timeout`].
 /// 2. Wait for a datagram, but no longer than until that time.
-/// 3. Call [`handle_datagram`](Self::handle_datagram) or [`handle_timeout`](Self::handle_timeout), or start a query.
-///    Continue with step 1.
+/// 3. Call [`handle_datagram`](Self::handle_datagram) or [`handle_timeout`](Self::handle_timeout),
+///    or start a query. Continue with step 1.
 ///
-/// The monotonic clock of [`Now`] must not go back. While it is driven, the endpoint serves peers, deletes expired
-/// records, repairs replicas and renews pinned records.
+/// The monotonic clock of [`Now`] must not go back. While it is driven, the endpoint serves peers,
+/// deletes expired records, repairs replicas and renews pinned records.
 ///
-/// Each query ends in exactly one [`Event`] with its id, unless it is cancelled. A lookup takes at most 60 s. Beyond 256
-/// concurrent queries, the result is [`QueryError::TooMany`](crate::QueryError::TooMany).
+/// Each query ends in exactly one [`Event`] with its id, unless it is cancelled. A lookup takes at
+/// most 60 s. Beyond 256 concurrent queries, the result is
+/// [`QueryError::TooMany`](crate::QueryError::TooMany).
 ///
 /// # The medium
 ///
-/// The medium may lose, duplicate, reorder and forge datagrams; requests are retransmitted. It must carry
-/// [`max_frame`](ConfigBuilder::max_frame) bytes in one piece, with round trips below 1 s. Messages are signed but not
-/// encrypted, and there is no congestion control. Endpoints do not interoperate with the QUIC nodes of `kad-node`.
+/// The medium may lose, duplicate, reorder and forge datagrams; requests are retransmitted. It must
+/// carry [`max_frame`](ConfigBuilder::max_frame) bytes in one piece, with round trips below 1 s.
+/// Messages are signed but not encrypted, and there is no congestion control. Endpoints do not
+/// interoperate with the QUIC nodes of `kad-node`.
 ///
 /// # Amplification
 ///
-/// A peer proves its address by repeating a token that was sent there at most 20 min ago. A datagram without this proof
-/// has no effect but a reply of 17 bytes, and a shorter datagram gets no reply. That is well within the factor 3 of
-/// RFC 9000, section 8. When this node itself asks an unproven address, such as a contact that a peer has named, it sends
-/// only datagrams of 17 bytes until the address answers.
+/// A peer proves its address by repeating a token that was sent there at most 20 min ago. A
+/// datagram without this proof has no effect but a reply of 17 bytes, and a shorter datagram gets
+/// no reply. That is well within the factor 3 of RFC 9000, section 8. When this node itself asks an
+/// unproven address, such as a contact that a peer has named, it sends only datagrams of 17 bytes
+/// until the address answers.
 ///
-/// An eavesdropper can replay a request from a proven address while its token is valid. Each of the last 256 requests is
-/// executed once and answered at most 8 times. Refusals of invalid requests are not counted.
+/// An eavesdropper can replay a request from a proven address while its token is valid. Each of the
+/// last 256 requests is executed once and answered at most 8 times. Refusals of invalid requests
+/// are not counted.
 #[derive(Debug)]
 pub struct Endpoint<A, S> {
     core: Kademlia<A>,
@@ -76,7 +82,8 @@ pub struct Endpoint<A, S> {
     store: S,
     requester: Requester<A>,
     responder: Responder<A>,
-    /// The running puts by the query of their current step, each with the id that the application knows.
+    /// The running puts by the query of their current step, each with the id that the application
+    /// knows.
     puts: BTreeMap<QueryId, (QueryId, Put<A>)>,
     outputs: Outputs<A>,
 }
@@ -84,8 +91,8 @@ pub struct Endpoint<A, S> {
 impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     /// A node without contacts, whose id is the hash of the public key.
     ///
-    /// Pass a new random `seed` at each start, so that datagrams of an earlier run are invalid. The same arguments and
-    /// calls give the same outputs.
+    /// Pass a new random `seed` at each start, so that datagrams of an earlier run are invalid. The
+    /// same arguments and calls give the same outputs.
     #[must_use]
     pub fn new(keypair: Keypair, config: Config, store: S, seed: u64, now: Now) -> Self {
         let secret = Secret::new(&keypair, seed);
@@ -103,8 +110,8 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         }
     }
 
-    /// Joins the network through the first 64 of `peers`. Ends in [`Event::Bootstrapped`]. The first node of a network
-    /// does not bootstrap.
+    /// Joins the network through the first 64 of `peers`. Ends in [`Event::Bootstrapped`]. The
+    /// first node of a network does not bootstrap.
     pub fn bootstrap(&mut self, now: Now, peers: &[Contact<A>]) -> QueryId {
         self.query(
             now,
@@ -121,8 +128,9 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
 
     /// Reads the records of one kind under a key. Ends in [`Event::Got`].
     ///
-    /// The result is the immutable value, the newest version of the mutable record at a quorum of its holders, or up to
-    /// about 1,000 providers. The newest version may be a [tombstone](crate::raw::RawRecord::is_tombstone).
+    /// The result is the immutable value, the newest version of the mutable record at a quorum of
+    /// its holders, or up to about 1,000 providers. The newest version may be a
+    /// [tombstone](crate::raw::RawRecord::is_tombstone).
     pub fn get(&mut self, now: Now, key: Key, kind: Kind) -> QueryId {
         let read = match kind {
             Kind::Immutable => Read::First,
@@ -132,14 +140,16 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         self.query(now, Command::FindValue { key, kind, read })
     }
 
-    /// Stores a record at the k nodes closest to its key. Ends in [`Event::Put`] when all have answered or failed.
+    /// Stores a record at the k nodes closest to its key. Ends in [`Event::Put`] when all have
+    /// answered or failed.
     ///
-    /// Create the record with the [`rules`](Self::rules) of this endpoint. To update a mutable record, [`get`](Self::get)
-    /// it, sign its [`next_version`](crate::record::next_version), and set [`PutOptions::expected`].
+    /// Create the record with the [`rules`](Self::rules) of this endpoint. To update a mutable
+    /// record, [`get`](Self::get) it, sign its [`next_version`](crate::record::next_version), and
+    /// set [`PutOptions::expected`].
     ///
     /// # Errors
-    /// [`PutError::Record`], [`PutError::LifetimeTooShort`] or [`PutError::NotASuccessor`]. Nothing is stored then, and no
-    /// event follows.
+    /// [`PutError::Record`], [`PutError::LifetimeTooShort`] or [`PutError::NotASuccessor`]. Nothing
+    /// is stored then, and no event follows.
     pub fn put(
         &mut self,
         now: Now,
@@ -153,15 +163,16 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         Ok(query)
     }
 
-    /// Ends a running query without an event. A cancelled put may have stored or pinned its record. A query that has
-    /// already ended keeps its event.
+    /// Ends a running query without an event. A cancelled put may have stored or pinned its record.
+    /// A query that has already ended keeps its event.
     pub fn cancel(&mut self, now: Now, query: QueryId) {
         let put = self.puts.extract_if(.., |_, (id, _)| *id == query).next();
         let query = put.map_or(query, |(step, _)| step);
         self.handle(now, Input::Cancel { query });
     }
 
-    /// Handles a datagram with the source address `from`. Invalid and oversized datagrams are ignored.
+    /// Handles a datagram with the source address `from`. Invalid and oversized datagrams are
+    /// ignored.
     pub fn handle_datagram(&mut self, now: Now, from: A, bytes: &[u8]) {
         if bytes.len() > self.config.max_frame() {
             return;
@@ -184,8 +195,8 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         }
     }
 
-    /// Does the work that is due. Call it at the time of [`Output::Timeout`], even if datagrams keep arriving. An early
-    /// call is harmless.
+    /// Does the work that is due. Call it at the time of [`Output::Timeout`], even if datagrams
+    /// keep arriving. An early call is harmless.
     pub fn handle_timeout(&mut self, now: Now) {
         if self.deadline <= now.monotonic {
             self.handle(now, Input::Timeout);
@@ -195,7 +206,8 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
 
     /// The next output; [`Output::Timeout`] if nothing is left to do.
     ///
-    /// Up to 4,096 datagrams wait for this call, and further datagrams are lost. Results of queries are never lost.
+    /// Up to 4,096 datagrams wait for this call, and further datagrams are lost. Results of queries
+    /// are never lost.
     pub fn poll_output(&mut self) -> Output<A> {
         self.outputs
             .pop()

@@ -1,16 +1,18 @@
-//! The order of holders: where a record belongs. Writes, reads, repair and the count of replicas all use it.
+//! The order of holders: where a record belongs. Writes, reads, repair and the count of replicas
+//! all use it.
 //!
-//! A record belongs at the first nodes of its order that accept it. Among one's own machines these are the nodes
-//! closest to its key. In an open network ids cost nothing, so address groups take turns: first comes the closest node
-//! of each group, then the second closest of each group, and so on.
+//! A record belongs at the first nodes of its order that accept it. Among one's own machines these
+//! are the nodes closest to its key. In an open network ids cost nothing, so address groups take
+//! turns: first comes the closest node of each group, then the second closest of each group, and so
+//! on.
 //!
 //! ```text
 //!   by distance   a1 a2 a3 b1 a4 c1 b2
 //!   in order      a1 b1 c1 a2 b2 a3 a4
 //! ```
 //!
-//! So one group gets a second replica only when every other group has one, and a network in a single group still uses
-//! all of its nodes. The order does not depend on the number of replicas.
+//! So one group gets a second replica only when every other group has one, and a network in a
+//! single group still uses all of its nodes. The order does not depend on the number of replicas.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -18,23 +20,24 @@ use alloc::vec::Vec;
 use crate::raw::NetworkKind;
 use crate::{Address, Contact, Distance, Key};
 
-/// Sorts nodes into the order in which they hold the records under a key: by distance among one's own machines, and in
-/// an open network with address groups (IPv4 /24, IPv6 /48) taking turns. A node without a public address is a group of
-/// its own.
+/// Sorts nodes into the order in which they hold the records under a key: by distance among one's
+/// own machines, and in an open network with address groups (IPv4 /24, IPv6 /48) taking turns. A
+/// node without a public address is a group of its own.
 pub fn sort_holders<A: Address>(nodes: &mut Vec<Contact<A>>, key: Key, kind: NetworkKind) {
     sort(nodes, kind, |node| {
         (node.id.distance(key), Some(&node.address))
     });
 }
 
-/// The number of first nodes in the order that may hold a record if others refuse it. A read that finds nothing at the
-/// first k nodes continues this far.
+/// The number of first nodes in the order that may hold a record if others refuse it. A read that
+/// finds nothing at the first k nodes continues this far.
 pub(crate) const fn reach(k: usize) -> usize {
     k.saturating_mul(2)
 }
 
-/// [`sort_holders`] for any list of nodes, each with its distance from the key and its address. A node without an
-/// address belongs to no group. Returns whether the order differs from that by distance.
+/// [`sort_holders`] for any list of nodes, each with its distance from the key and its address. A
+/// node without an address belongs to no group. Returns whether the order differs from that by
+/// distance.
 pub(crate) fn sort<T, A: Address>(
     nodes: &mut Vec<T>,
     kind: NetworkKind,
@@ -58,8 +61,8 @@ pub(crate) fn sort<T, A: Address>(
     true
 }
 
-/// The number of replicas that these nodes count as: one for each node among one's own machines, and one for each
-/// address group in an open network.
+/// The number of replicas that these nodes count as: one for each node among one's own machines,
+/// and one for each address group in an open network.
 pub(crate) fn count<'a, A: Address + 'a>(
     nodes: impl Iterator<Item = &'a Contact<A>>,
     kind: NetworkKind,
@@ -70,13 +73,15 @@ pub(crate) fn count<'a, A: Address + 'a>(
     nodes.filter(counts).count()
 }
 
-/// The turns that each address group has taken, as bits. All nodes after the 64th of a group share the last turn.
+/// The turns that each address group has taken, as bits. All nodes after the 64th of a group share
+/// the last turn.
 #[derive(Default)]
 struct Turns(BTreeMap<u64, u64>);
 
 impl Turns {
-    /// Takes the first turn that is free in all groups of an address. An address may name several hosts, so made-up
-    /// hosts neither hide the real group of a node nor block an earlier turn of another group.
+    /// Takes the first turn that is free in all groups of an address. An address may name several
+    /// hosts, so made-up hosts neither hide the real group of a node nor block an earlier turn of
+    /// another group.
     fn take<A: Address>(&mut self, address: Option<&A>) -> u32 {
         let hosts = address.map(Address::all_groups).unwrap_or_default();
         let groups = || hosts.iter().flatten().map(|groups| groups.narrow);

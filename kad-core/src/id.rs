@@ -1,7 +1,7 @@
 //! Node ids, keys, and the XOR distance between them.
 //!
-//! All three have 256 bits, in four `u64` limbs with the most significant one first, so that they compare as big-endian
-//! numbers and an XOR takes four instructions.
+//! All three have 256 bits, in four `u64` limbs with the most significant one first, so that they
+//! compare as big-endian numbers and an XOR takes four instructions.
 
 use core::fmt;
 use core::str::FromStr;
@@ -108,7 +108,8 @@ macro_rules! u256 {
 }
 
 u256! {
-    /// The id of a node: a hash of its Ed25519 public key, so that the node can prove it and cannot choose it.
+    /// The id of a node: a hash of its Ed25519 public key, so that the node can prove it and cannot
+    /// choose it.
     NodeId
 }
 u256! {
@@ -166,8 +167,8 @@ impl Distance {
     /// The distance of a key to itself.
     pub const ZERO: Self = Self([0; 4]);
 
-    /// Number of leading bits that both keys have in common, 256 for equal keys. For the distance to the local id, this
-    /// is the index of the bucket.
+    /// Number of leading bits that both keys have in common, 256 for equal keys. For the distance
+    /// to the local id, this is the index of the bucket.
     #[must_use]
     pub const fn leading_zeros(self) -> u32 {
         let mut i = 0;
@@ -213,7 +214,8 @@ mod tests {
             prop_assert_eq!(a.distance(a), Distance::ZERO);
             prop_assert_eq!(a.distance(b), b.distance(a));
             prop_assert_eq!(a.at(a.distance(b)), b);
-            // Triangle: XOR never carries, so d(a,c) <= d(a,b) + d(b,c); compared in the top limb without overflow.
+            // Triangle: XOR never carries, so d(a,c) <= d(a,b) + d(b,c); compared in the top limb
+            // without overflow.
             let sum = u128::from(a.distance(b).0[0]) + u128::from(b.distance(c).0[0]) + 1;
             prop_assert!(u128::from(a.distance(c).0[0]) <= sum);
         }

@@ -15,7 +15,8 @@ pub enum Input<A> {
         /// The query.
         query: QueryId,
     },
-    /// A request of a peer. The core answers it with exactly one [`Output::Response`](crate::raw::Output::Response).
+    /// A request of a peer. The core answers it with exactly one
+    /// [`Output::Response`](crate::raw::Output::Response).
     Request {
         /// The sender. The transport must have proven its id.
         from: Contact<A>,
@@ -26,36 +27,41 @@ pub enum Input<A> {
         /// The request.
         request: Request,
     },
-    /// The proven address of the peer that received an [`Output::Request`](crate::raw::Output::Request), if it differs from
-    /// the one in the output: an address may name several hosts, of which one has answered. Comes before the response.
-    /// The routing table keeps this address. Unknown and ended ids are ignored.
+    /// The proven address of the peer that received an
+    /// [`Output::Request`](crate::raw::Output::Request), if it differs from the one in the output:
+    /// an address may name several hosts, of which one has answered. Comes before the response. The
+    /// routing table keeps this address. Unknown and ended ids are ignored.
     AddressVerified {
         /// The request.
         id: RequestId,
         /// The address of the peer.
         address: A,
     },
-    /// The progress of an [`Output::Request`](crate::raw::Output::Request). Optional: without it, the deadlines of a request
-    /// start when the core emits it, which suits requests that are sent at once.
+    /// The progress of an [`Output::Request`](crate::raw::Output::Request). Optional: without it,
+    /// the deadlines of a request start when the core emits it, which suits requests that are sent
+    /// at once.
     ///
-    /// A driver that queues large requests for the node's own uplink passes `sent: false` at once, and `sent: true`
-    /// when the peer's host has acknowledged the last byte. In between, the request has no deadline as long as any
-    /// request makes progress, or `sent: false` is repeated within 30 s because other users of the uplink make
-    /// progress. Afterwards its deadlines start. While a large response arrives, `sent: true` may be repeated: it marks
-    /// the peer as slow, not as unresponsive. Unknown and ended ids are ignored.
+    /// A driver that queues large requests for the node's own uplink passes `sent: false` at once,
+    /// and `sent: true` when the peer's host has acknowledged the last byte. In between, the
+    /// request has no deadline as long as any request makes progress, or `sent: false` is repeated
+    /// within 30 s because other users of the uplink make progress. Afterwards its deadlines start.
+    /// While a large response arrives, `sent: true` may be repeated: it marks the peer as slow, not
+    /// as unresponsive. Unknown and ended ids are ignored.
     Progress {
         /// The request.
         id: RequestId,
         /// Whether the peer's host has the whole request.
         sent: bool,
     },
-    /// The response to an [`Output::Request`](crate::raw::Output::Request). Unknown and ended ids are ignored and counted.
+    /// The response to an [`Output::Request`](crate::raw::Output::Request). Unknown and ended ids
+    /// are ignored and counted.
     Response {
         /// The request.
         id: RequestId,
         /// The response of the peer that was asked.
         response: Response<A>,
-        /// The round-trip time without the time to connect. Only for PING and FIND_NODE, which need no disk.
+        /// The round-trip time without the time to connect. Only for PING and FIND_NODE, which need
+        /// no disk.
         rtt: Option<Duration>,
     },
     /// A request failed.
@@ -73,23 +79,26 @@ pub enum Input<A> {
         reply: StoreReply,
     },
     /// Switches the node to client or server mode. The mode at the start is
-    /// [`Config::client_mode`](crate::raw::Config::client_mode). The driver marks requests with the new mode from now on.
+    /// [`Config::client_mode`](crate::raw::Config::client_mode). The driver marks requests with the
+    /// new mode from now on.
     SetMode {
         /// Whether the node is in client mode.
         client_mode: bool,
     },
-    /// Starts a repair now, or after the running one: the node fetches the records that it should hold, and sends
-    /// missing replicas if that is due. Ends in [`Event::Repaired`](crate::raw::Event::Repaired). Without this input, a node
-    /// repairs when it has filled its buckets and once in each [`repair_interval`](crate::raw::Config::repair_interval).
+    /// Starts a repair now, or after the running one: the node fetches the records that it should
+    /// hold, and sends missing replicas if that is due. Ends in
+    /// [`Event::Repaired`](crate::raw::Event::Repaired). Without this input, a node repairs when it
+    /// has filled its buckets and once in each
+    /// [`repair_interval`](crate::raw::Config::repair_interval).
     Repair,
-    /// Begins or ends leaving. A leaving node takes no records and counts as no holder, but serves reads. Its
-    /// [repairs](Self::Repair) send its records to the nodes that replace it.
+    /// Begins or ends leaving. A leaving node takes no records and counts as no holder, but serves
+    /// reads. Its [repairs](Self::Repair) send its records to the nodes that replace it.
     SetLeaving {
         /// Whether the node is leaving.
         is_leaving: bool,
     },
-    /// Stops counting one of the [storing nodes](crate::raw::Kademlia::storing_nodes) until it answers again. Unknown ids
-    /// are ignored.
+    /// Stops counting one of the [storing nodes](crate::raw::Kademlia::storing_nodes) until it
+    /// answers again. Unknown ids are ignored.
     Forget {
         /// The id of the node.
         id: NodeId,
@@ -101,7 +110,8 @@ pub enum Input<A> {
 /// A query of the application, for [`Kademlia::query`](crate::raw::Kademlia::query).
 #[derive(Debug, Clone)]
 pub enum Command<A> {
-    /// Finds the k contacts closest to a key. Ends in [`Event::Closest`](crate::raw::Event::Closest).
+    /// Finds the k contacts closest to a key. Ends in
+    /// [`Event::Closest`](crate::raw::Event::Closest).
     FindNode {
         /// The key.
         target: Key,
@@ -127,15 +137,16 @@ pub enum Command<A> {
         /// When the read ends.
         read: Read,
     },
-    /// Stores a record at the first k nodes of its [order](crate::raw::sort_holders) that accept it. Ends in [`Event::Stored`](crate::raw::Event::Stored) once `quorum`
-    /// of them have acknowledged it. The other requests continue in the background, and
-    /// [`Event::Placed`](crate::raw::Event::Placed) has the final result. The outcome says whether the write
-    /// [is a success](crate::outcome::Stored::is_success).
+    /// Stores a record at the first k nodes of its [order](crate::raw::sort_holders) that accept
+    /// it. Ends in [`Event::Stored`](crate::raw::Event::Stored) once `quorum` of them have
+    /// acknowledged it. The other requests continue in the background, and
+    /// [`Event::Placed`](crate::raw::Event::Placed) has the final result. The outcome says whether
+    /// the write [is a success](crate::outcome::Stored::is_success).
     Store {
         /// The record.
         record: Record,
-        /// Compare-and-swap: a holder refuses the record if it has a later version than this. `Some(0)` expects that no
-        /// version exists, and `None` stores without this condition.
+        /// Compare-and-swap: a holder refuses the record if it has a later version than this.
+        /// `Some(0)` expects that no version exists, and `None` stores without this condition.
         expected: Option<u64>,
         /// Whether this node keeps a copy and republishes it.
         pin: bool,
@@ -143,18 +154,19 @@ pub enum Command<A> {
         /// [`Config::write_quorum`](crate::raw::Config::write_quorum) is the usual choice.
         quorum: usize,
     },
-    /// Stores many records, with one lookup for each region of the key space that has any of them. Ends in
-    /// [`Event::StoredMany`](crate::raw::Event::StoredMany) when all requests have ended. Records with the same
-    /// [`Kademlia::region_of`](crate::raw::Kademlia::region_of) share a lookup.
+    /// Stores many records, with one lookup for each region of the key space that has any of them.
+    /// Ends in [`Event::StoredMany`](crate::raw::Event::StoredMany) when all requests have ended.
+    /// Records with the same [`Kademlia::region_of`](crate::raw::Kademlia::region_of) share a
+    /// lookup.
     StoreMany {
         /// At most [`MAX_BULK`]; the others are ignored.
         records: Vec<Record>,
         /// Whether this node keeps copies and republishes them.
         pin: bool,
     },
-    /// Extends the lifetimes of immutable values that their holders have already, as [`StoreMany`](Self::StoreMany)
-    /// would, but sends only keys. A node that lacks a value fetches it from another holder. Ends in
-    /// [`Event::StoredMany`](crate::raw::Event::StoredMany).
+    /// Extends the lifetimes of immutable values that their holders have already, as
+    /// [`StoreMany`](Self::StoreMany) would, but sends only keys. A node that lacks a value fetches
+    /// it from another holder. Ends in [`Event::StoredMany`](crate::raw::Event::StoredMany).
     Renew {
         /// At most [`MAX_BULK`]; the others are ignored.
         keys: Vec<Key>,
@@ -163,10 +175,12 @@ pub enum Command<A> {
         /// The new expiry.
         expiry: UnixTime,
     },
-    /// Joins the network: looks up the node's own id, then one contact for each empty bucket. Ends in
-    /// [`Event::Bootstrapped`](crate::raw::Event::Bootstrapped). The buckets are then filled in the background.
+    /// Joins the network: looks up the node's own id, then one contact for each empty bucket. Ends
+    /// in [`Event::Bootstrapped`](crate::raw::Event::Bootstrapped). The buckets are then filled in
+    /// the background.
     Bootstrap {
-        /// Contacts to ask first, besides those of the table. At most [`MAX_SEEDS`]; the others are ignored.
+        /// Contacts to ask first, besides those of the table. At most [`MAX_SEEDS`]; the others are
+        /// ignored.
         contacts: Vec<Contact<A>>,
     },
     /// Sends one PING. Ends in [`Event::Pong`](crate::raw::Event::Pong).
@@ -174,7 +188,8 @@ pub enum Command<A> {
         /// The peer.
         contact: Contact<A>,
     },
-    /// Sends one FIND_NODE to one peer, for crawls. Ends in [`Event::Contacts`](crate::raw::Event::Contacts).
+    /// Sends one FIND_NODE to one peer, for crawls. Ends in
+    /// [`Event::Contacts`](crate::raw::Event::Contacts).
     QueryPeer {
         /// The peer. A node never asks itself.
         contact: Contact<A>,
@@ -193,14 +208,15 @@ pub enum Command<A> {
         /// The node that is gone.
         id: NodeId,
     },
-    /// Counts the records of this node that lack replicas at other nodes, and transfers none. Ends in
-    /// [`Event::Counted`](crate::raw::Event::Counted).
+    /// Counts the records of this node that lack replicas at other nodes, and transfers none. Ends
+    /// in [`Event::Counted`](crate::raw::Event::Counted).
     CountCopies {
         /// Whether to count only pinned records, in up to 16 random regions of the key space.
         pins_only: bool,
     },
-    /// Fetches the entries of the [shared set](ReplicaClass::Shared) that a peer has and this node lacks. It does not wait
-    /// for a running repair. Ends in [`Event::Synchronized`](crate::raw::Event::Synchronized).
+    /// Fetches the entries of the [shared set](ReplicaClass::Shared) that a peer has and this node
+    /// lacks. It does not wait for a running repair. Ends in
+    /// [`Event::Synchronized`](crate::raw::Event::Synchronized).
     Synchronize {
         /// The peer. A node never asks itself.
         contact: Contact<A>,
@@ -216,7 +232,8 @@ impl<A> Command<A> {
         Self::FindValue { key, kind, read }
     }
 
-    /// Stores a record at the k closest nodes, and ends when all of them have answered. This node keeps no copy.
+    /// Stores a record at the k closest nodes, and ends when all of them have answered. This node
+    /// keeps no copy.
     #[must_use]
     pub const fn put(record: Record) -> Self {
         Self::Store {
@@ -231,7 +248,8 @@ impl<A> Command<A> {
 /// Most contacts that one [`Command::Bootstrap`] starts from.
 pub const MAX_SEEDS: usize = 64;
 
-/// Most records of one [`Command::StoreMany`]. Small ones fit into two STOREs to each of about 40 nodes.
+/// Most records of one [`Command::StoreMany`]. Small ones fit into two STOREs to each of about 40
+/// nodes.
 pub const MAX_BULK: usize = 256;
 
 /// When a read ends.
@@ -239,12 +257,15 @@ pub const MAX_BULK: usize = 256;
 pub enum Read {
     /// At the first record. For immutable values, which the key verifies.
     First,
-    /// Like `First`, for a value that is expected to be large, such as a chunk of a file. One node is asked at a time, so
-    /// that the value is transferred once. Another node is asked as well if the first is silent or unusually slow.
+    /// Like `First`, for a value that is expected to be large, such as a chunk of a file. One node
+    /// is asked at a time, so that the value is transferred once. Another node is asked as well if
+    /// the first is silent or unusually slow.
     Large,
-    /// After responses of this many holders. The newest version wins, and is sent to holders of older ones.
+    /// After responses of this many holders. The newest version wins, and is sent to holders of
+    /// older ones.
     Quorum(usize),
-    /// When this many providers are known, and holders in three address groups have answered or none is left to ask.
+    /// When this many providers are known, and holders in three address groups have answered or
+    /// none is left to ask.
     Providers(usize),
     /// When all of the k closest nodes have been asked. They send digests only. Counts replicas.
     CountReplicas,
@@ -260,12 +281,16 @@ pub enum StoreReply {
         /// The provider after which the next page starts; `None` if this is the last one.
         next: Option<NodeId>,
     },
-    /// To [`StoreOp::Put`](crate::raw::StoreOp::Put), [`StoreOp::Renew`](crate::raw::StoreOp::Renew) and
-    /// [`StoreOp::Reschedule`](crate::raw::StoreOp::Reschedule): one for each entry, in order. The records are durable now.
+    /// To [`StoreOp::Put`](crate::raw::StoreOp::Put),
+    /// [`StoreOp::Renew`](crate::raw::StoreOp::Renew) and
+    /// [`StoreOp::Reschedule`](crate::raw::StoreOp::Reschedule): one for each entry, in order. The
+    /// records are durable now.
     Put(Vec<Verdict>),
-    /// To [`StoreOp::Space`](crate::raw::StoreOp::Space): bytes of new data that the store would admit; 0 while it fails.
+    /// To [`StoreOp::Space`](crate::raw::StoreOp::Space): bytes of new data that the store would
+    /// admit; 0 while it fails.
     Space(u64),
-    /// To [`StoreOp::List`](crate::raw::StoreOp::List): ascending, with the marks as they are listed to peers.
+    /// To [`StoreOp::List`](crate::raw::StoreOp::List): ascending, with the marks as they are
+    /// listed to peers.
     Listed(Vec<crate::summary::Position>),
     /// To [`StoreOp::Due`](crate::raw::StoreOp::Due): records that are due, verified after reading.
     Due(Vec<DueRecord>),
@@ -280,7 +305,8 @@ pub enum StoreReply {
     Compared(Vec<Difference>),
     /// To [`StoreOp::Missing`](crate::raw::StoreOp::Missing): the marks that the store lacks.
     Missing(Vec<u128>),
-    /// To [`StoreOp::Fetch`](crate::raw::StoreOp::Fetch): at most [`MAX_RECORDS`](crate::raw::MAX_RECORDS) and
+    /// To [`StoreOp::Fetch`](crate::raw::StoreOp::Fetch): at most
+    /// [`MAX_RECORDS`](crate::raw::MAX_RECORDS) and
     /// [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES), verified after reading.
     Fetched {
         /// The records.
@@ -337,8 +363,9 @@ impl Pinned {
     }
 }
 
-/// The metadata of a pinned immutable value. The core offers the value to its holders by its key, and asks for its bytes
-/// with [`StoreOp::Get`](crate::raw::StoreOp::Get) only if it has to send them.
+/// The metadata of a pinned immutable value. The core offers the value to its holders by its key,
+/// and asks for its bytes with [`StoreOp::Get`](crate::raw::StoreOp::Get) only if it has to send
+/// them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnreadValue {
     /// The key.
@@ -352,8 +379,9 @@ pub struct UnreadValue {
 }
 
 impl UnreadValue {
-    /// Whether a store may leave the value unread. A value that is hardly longer than an offer is sent at once, and a
-    /// value that lives for at most 20 minutes may be republished alone, ahead of others.
+    /// Whether a store may leave the value unread. A value that is hardly longer than an offer is
+    /// sent at once, and a value that lives for at most 20 minutes may be republished alone, ahead
+    /// of others.
     #[must_use]
     pub fn is_allowed(&self, now: UnixTime) -> bool {
         self.length >= REPUBLISH_OFFER_THRESHOLD && self.expiry > now + URGENT_LIFETIME

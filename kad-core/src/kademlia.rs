@@ -48,12 +48,14 @@ use crate::timers::{Timer, Timers};
 use crate::write_limits::WriteLimits;
 use crate::{Address, Instant, Key, NodeId, Now, QueryId};
 
-/// Timers that one [`Input::Timeout`] handles, to limit its output. The rest follows a microsecond later.
+/// Timers that one [`Input::Timeout`] handles, to limit its output. The rest follows a microsecond
+/// later.
 const MAX_TIMERS_PER_INPUT: usize = 64;
 
 /// A Kademlia node without clock, socket, disk or entropy.
 ///
-/// The [module documentation](crate::raw) has the loop that drives it, and the contract with the driver.
+/// The [module documentation](crate::raw) has the loop that drives it, and the contract with the
+/// driver.
 #[derive(Debug)]
 pub struct Kademlia<A> {
     config: Arc<Config>,
@@ -93,8 +95,8 @@ pub struct Kademlia<A> {
 }
 
 impl<A: Address> Kademlia<A> {
-    /// A node with an empty routing table. The generator with this `seed` only varies timers and chooses random keys:
-    /// the same seed and inputs give the same outputs.
+    /// A node with an empty routing table. The generator with this `seed` only varies timers and
+    /// chooses random keys: the same seed and inputs give the same outputs.
     #[must_use]
     pub fn new(local: NodeId, config: Arc<Config>, seed: u64, now: Now) -> Self {
         let mut rng = Rng::new(seed);
@@ -134,8 +136,8 @@ impl<A: Address> Kademlia<A> {
         node
     }
 
-    /// Starts a query of the application, and returns the id that names it in its [`Event`]. The query may
-    /// have ended already: `out` has the event then.
+    /// Starts a query of the application, and returns the id that names it in its [`Event`]. The
+    /// query may have ended already: `out` has the event then.
     pub fn query(&mut self, now: Now, command: Command<A>, out: &mut Outbox<A>) -> QueryId {
         let id = QueryId(self.next_query);
         self.next_query += 1;
@@ -150,7 +152,8 @@ impl<A: Address> Kademlia<A> {
         self.step(now, out, |node| node.on_input(input));
     }
 
-    /// Runs `work` with the driver's clock readings and outbox, then outputs the deadline if it has changed.
+    /// Runs `work` with the driver's clock readings and outbox, then outputs the deadline if it has
+    /// changed.
     fn step(&mut self, now: Now, out: &mut Outbox<A>, work: impl FnOnce(&mut Self)) {
         self.clocks.on_input(self.now, now);
         self.now = now;
@@ -254,15 +257,15 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The estimated size of the network; `None` before the first lookup of a random key while the table has fewer than
-    /// k contacts.
+    /// The estimated size of the network; `None` before the first lookup of a random key while the
+    /// table has fewer than k contacts.
     #[must_use]
     pub fn network_size(&self) -> Option<NetworkSize> {
         self.density().estimate()
     }
 
-    /// The region of a key: the part of the key space around it in which k/2 to k nodes are expected.
-    /// [`Command::StoreMany`] stores the records of one region together.
+    /// The region of a key: the part of the key space around it in which k/2 to k nodes are
+    /// expected. [`Command::StoreMany`] stores the records of one region together.
     #[must_use]
     pub fn region_of(&self, key: Key) -> Prefix {
         self.density().prefix_of(key)

@@ -1,27 +1,32 @@
 //! Kademlia as a state machine: no clock, socket, thread, disk or entropy.
 //!
-//! A node keeps a table of contacts that have answered it: many near its own id, few far away. A **lookup** asks the
-//! closest known contacts for closer ones until the k closest have answered. **Reading** is a lookup that asks for the
-//! value and stops when it has it. **Writing** is a lookup that sends STORE to the k closest it finds. If a response is
-//! late, the lookup asks another contact as well; a contact that misses two PINGs leaves the table. When it joins, and
-//! then once an hour, a node compares hashes of its records with its neighbours and fetches the difference. It stores its own records again once
-//! a day, or after half of their lifetime if that is sooner.
+//! A node keeps a table of contacts that have answered it: many near its own id, few far away. A
+//! **lookup** asks the closest known contacts for closer ones until the k closest have answered.
+//! **Reading** is a lookup that asks for the value and stops when it has it. **Writing** is a
+//! lookup that sends STORE to the k closest it finds. If a response is late, the lookup asks
+//! another contact as well; a contact that misses two PINGs leaves the table. When it joins, and
+//! then once an hour, a node compares hashes of its records with its neighbours and fetches the
+//! difference. It stores its own records again once a day, or after half of their lifetime if that
+//! is sooner.
 //!
-//! The caller, the *driver*, owns the socket and the clock; the same inputs give the same outputs. A [`Record`] exists
-//! only verified. There are two interfaces:
+//! The caller, the *driver*, owns the socket and the clock; the same inputs give the same outputs.
+//! A [`Record`] exists only verified. There are two interfaces:
 //!
-//! - **[`Endpoint`]** takes and returns datagrams. It needs `features = ["wire"]`, also for its documentation.
-//!   Begin there; `examples/udp.rs` runs it over UDP.
-//! - [`raw`] has the state machine below it, which also runs over QUIC and with a hundred thousand nodes in one simulation.
+//! - **[`Endpoint`]** takes and returns datagrams. It needs `features = ["wire"]`, also for its
+//!   documentation. Begin there; `examples/udp.rs` runs it over UDP.
+//! - [`raw`] has the state machine below it, which also runs over QUIC and with a hundred thousand
+//!   nodes in one simulation.
 //!
-//! To read the source, begin with `kademlia.rs`. `lookup.rs` explains how a lookup ends, `kademlia/admission.rs` where a
-//! STORE is refused, and `replication.rs` how records stay alive.
+//! To read the source, begin with `kademlia.rs`. `lookup.rs` explains how a lookup ends,
+//! `kademlia/admission.rs` where a STORE is refused, and `replication.rs` how records stay alive.
 //!
-//! Paths such as `docs/protocol.md` name documents in the source repository of Nautilus KAD, the project of this crate.
+//! Paths such as `docs/protocol.md` name documents in the source repository of Nautilus KAD, the
+//! project of this crate.
 //!
 //! # Example
 //!
-//! Two endpoints in one process. Their addresses are the numbers 0 and 1; see [`wire::EncodeAddress`] for other kinds.
+//! Two endpoints in one process. Their addresses are the numbers 0 and 1; see
+//! [`wire::EncodeAddress`] for other kinds.
 //!
 //! ```
 //! # #[cfg(feature = "wire")] {
@@ -75,8 +80,8 @@
 //!
 //! # Features
 //!
-//! `wire`: [`Endpoint`] and the codec. `mainline`: a client of BitTorrent's DHT around the same state machine.
-//! `std`: `Now::system`.
+//! `wire`: [`Endpoint`] and the codec. `mainline`: a client of BitTorrent's DHT around the same
+//! state machine. `std`: `Now::system`.
 #![no_std]
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]

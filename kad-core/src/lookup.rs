@@ -1,23 +1,23 @@
 //! One iterative lookup: which peer to ask next on the way to a key (Kademlia paper, section 2.3).
 //!
-//! It has no clock and sends nothing: the caller reports responses and failures, and [`Lookup::next`] returns the next
-//! peer. So a lookup can be tested against a simulated network.
+//! It has no clock and sends nothing: the caller reports responses and failures, and
+//! [`Lookup::next`] returns the next peer. So a lookup can be tested against a simulated network.
 //!
-//! A lookup for records ranks its candidates in the order of holders (`holders.rs`), which in an open network differs
-//! from that by distance. *Closest* then means first in that order.
+//! A lookup for records ranks its candidates in the order of holders (`holders.rs`), which in an
+//! open network differs from that by distance. *Closest* then means first in that order.
 //!
-//! A request without a response first becomes *late*: the lookup *hedges*, that is, asks another peer as well. Then it
-//! is *abandoned*: the lookup no longer waits for it, but still uses its *overdue* response. Finally it *fails*.
-//! `kademlia/timeouts.rs` has these deadlines.
+//! A request without a response first becomes *late*: the lookup *hedges*, that is, asks another
+//! peer as well. Then it is *abandoned*: the lookup no longer waits for it, but still uses its
+//! *overdue* response. Finally it *fails*. `kademlia/timeouts.rs` has these deadlines.
 //!
-//! A lookup is done when the k closest candidates that have neither failed nor been abandoned have answered, and with
-//! several disjoint paths also the closest of each path, unless `lookup/paths.rs` opens another one. Without any result,
-//! it still waits for overdue responses.
+//! A lookup is done when the k closest candidates that have neither failed nor been abandoned have
+//! answered, and with several disjoint paths also the closest of each path, unless
+//! `lookup/paths.rs` opens another one. Without any result, it still waits for overdue responses.
 //!
 //! Its query may end sooner: with enough records (`query/find_value.rs`), once a peer is located
-//! (`query/find_node.rs`), or on a timeout (`kademlia/queries.rs`). It may also end later: a read without a result and
-//! a search for the exact k closest wait for overdue responses, and a Sybil cluster causes further lookups
-//! (`density/sybil_defence.rs`).
+//! (`query/find_node.rs`), or on a timeout (`kademlia/queries.rs`). It may also end later: a read
+//! without a result and a search for the exact k closest wait for overdue responses, and a Sybil
+//! cluster causes further lookups (`density/sybil_defence.rs`).
 //!
 //! ```text
 //!             ┌────────────── on_response(id, closer) ◄────────────┐
@@ -48,23 +48,26 @@ pub(crate) struct LookupConfig {
     pub(crate) parallelism: usize,
     /// The most disjoint paths (S/Kademlia, section 4.2), if the result is implausible.
     pub(crate) max_paths: usize,
-    /// A node within this distance of the target is likely one of the results. [`Distance::ZERO`] if the size of the
-    /// network is not known.
+    /// A node within this distance of the target is likely one of the results. [`Distance::ZERO`]
+    /// if the size of the network is not known.
     pub(crate) result_radius: Distance,
-    /// Results that are much farther than this are implausible: peers may hide closer nodes. [`Distance::ZERO`] if
-    /// that is not known.
+    /// Results that are much farther than this are implausible: peers may hide closer nodes.
+    /// [`Distance::ZERO`] if that is not known.
     pub(crate) plausible_radius: Distance,
     /// Requests in flight while the next one goes to a node within the radius.
     pub(crate) parallelism_near: usize,
-    /// Requests in flight on the way there, at most alpha. One is enough if late requests are hedged and the number of
-    /// requests matters more than the last milliseconds.
+    /// Requests in flight on the way there, at most alpha. One is enough if late requests are
+    /// hedged and the number of requests matters more than the last milliseconds.
     pub(crate) parallelism_far: usize,
-    /// The next request goes to the fastest of this many closest candidates that were not asked yet.
+    /// The next request goes to the fastest of this many closest candidates that were not asked
+    /// yet.
     pub(crate) choices: usize,
-    /// Whether one request is in flight throughout, besides at most alpha late or abandoned ones. Slow responses then
-    /// slow down the lookup, which adds little to the queue of an overloaded peer, link or processor.
+    /// Whether one request is in flight throughout, besides at most alpha late or abandoned ones.
+    /// Slow responses then slow down the lookup, which adds little to the queue of an overloaded
+    /// peer, link or processor.
     pub(crate) is_sequential: bool,
-    /// Whether replacements for peers that are likely dead are asked in advance, which saves time and costs requests.
+    /// Whether replacements for peers that are likely dead are asked in advance, which saves time
+    /// and costs requests.
     pub(crate) eager: bool,
     /// The median response time. It weighs a hop against a faster contact.
     pub(crate) median_rtt: Duration,
@@ -189,14 +192,16 @@ impl<A: Address> Lookup<A> {
         self.shortlist.target
     }
 
-    /// Whether responses return no closer nodes any more, so that the closest known ones are likely the closest of all.
+    /// Whether responses return no closer nodes any more, so that the closest known ones are likely
+    /// the closest of all.
     pub(crate) fn has_converged(&self) -> bool {
         self.paths
             .iter()
             .all(|path| path.idle >= self.config.parallelism)
     }
 
-    /// Whether a node with this id is likely one of the results, by the estimated size of the network.
+    /// Whether a node with this id is likely one of the results, by the estimated size of the
+    /// network.
     pub(crate) fn is_within_result_radius(&self, id: NodeId) -> bool {
         id.distance(self.target()) <= self.config.result_radius
     }
@@ -230,7 +235,8 @@ impl<A: Address> Lookup<A> {
         })
     }
 
-    /// Whether the lookup has `count` candidates that are neither late nor out, if it does without this peer.
+    /// Whether the lookup has `count` candidates that are neither late nor out, if it does without
+    /// this peer.
     pub(crate) fn can_replace(&self, peer: NodeId, count: usize) -> bool {
         let distance = peer.distance(self.target());
         let punctual = self
@@ -240,17 +246,20 @@ impl<A: Address> Lookup<A> {
         punctual.take(count).count() == count
     }
 
-    /// Continues until it has this number of results, without opening further paths. False if it already does.
+    /// Continues until it has this number of results, without opening further paths. False if it
+    /// already does.
     pub(crate) fn widen(&mut self, results: usize) -> bool {
         self.config.max_paths = self.paths.len();
         core::mem::replace(&mut self.config.results, results) < results
     }
 
-    /// The part of a region whose holders are known from a lookup of `results` nodes around one of its keys.
+    /// The part of a region whose holders are known from a lookup of `results` nodes around one of
+    /// its keys.
     ///
-    /// If the network has grown, the region may have more nodes than expected. If even the farthest node found is in
-    /// the region, only the holders of the part up to that node are known. The last result need not be the farthest: ids
-    /// next to a key take late turns of their address group.
+    /// If the network has grown, the region may have more nodes than expected. If even the farthest
+    /// node found is in the region, only the holders of the part up to that node are known. The
+    /// last result need not be the farthest: ids next to a key take late turns of their address
+    /// group.
     pub(crate) fn known_part(&self, region: Prefix, results: usize) -> Prefix {
         let distances = || self.answered().take(results).map(|result| result.distance);
         let farthest = distances().max().filter(|_| distances().count() == results);
@@ -263,7 +272,8 @@ impl<A: Address> Lookup<A> {
         }
     }
 
-    /// How many hops away a candidate is: 1 for a seed, one more than the peer that returned it for the others.
+    /// How many hops away a candidate is: 1 for a seed, one more than the peer that returned it for
+    /// the others.
     pub(crate) fn depth(&self, id: NodeId) -> Option<u8> {
         Some(self.shortlist.get(id)?.hint.depth)
     }
@@ -303,8 +313,8 @@ impl<A: Address> Lookup<A> {
         }
     }
 
-    /// How many of the closest on a path must have answered, besides the closest of all. A further path only has to
-    /// show whether it leads to other nodes.
+    /// How many of the closest on a path must have answered, besides the closest of all. A further
+    /// path only has to show whether it leads to other nodes.
     fn share(&self, path: usize) -> usize {
         let alpha = self.config.parallelism;
         match path {
@@ -315,8 +325,8 @@ impl<A: Address> Lookup<A> {
 
     /// Chooses the candidate with the lowest estimated cost among the closest that have not failed.
     ///
-    /// A peer cannot divert a lookup by being fast: only the `may_ask` closest are considered, all of which are asked
-    /// in the end. Round trips decide in which order.
+    /// A peer cannot divert a lookup by being fast: only the `may_ask` closest are considered, all
+    /// of which are asked in the end. Round trips decide in which order.
     fn choose(
         &self,
         must_answer: usize,
@@ -345,8 +355,9 @@ impl<A: Address> Lookup<A> {
         }
     }
 
-    /// The time in microseconds to reach the results through this candidate: its own round trip and, outside of the
-    /// radius, those of the remaining hops: one, and one more for every five bits.
+    /// The time in microseconds to reach the results through this candidate: its own round trip
+    /// and, outside of the radius, those of the remaining hops: one, and one more for every five
+    /// bits.
     fn estimated_cost(&self, candidate: &Candidate<A>) -> u64 {
         let rtt = u64::from(candidate.hint.rtt);
         if candidate.distance <= self.config.result_radius {
@@ -358,7 +369,8 @@ impl<A: Address> Lookup<A> {
         rtt + median_rtt + u64::from(bits) * median_rtt / BITS_PER_HOP
     }
 
-    /// A peer has answered with contacts closer to the target. Unknown and repeated responses change nothing.
+    /// A peer has answered with contacts closer to the target. Unknown and repeated responses
+    /// change nothing.
     pub(crate) fn on_response(
         &mut self,
         from: &Contact<A>,
@@ -375,8 +387,9 @@ impl<A: Address> Lookup<A> {
         let referrer = Referrers::peer(&from.address);
         let before = self.shortlist.closest_on(path);
         let depth = referrer_hint.depth.saturating_add(1);
-        // A peer lists the contacts that it reaches fastest first. The estimate from here is half of its own round
-        // trip, and more for each later contact, up to twice the median for the last.
+        // A peer lists the contacts that it reaches fastest first. The estimate from here is half
+        // of its own round trip, and more for each later contact, up to twice the median for the
+        // last.
         let mut rtt = referrer_hint.rtt / 2;
         let step = micros(self.config.median_rtt) / 10;
         for contact in closer {
@@ -391,7 +404,8 @@ impl<A: Address> Lookup<A> {
         path_state.idle = if progress { 0 } else { path_state.idle + 1 };
     }
 
-    /// A request has failed. If the shortlist has another address of the peer, that one is tried next.
+    /// A request has failed. If the shortlist has another address of the peer, that one is tried
+    /// next.
     pub(crate) fn on_failure(&mut self, id: NodeId) {
         if self.end_request(id, State::Failed).is_some()
             && let Some(candidate) = self.shortlist.get_mut(id)
@@ -402,8 +416,9 @@ impl<A: Address> Lookup<A> {
         self.shortlist.settle();
     }
 
-    /// A peer has rejected a request, or sent an invalid response. In an open network it has used a turn of its address
-    /// group, or the ids of one group could come first one after another, and fill the shortlist.
+    /// A peer has rejected a request, or sent an invalid response. In an open network it has used a
+    /// turn of its address group, or the ids of one group could come first one after another, and
+    /// fill the shortlist.
     pub(crate) fn on_rejection(&mut self, from: &Contact<A>) {
         if self.config.order == NetworkKind::Open
             && self.end_request(from.id, State::Refused).is_some()
@@ -414,8 +429,9 @@ impl<A: Address> Lookup<A> {
         }
     }
 
-    /// The peer cannot be dialled yet. [`next`](Self::next) returns it again once another request of this lookup has
-    /// ended, or after [`resume`](Self::resume). False if it was not about to be asked.
+    /// The peer cannot be dialled yet. [`next`](Self::next) returns it again once another request
+    /// of this lookup has ended, or after [`resume`](Self::resume). False if it was not about to be
+    /// asked.
     pub(crate) fn defer(&mut self, id: NodeId) -> bool {
         self.end_request(id, State::Deferred).is_some()
     }
@@ -425,7 +441,8 @@ impl<A: Address> Lookup<A> {
         self.shortlist.resume();
     }
 
-    /// The peers that returned the address at which a peer is asked; empty once it has answered there.
+    /// The peers that returned the address at which a peer is asked; empty once it has answered
+    /// there.
     pub(crate) fn referrers(&self, id: NodeId) -> Referrers {
         let unproven = self
             .shortlist
@@ -435,7 +452,8 @@ impl<A: Address> Lookup<A> {
         address.map_or_else(Referrers::default, |&(_, referrers)| referrers)
     }
 
-    /// The peer must not be dialled at the address that others returned. It is asked once further peers return it.
+    /// The peer must not be dialled at the address that others returned. It is asked once further
+    /// peers return it.
     pub(crate) fn discard_address(&mut self, id: NodeId) {
         if self.end_request(id, State::New).is_some() {
             self.shortlist.remove_address(id);
@@ -469,7 +487,8 @@ impl<A: Address> Lookup<A> {
         closest.any(|candidate| candidate.state == State::Abandoned)
     }
 
-    /// Whether at least as many peers have answered as are late. Fewer than four late peers do not count.
+    /// Whether at least as many peers have answered as are late. Fewer than four late peers do not
+    /// count.
     pub(crate) fn is_mostly_answered(&self) -> bool {
         let late = self.shortlist.count(&[State::Late, State::Abandoned]);
         late < MIN_LATE_PEERS || late <= self.shortlist.count(&[State::Answered])
@@ -486,8 +505,8 @@ impl<A: Address> Lookup<A> {
         }
     }
 
-    /// Whether a peer has answered and all missing responses are late: further results could only come from peers that
-    /// are slow or dead.
+    /// Whether a peer has answered and all missing responses are late: further results could only
+    /// come from peers that are slow or dead.
     pub(crate) fn waits_only_for_late_peers(&self) -> bool {
         self.paths.iter().all(|path| path.pending == 0) && self.results().next().is_some()
     }
@@ -512,7 +531,8 @@ impl<A: Address> Lookup<A> {
         answered.take(self.config.results)
     }
 
-    /// The distances of all known peers that have not failed, closest first, whether they were asked or not.
+    /// The distances of all known peers that have not failed, closest first, whether they were
+    /// asked or not.
     pub(crate) fn closest(&self) -> impl Iterator<Item = Distance> + '_ {
         self.shortlist.live().map(|candidate| candidate.distance)
     }
@@ -525,8 +545,9 @@ impl<A: Address> Lookup<A> {
         Step::Ask(contact)
     }
 
-    /// Whether the parallelism allows a request to a candidate: alpha requests at once while responses bring progress,
-    /// k after alpha consecutive responses without progress, and [`LookupConfig::parallelism_near`] within the radius.
+    /// Whether the parallelism allows a request to a candidate: alpha requests at once while
+    /// responses bring progress, k after alpha consecutive responses without progress, and
+    /// [`LookupConfig::parallelism_near`] within the radius.
     fn may_send_to(&self, candidate: &Candidate<A>) -> bool {
         let path = self.paths[usize::from(candidate.path)];
         if self.config.is_sequential {
@@ -543,9 +564,10 @@ impl<A: Address> Lookup<A> {
         path.pending < limit || (is_near && path.pending < self.config.parallelism_near)
     }
 
-    /// How many of the closest may be asked: k, and replacements for peers that are likely dead, so that these have
-    /// answered by the time the others fail. An eager lookup counts all late peers and expects as many failures among
-    /// the others as so far; one that is not counts half of the late peers.
+    /// How many of the closest may be asked: k, and replacements for peers that are likely dead, so
+    /// that these have answered by the time the others fail. An eager lookup counts all late peers
+    /// and expects as many failures among the others as so far; one that is not counts half of the
+    /// late peers.
     fn may_ask(&self) -> usize {
         let slow = self.shortlist.count(&[State::Late, State::Deferred]);
         let k = self.config.results;
@@ -561,7 +583,8 @@ impl<A: Address> Lookup<A> {
         k + slow + expected.min(k / 2)
     }
 
-    /// Ends a request in flight, and returns the path and the hint of its peer; `None` if there was none.
+    /// Ends a request in flight, and returns the path and the hint of its peer; `None` if there was
+    /// none.
     fn end_request(&mut self, id: NodeId, state: State) -> Option<(u8, Hint)> {
         let candidate = self.shortlist.get_mut(id)?;
         let path = &mut self.paths[usize::from(candidate.path)];
@@ -585,7 +608,8 @@ fn micros(duration: Duration) -> u32 {
     u32::try_from(duration.as_micros()).unwrap_or(u32::MAX)
 }
 
-/// Bits by which a hop comes closer, rounded down: 1 + m_k is 5.69 for k = 20 (`docs/simulation-results.md`, hop law).
+/// Bits by which a hop comes closer, rounded down: 1 + m_k is 5.69 for k = 20
+/// (`docs/simulation-results.md`, hop law).
 const BITS_PER_HOP: u64 = 5;
 
 /// With fewer late peers, half of them is no evidence about the others.
@@ -594,12 +618,13 @@ pub(crate) const MIN_LATE_PEERS: usize = 4;
 /// The most disjoint paths: d = 8 is the largest number that S/Kademlia measured.
 pub(crate) const MAX_PATHS: usize = 8;
 
-/// Shortlist entries per result. With five, malicious peers that return made-up ids next to the target push honest
-/// candidates out: where they are 30 % of the nodes, 2.6 % of the lookups miss their target, and none with ten
-/// (`kad-sim run adversaries --small`).
+/// Shortlist entries per result. With five, malicious peers that return made-up ids next to the
+/// target push honest candidates out: where they are 30 % of the nodes, 2.6 % of the lookups miss
+/// their target, and none with ten (`kad-sim run adversaries --small`).
 const SHORTLIST_PER_RESULT: usize = 10;
 
-/// The minimum capacity of the shortlist, so that with a small k all seeds of a bootstrap fit, most of them dead.
+/// The minimum capacity of the shortlist, so that with a small k all seeds of a bootstrap fit, most
+/// of them dead.
 const MIN_SHORTLIST: usize = crate::raw::MAX_SEEDS;
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! A client of BitTorrent's Mainline DHT, without I/O (feature `mainline`).
 //!
-//! [`Client`] translates between KRPC datagrams and an unchanged [`Kademlia`](crate::raw::Kademlia), which has the routing
-//! table, runs the lookups and decides how long to wait. The 160 bits of a Mainline id are the upper bits of a
+//! [`Client`] translates between KRPC datagrams and an unchanged
+//! [`Kademlia`](crate::raw::Kademlia), which has the routing table, runs the lookups and decides
+//! how long to wait. The 160 bits of a Mainline id are the upper bits of a
 //! [`NodeId`](crate::NodeId), and the rest is zero.
 //!
 //! | specification | what the client does |
@@ -12,9 +13,9 @@
 //! | BEP 43 | it is read-only: it answers no queries and stays out of routing tables |
 //! | BEP 44 | `get` and `put` of immutable and signed [`Item`]s |
 //!
-//! The driver has a UDP socket and a clock. It starts operations, passes datagrams to [`Client::handle_datagram`],
-//! calls [`Client::handle_timeout`] at [`Client::poll_timeout`], and drains [`Client::poll_output`] after each call.
-//! `examples/mainline.rs` is such a driver.
+//! The driver has a UDP socket and a clock. It starts operations, passes datagrams to
+//! [`Client::handle_datagram`], calls [`Client::handle_timeout`] at [`Client::poll_timeout`], and
+//! drains [`Client::poll_output`] after each call. `examples/mainline.rs` is such a driver.
 //!
 //! # Bounds
 //!

@@ -1,7 +1,8 @@
 //! When buckets are filled and refreshed, and idle contacts are pinged.
 //!
-//! One of these lookups runs at a time, with one request in flight, and a pause follows that grows with its duration.
-//! So the nodes of an overloaded network do less in the background, without knowing where the bottleneck is.
+//! One of these lookups runs at a time, with one request in flight, and a pause follows that grows
+//! with its duration. So the nodes of an overloaded network do less in the background, without
+//! knowing where the bottleneck is.
 
 mod filling;
 
@@ -14,27 +15,31 @@ use crate::rng::Rng;
 use crate::table::{Entry, RoutingTable};
 use crate::{Address, Contact, Duration, Instant, NodeId};
 
-/// Time from the start to a second lookup of this node's id, because nodes that join at the same moment may miss each
-/// other. After that, the node refreshes buckets that are not full, at intervals that quadruple up to a quarter of
+/// Time from the start to a second lookup of this node's id, because nodes that join at the same
+/// moment may miss each other. After that, the node refreshes buckets that are not full, at
+/// intervals that quadruple up to a quarter of
 /// [`Config::refresh_interval`]: a young network grows while its first nodes have nothing to look up.
 const FIRST_REFRESH_DELAY: Duration = Duration::from_secs(5);
 
-/// Idle contacts that are pinged at once. The limit prevents a burst when all contacts last answered in the same minute.
+/// Idle contacts that are pinged at once. The limit prevents a burst when all contacts last
+/// answered in the same minute.
 pub(crate) const PINGS_PER_ROUND: usize = 8;
 
-/// Rounds of PINGs in a refresh interval: one every 28 s by default. Half of the rounds suffice for 496 contacts, more
-/// than a table with buckets of 20 has in a network of a million nodes.
+/// Rounds of PINGs in a refresh interval: one every 28 s by default. Half of the rounds suffice for
+/// 496 contacts, more than a table with buckets of 20 has in a network of a million nodes.
 const ROUNDS_PER_INTERVAL: u32 = 128;
 
-/// The pause after a lookup is this multiple of its duration. So 1,000 nodes that fill their tables on one machine have
-/// about 110 requests in flight, which one core answers long before they time out.
+/// The pause after a lookup is this multiple of its duration. So 1,000 nodes that fill their tables
+/// on one machine have about 110 requests in flight, which one core answers long before they time
+/// out.
 const PAUSE_FACTOR: u32 = 8;
 
-/// The longest pause is this part of the refresh interval, 112 s by default, so that all buckets are refreshed in time.
+/// The longest pause is this part of the refresh interval, 112 s by default, so that all buckets
+/// are refreshed in time.
 const MAX_PAUSE_DIVISOR: u32 = 32;
 
-/// A contact that has answered within this part of the refresh interval is not pinged for a newcomer to its full bucket:
-/// 15 min by default, as in BEP 5.
+/// A contact that has answered within this part of the refresh interval is not pinged for a
+/// newcomer to its full bucket: 15 min by default, as in BEP 5.
 const GOOD_CONTACT_DIVISOR: u32 = 4;
 
 /// The schedule of the routing table's maintenance.
@@ -56,8 +61,8 @@ pub(crate) struct Maintenance {
     /// The end of the pause after the latest lookup.
     paused_until: Instant,
     next_pings: Instant,
-    /// The last response and the id of the contact that was pinged last. Rounds continue after this contact, so that
-    /// contacts that neither answer nor fail do not fill every round.
+    /// The last response and the id of the contact that was pinged last. Rounds continue after this
+    /// contact, so that contacts that neither answer nor fail do not fill every round.
     last_pinged: Option<(Instant, NodeId)>,
 }
 
@@ -131,7 +136,8 @@ impl Maintenance {
         });
     }
 
-    /// The bucket to look up now: the neighbourhood if it is stale, then a bucket to fill, then another stale bucket.
+    /// The bucket to look up now: the neighbourhood if it is stale, then a bucket to fill, then
+    /// another stale bucket.
     pub(crate) fn poll_lookup<A: Address>(
         &mut self,
         now: Instant,
@@ -164,8 +170,9 @@ impl Maintenance {
             now.after(rng.with_jitter(FIRST_REFRESH_DELAY.min(config.refresh_interval)));
     }
 
-    /// Checks the buckets if that is due, and returns whether it was. A bucket is stale if it had no lookup for the
-    /// refresh interval, or if it is not full while the node is young. The first sparse bucket stands for all of them.
+    /// Checks the buckets if that is due, and returns whether it was. A bucket is stale if it had
+    /// no lookup for the refresh interval, or if it is not full while the node is young. The first
+    /// sparse bucket stands for all of them.
     pub(crate) fn poll_refresh<A: Address>(
         &mut self,
         config: &Config,
@@ -179,7 +186,8 @@ impl Maintenance {
         let backoff =
             |checks: u8| FIRST_REFRESH_DELAY.saturating_mul(4u32.saturating_pow(checks.into()));
         let is_young = backoff(self.checks) < config.refresh_interval;
-        // The first check is for the neighbourhood only, and so are those while the other buckets are being filled.
+        // The first check is for the neighbourhood only, and so are those while the other buckets
+        // are being filled.
         let is_filled = self.checks > 0 && !self.is_filling();
         self.checks = self.checks.saturating_add(u8::from(is_young));
         // At least four checks in each interval, so that no bucket waits much longer than that.
@@ -198,8 +206,9 @@ impl Maintenance {
         true
     }
 
-    /// The contacts to ping now, longest idle first. Each contact is returned once before it has been idle for a refresh
-    /// interval. Lookups find most dead contacts, and these PINGs find the rest.
+    /// The contacts to ping now, longest idle first. Each contact is returned once before it has
+    /// been idle for a refresh interval. Lookups find most dead contacts, and these PINGs find the
+    /// rest.
     pub(crate) fn poll_pings<A: Address>(
         &mut self,
         config: &Config,
@@ -211,7 +220,8 @@ impl Maintenance {
         }
         let pause = config.refresh_interval / ROUNDS_PER_INTERVAL;
         self.next_pings = now.after(pause);
-        // Early enough to ping the whole table, with two rounds left for the second attempt at a dead contact.
+        // Early enough to ping the whole table, with two rounds left for the second attempt at a
+        // dead contact.
         let rounds = u32::try_from(table.len().div_ceil(PINGS_PER_ROUND) + 2).unwrap_or(u32::MAX);
         let idle_before =
             now.before(config.refresh_interval - pause * rounds.min(ROUNDS_PER_INTERVAL / 2));
@@ -225,7 +235,8 @@ impl Maintenance {
         due.iter().map(|entry| entry.contact.clone()).collect()
     }
 
-    /// A key of this bucket is being looked up. From the bucket `sparse` on, a lookup refreshes all closer buckets.
+    /// A key of this bucket is being looked up. From the bucket `sparse` on, a lookup refreshes all
+    /// closer buckets.
     pub(crate) fn on_lookup(
         &mut self,
         bucket: u32,
@@ -248,15 +259,16 @@ impl Maintenance {
     }
 }
 
-/// Whether the contact that was idle for longest in a full bucket is pinged for a newcomer. A PING for each newcomer
-/// would double the handshakes of a lookup, and each pinged peer may ping this node, find it a newcomer, and ping another.
+/// Whether the contact that was idle for longest in a full bucket is pinged for a newcomer. A PING
+/// for each newcomer would double the handshakes of a lookup, and each pinged peer may ping this
+/// node, find it a newcomer, and ping another.
 pub(crate) fn is_questionable(config: &Config, last_seen: Instant, now: Instant) -> bool {
     now.since(last_seen) >= config.refresh_interval / GOOD_CONTACT_DIVISOR
 }
 
-/// The first bucket that has, with all closer ones, fewer than k contacts, so that one lookup of this node's id finds
-/// the nodes of all of them. If there are more nodes, it finds k, and a closer bucket becomes the first. `None` for an
-/// empty table.
+/// The first bucket that has, with all closer ones, fewer than k contacts, so that one lookup of
+/// this node's id finds the nodes of all of them. If there are more nodes, it finds k, and a closer
+/// bucket becomes the first. `None` for an empty table.
 pub(crate) fn first_sparse_bucket<A: Address>(table: &RoutingTable<A>, k: usize) -> Option<u32> {
     let closest_bucket = table.closest_bucket()?;
     let mut contacts = 0;
@@ -272,8 +284,9 @@ mod tests {
     use super::*;
     use crate::table::TableConfig;
 
-    /// The size of each round of PINGs during three refresh intervals, in a table of 100 contacts that answer every PING.
-    /// If `are_active`, all contacts also answer other requests three times in each interval.
+    /// The size of each round of PINGs during three refresh intervals, in a table of 100 contacts
+    /// that answer every PING. If `are_active`, all contacts also answer other requests three times
+    /// in each interval.
     fn rounds(are_active: bool) -> Vec<usize> {
         let config = Config::default();
         let contacts: Vec<_> = (0..100)

@@ -16,12 +16,14 @@ pub const MAX_RECORDS: usize = 64;
 /// Most bytes of records in a STORE or a response: one record of the largest size always fits.
 pub const MAX_RECORD_BYTES: usize = crate::raw::MAX_RECORD;
 
-/// Most bytes of a peer record in a response to FIND_NODE, signature included. A peer record is the mutable record of a
-/// node under its own id, and has its addresses. The largest that a node creates has some 700 bytes; the rest is for
-/// later versions. The limit keeps large records out of lookups.
+/// Most bytes of a peer record in a response to FIND_NODE, signature included. A peer record is the
+/// mutable record of a node under its own id, and has its addresses. The largest that a node
+/// creates has some 700 bytes; the rest is for later versions. The limit keeps large records out of
+/// lookups.
 pub const MAX_PEER_RECORD_BYTES: usize = 2048;
 
-/// Most holders that an [`Offered`] value names. The receiver may not know the first, or find it busy.
+/// Most holders that an [`Offered`] value names. The receiver may not know the first, or find it
+/// busy.
 pub const MAX_OFFER_HOLDERS: usize = 4;
 
 /// A request to a peer.
@@ -33,8 +35,8 @@ pub enum Request {
     FindNode {
         /// The key.
         target: Key,
-        /// Whether to include the [peer record](MAX_PEER_RECORD_BYTES) of the node with exactly this id, if the peer
-        /// has it.
+        /// Whether to include the [peer record](MAX_PEER_RECORD_BYTES) of the node with exactly
+        /// this id, if the peer has it.
         peer_record: bool,
     },
     /// Asks for records under a key, or else for closer contacts.
@@ -44,15 +46,17 @@ pub enum Request {
         /// At least one, at most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`].
         entries: Vec<StoreEntry>,
     },
-    /// Stores immutable values by key, without their bytes. The receiver extends the lifetime of those that it has,
-    /// and fetches the others from holders that it knows. It answers as to STORE, once the values are durable;
-    /// [`Verdict::Wanted`] asks for the bytes. So a publisher uploads a value about once, whatever the number of
-    /// replicas, and renews an existing value without its bytes.
+    /// Stores immutable values by key, without their bytes. The receiver extends the lifetime of
+    /// those that it has, and fetches the others from holders that it knows. It answers as to
+    /// STORE, once the values are durable; [`Verdict::Wanted`] asks for the bytes. So a publisher
+    /// uploads a value about once, whatever the number of replicas, and renews an existing value
+    /// without its bytes.
     Offer {
         /// At most [`MAX_RECORDS`].
         entries: Vec<Offered>,
     },
-    /// Asks how the records of the peer differ from those of the sender; see [`summary`](crate::summary).
+    /// Asks how the records of the peer differ from those of the sender; see
+    /// [`summary`](crate::summary).
     Compare {
         /// Segments of the key space in ascending order, without overlaps, at most
         /// [`MAX_COMPARED`](crate::summary::MAX_COMPARED), and what the sender holds there.
@@ -67,8 +71,8 @@ pub enum Request {
     },
     /// Asks whether the peer stores records, and how much it would accept from the sender.
     Space,
-    /// Says that a storing node is gone for good: the sender itself, or a node that the operator has named. Only valid
-    /// among one's own machines. The response is that of SPACE.
+    /// Says that a storing node is gone for good: the sender itself, or a node that the operator
+    /// has named. Only valid among one's own machines. The response is that of SPACE.
     Forget {
         /// The id of the node.
         id: NodeId,
@@ -80,8 +84,8 @@ pub enum Request {
 pub struct Space {
     /// Bytes of new records that the node would accept from the requester now.
     pub free: u64,
-    /// The number of storing nodes that the node counts among one's own machines, including itself and unreachable
-    /// ones; 1 in an open network.
+    /// The number of storing nodes that the node counts among one's own machines, including itself
+    /// and unreachable ones; 1 in an open network.
     pub storing_nodes: u8,
 }
 
@@ -94,8 +98,9 @@ pub struct FindValue {
     pub kind: Kind,
     /// The oldest acceptable version of a mutable record.
     pub min_seq: u64,
-    /// The start of a page of providers. Providers are sorted by id. The first is the one after this id; the smallest
-    /// follows the greatest, and this id itself comes last. `None` starts with the smallest.
+    /// The start of a page of providers. Providers are sorted by id. The first is the one after
+    /// this id; the smallest follows the greatest, and this id itself comes last. `None` starts
+    /// with the smallest.
     pub after: Option<NodeId>,
     /// Whether to return records or their digests.
     pub want: Want,
@@ -116,8 +121,9 @@ pub enum Want {
     Record,
     /// Its version and digest: enough to count copies or to compare.
     Digest,
-    /// The whole value, because an OFFER of a third node has named the holder. A holder answers without the value
-    /// unless it was sent the value lately, so that a small OFFER cannot make it send much.
+    /// The whole value, because an OFFER of a third node has named the holder. A holder answers
+    /// without the value unless it was sent the value lately, so that a small OFFER cannot make it
+    /// send much.
     Replica,
 }
 
@@ -147,8 +153,9 @@ pub struct Offered {
     pub key: Key,
     /// When the replica may be deleted.
     pub expiry: UnixTime,
-    /// The ids of holders, at most [`MAX_OFFER_HOLDERS`]. There are no addresses, as a receiver asks only contacts of
-    /// its own routing table: an offer must not direct it to a host of the sender's choice.
+    /// The ids of holders, at most [`MAX_OFFER_HOLDERS`]. There are no addresses, as a receiver
+    /// asks only contacts of its own routing table: an offer must not direct it to a host of the
+    /// sender's choice.
     pub holders: Vec<NodeId>,
 }
 
@@ -164,12 +171,13 @@ pub enum Response<A> {
         /// The software version of the responder. The core leaves it to the codec.
         version: Option<String>,
     },
-    /// To FIND_NODE: the closest known contacts to the target, 1.25 k and at most [`MAX_CLOSER`], sorted by round-trip
-    /// time.
+    /// To FIND_NODE: the closest known contacts to the target, 1.25 k and at most [`MAX_CLOSER`],
+    /// sorted by round-trip time.
     Nodes {
         /// The contacts.
         closer: Vec<Contact<A>>,
-        /// The requested peer record, if the responder has it, of at most [`MAX_PEER_RECORD_BYTES`].
+        /// The requested peer record, if the responder has it, of at most
+        /// [`MAX_PEER_RECORD_BYTES`].
         peer_record: Option<Record>,
     },
     /// To FIND_VALUE: records and closer contacts.
@@ -196,7 +204,8 @@ pub enum Response<A> {
     /// To FETCH.
     Fetched {
         /// The requested records that exist and fit into the response, at most [`MAX_RECORDS`] and
-        /// [`MAX_RECORD_BYTES`]. The first always fits, so repeated requests for the remaining ones come to an end.
+        /// [`MAX_RECORD_BYTES`]. The first always fits, so repeated requests for the remaining ones
+        /// come to an end.
         records: Vec<Record>,
     },
     /// To SPACE and FORGET.

@@ -4,14 +4,16 @@ use core::fmt;
 
 use crate::{Duration, Key, crypto};
 
-/// The parameters on which all nodes of a network agree. Nodes with different ones belong to different networks.
+/// The parameters on which all nodes of a network agree. Nodes with different ones belong to
+/// different networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Parameters {
     /// Contacts of a bucket and replicas of a record. Default 20 (Kademlia paper, section 2.2).
     pub k: u16,
     /// The longest lifetime of a record, `expiry - issued`. Default 7 days.
     pub max_lifetime: Duration,
-    /// The largest value in bytes. Default 256 KiB; never more than [`MAX_VALUE`](crate::raw::MAX_VALUE).
+    /// The largest value in bytes. Default 256 KiB; never more than
+    /// [`MAX_VALUE`](crate::raw::MAX_VALUE).
     pub max_value: u32,
 }
 
@@ -25,7 +27,8 @@ impl Default for Parameters {
     }
 }
 
-/// The hash of the name and the parameters of a network. Signatures cover it, and handshakes compare it.
+/// The hash of the name and the parameters of a network. Signatures cover it, and handshakes
+/// compare it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NetworkId([u8; 32]);
 

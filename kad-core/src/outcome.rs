@@ -1,5 +1,5 @@
-//! The results of queries: one type for each [`Command`](crate::raw::Command). The [`Event`](crate::raw::Event) of the same
-//! name carries it in a [`Finished`].
+//! The results of queries: one type for each [`Command`](crate::raw::Command). The
+//! [`Event`](crate::raw::Event) of the same name carries it in a [`Finished`].
 
 mod votes;
 
@@ -39,8 +39,8 @@ impl<T> Finished<T> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Closest<A>(pub Vec<Contact<A>>);
 
-/// A traced lookup ends with its result so far once it has sent 1024 requests. Lookups among honest peers send a small
-/// multiple of k.
+/// A traced lookup ends with its result so far once it has sent 1024 requests. Lookups among honest
+/// peers send a small multiple of k.
 pub const MAX_TRACED_REQUESTS: usize = 1024;
 
 /// The result and the requests of a lookup.
@@ -48,7 +48,8 @@ pub const MAX_TRACED_REQUESTS: usize = 1024;
 pub struct Traced<A> {
     /// The closest nodes that answered, closest first; empty if no node answered.
     pub closest: Vec<Contact<A>>,
-    /// All [`QueryStats::requests`] requests in the order of sending, at most [`MAX_TRACED_REQUESTS`].
+    /// All [`QueryStats::requests`] requests in the order of sending, at most
+    /// [`MAX_TRACED_REQUESTS`].
     pub requests: Vec<TracedRequest<A>>,
 }
 
@@ -57,11 +58,13 @@ pub struct Traced<A> {
 pub struct TracedRequest<A> {
     /// The peer, with the address to which the request was sent.
     pub peer: Contact<A>,
-    /// The node whose response first named the peer; `None` if the lookup took the peer from the routing table.
+    /// The node whose response first named the peer; `None` if the lookup took the peer from the
+    /// routing table.
     pub referrer: Option<NodeId>,
     /// The time from the start of the lookup to the request.
     pub sent: Duration,
-    /// The time from the start of the lookup to the response or failure; `None` if the lookup ended first.
+    /// The time from the start of the lookup to the response or failure; `None` if the lookup ended
+    /// first.
     pub ended: Option<Duration>,
     /// How the request ended.
     pub outcome: RequestOutcome,
@@ -75,7 +78,8 @@ pub enum RequestOutcome {
         /// The number of contacts in the response.
         contacts: usize,
     },
-    /// The request failed. A timeout is [`Failure::Unreachable`], and any rejection is [`Failure::Busy`].
+    /// The request failed. A timeout is [`Failure::Unreachable`], and any rejection is
+    /// [`Failure::Busy`].
     Failed(Failure),
     /// The lookup ended first.
     Abandoned,
@@ -84,16 +88,19 @@ pub enum RequestOutcome {
 /// What is known about the addresses of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Located<A> {
-    /// The closest nodes that answered, closest first. The node itself comes first if it is in server mode.
+    /// The closest nodes that answered, closest first. The node itself comes first if it is in
+    /// server mode.
     pub closest: Vec<Contact<A>>,
-    /// The newest version of its peer record that this node and those asked have. It may be a deletion.
+    /// The newest version of its peer record that this node and those asked have. It may be a
+    /// deletion.
     pub peer_record: Option<Record>,
 }
 
 /// The records under a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found<A> {
-    /// At most one record, except for providers; none for [`Read::CountReplicas`](crate::raw::Read::CountReplicas).
+    /// At most one record, except for providers; none for
+    /// [`Read::CountReplicas`](crate::raw::Read::CountReplicas).
     pub records: Vec<Record>,
     /// The withdrawals of providers, which are not among `records`.
     pub withdrawals: Vec<Record>,
@@ -108,15 +115,17 @@ pub struct Stored<A> {
     pub holders: Vec<Contact<A>>,
     /// Whether this node is one of the closest, and stores a replica itself.
     pub local: bool,
-    /// The verdict of this node's store on the pinned copy; `None` if there is none, or the store has not answered yet.
+    /// The verdict of this node's store on the pinned copy; `None` if there is none, or the store
+    /// has not answered yet.
     pub pinned: Option<Verdict>,
     /// The nodes that refused the record, and the reasons.
     pub refused: Vec<(Contact<A>, Verdict)>,
-    /// The acknowledged replicas that count: all among one's own machines, one for each address group in an open
-    /// network.
+    /// The acknowledged replicas that count: all among one's own machines, one for each address
+    /// group in an open network.
     pub counted: usize,
-    /// The replicas that the record should have, counted in the same way: those of its class, or the number of storing
-    /// nodes if that is smaller. Among one's own machines, full and unreachable nodes are storing nodes too.
+    /// The replicas that the record should have, counted in the same way: those of its class, or
+    /// the number of storing nodes if that is smaller. Among one's own machines, full and
+    /// unreachable nodes are storing nodes too.
     pub wanted: usize,
 }
 
@@ -166,7 +175,8 @@ pub struct Pong<A> {
 pub struct Contacts<A> {
     /// The contacts in the response, unchecked; at most [`MAX_CLOSER`](crate::raw::MAX_CLOSER).
     pub closer: Vec<Contact<A>>,
-    /// The round-trip time from the driver, which excludes that to connect; without one, the time since the request.
+    /// The round-trip time from the driver, which excludes that to connect; without one, the time
+    /// since the request.
     pub rtt: Duration,
 }
 
@@ -176,19 +186,21 @@ pub struct Contacts<A> {
 pub struct Copies {
     /// Records with fewer replicas than they should have, or without one at another node.
     ///
-    /// Among one's own machines, a record should be at as many nodes as its class says, or at all storing nodes that
-    /// hold it, have space for it, or are unreachable. In an open network, more than half of its holders suffice.
+    /// Among one's own machines, a record should be at as many nodes as its class says, or at all
+    /// storing nodes that hold it, have space for it, or are unreachable. In an open network, more
+    /// than half of its holders suffice.
     pub under_replicated: u64,
     /// Of these, the records that no other storing node holds.
     pub only_here: u64,
-    /// Records with fewer replicas than a put would want, because storing nodes are full or refuse them. They are not
-    /// under-replicated for that reason alone: no repair could add a replica.
+    /// Records with fewer replicas than a put would want, because storing nodes are full or refuse
+    /// them. They are not under-replicated for that reason alone: no repair could add a replica.
     pub short_of_space: u64,
     /// Missing replicas that were sent to other nodes; they do not count as missing.
     pub sent: u64,
 }
 
-/// The result of a repair, which fetches the records that this node should hold and then sends missing replicas.
+/// The result of a repair, which fetches the records that this node should hold and then sends
+/// missing replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Repaired {
@@ -196,14 +208,16 @@ pub struct Repaired {
     pub number: u64,
     /// False if a peer or the local store failed, so that records may be left to fetch or to count.
     pub is_complete: bool,
-    /// What is missing at other nodes now. `None` if the repair has only fetched, as most do in an open network.
+    /// What is missing at other nodes now. `None` if the repair has only fetched, as most do in an
+    /// open network.
     pub copies: Option<Copies>,
 }
 
 /// A complete comparison of the shared set with that of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Synchronized {
-    /// Whether both nodes had the same entries from the start. Otherwise the peer may still lack entries.
+    /// Whether both nodes had the same entries from the start. Otherwise the peer may still lack
+    /// entries.
     pub was_same: bool,
 }
 
@@ -212,8 +226,8 @@ pub struct Synchronized {
 pub struct Placement<A> {
     /// The verdicts.
     pub stored: Stored<A>,
-    /// Whether the record was not sent, and needs a [`Command::Store`](crate::raw::Command::Store) of its own: its closest
-    /// nodes look like a Sybil cluster, or the query ran out of time.
+    /// Whether the record was not sent, and needs a [`Command::Store`](crate::raw::Command::Store)
+    /// of its own: its closest nodes look like a Sybil cluster, or the query ran out of time.
     pub needs_lookup: bool,
 }
 
@@ -240,8 +254,8 @@ pub enum QueryError {
     Unanswered,
     /// The peer answered, but refused the request or sent an invalid response.
     Refused,
-    /// The request was not sent: dial limits of the peer's address group are reached, the transport of this node
-    /// failed, or the contact is this node. It says nothing about the peer.
+    /// The request was not sent: dial limits of the peer's address group are reached, the transport
+    /// of this node failed, or the contact is this node. It says nothing about the peer.
     NotAsked,
     /// A census has not counted all records: the local store failed, or peers made no progress.
     Incomplete,
@@ -271,11 +285,11 @@ pub struct QueryStats {
     pub failures: u32,
     /// From the start to the end of the query.
     pub elapsed: Duration,
-    /// From the start of the query to the response of the closest node. The lookup continues after that, until it knows
-    /// that no node is closer. Zero without a response or a lookup.
+    /// From the start of the query to the response of the closest node. The lookup continues after
+    /// that, until it knows that no node is closer. Zero without a response or a lookup.
     pub closest_after: Duration,
-    /// Hops to the closest node that answered, or to the holder that ended a read: 1 for a contact of this node's
-    /// table, 0 without a response.
+    /// Hops to the closest node that answered, or to the holder that ended a read: 1 for a contact
+    /// of this node's table, 0 without a response.
     pub hops: u8,
     /// Whether it ended early, after [`QUERY_TIMEOUT`](crate::raw::QUERY_TIMEOUT).
     pub timed_out: bool,

@@ -14,7 +14,8 @@ use crate::{Contact, Instant, Key, NodeId, UnixTime};
 /// Something that the driver has to do, or an event for the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output<A> {
-    /// Send a request to a peer. The driver passes one [`Input::Response`](crate::raw::Input::Response) or
+    /// Send a request to a peer. The driver passes one
+    /// [`Input::Response`](crate::raw::Input::Response) or
     /// [`Input::Failure`](crate::raw::Input::Failure) for it, unless it is cancelled.
     Request {
         /// Identifies the request in its response.
@@ -36,7 +37,8 @@ pub enum Output<A> {
         /// The response.
         response: Response<A>,
     },
-    /// Execute an operation on the store. The driver passes one [`Input::Store`](crate::raw::Input::Store) with the reply.
+    /// Execute an operation on the store. The driver passes one
+    /// [`Input::Store`](crate::raw::Input::Store) with the reply.
     Store {
         /// Identifies the operation in its reply.
         id: StoreId,
@@ -45,8 +47,9 @@ pub enum Output<A> {
     },
     /// An event for the application.
     Event(Event<A>),
-    /// Pass [`Input::Timeout`](crate::raw::Input::Timeout) at this time, which replaces the previous deadline. It is the
-    /// last output of each call that changes the deadline. After a timeout at t it is later than t.
+    /// Pass [`Input::Timeout`](crate::raw::Input::Timeout) at this time, which replaces the
+    /// previous deadline. It is the last output of each call that changes the deadline. After a
+    /// timeout at t it is later than t.
     Deadline(Instant),
 }
 
@@ -55,8 +58,8 @@ pub enum Output<A> {
 pub enum StoreOp {
     /// Read records.
     Get {
-        /// The records; for providers a page of at most [`MAX_RECORDS`](crate::raw::MAX_RECORDS) and
-        /// [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES).
+        /// The records; for providers a page of at most [`MAX_RECORDS`](crate::raw::MAX_RECORDS)
+        /// and [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES).
         query: FindValue,
     },
     /// Store records, each according to [`put_status`](crate::record::put_status).
@@ -66,7 +69,8 @@ pub enum StoreOp {
         /// Where they come from.
         origin: Origin,
     },
-    /// Extend the lifetimes of immutable values. The reply is [`StoreReply::Put`](crate::raw::StoreReply::Put), with
+    /// Extend the lifetimes of immutable values. The reply is
+    /// [`StoreReply::Put`](crate::raw::StoreReply::Put), with
     /// [`Verdict::Wanted`](crate::Verdict::Wanted) for a value that is absent or expired, or
     /// [`Verdict::Full`](crate::Verdict::Full) if the store has no space for the absent value.
     Renew {
@@ -75,8 +79,8 @@ pub enum StoreOp {
         /// The address group that renews the values. They count towards its share from now on.
         source: Source,
     },
-    /// Record that pinned immutable values were republished, like a put with [`Origin::Republished`]. The reply is
-    /// [`StoreReply::Put`](crate::raw::StoreReply::Put).
+    /// Record that pinned immutable values were republished, like a put with
+    /// [`Origin::Republished`]. The reply is [`StoreReply::Put`](crate::raw::StoreReply::Put).
     Reschedule {
         /// The keys of the values, each with the expiry of its replicas.
         values: Vec<(Key, UnixTime)>,
@@ -88,9 +92,11 @@ pub enum StoreOp {
         /// The address group that would send the data; [`Source::UNKNOWN`] for this node.
         source: Source,
     },
-    /// Read the pinned records that are due, in the order of their slots, and [renew](crate::record::renew) them. A
-    /// signed record of another key is returned as it is, even if it has expired. An immutable value may stay
-    /// [unread](crate::raw::UnreadValue::is_allowed). The reply may end early once it has 4 MiB of records.
+    /// Read the pinned records that are due, in the order of their slots, and
+    /// [renew](crate::record::renew) them. A signed record of another key is returned as it is,
+    /// even if it has expired. An immutable value may stay
+    /// [unread](crate::raw::UnreadValue::is_allowed). The reply may end early once it has 4 MiB of
+    /// records.
     Due(Due),
     /// List the first [`MAX_LISTED`](crate::summary::MAX_LISTED) records of a segment.
     List {
@@ -109,7 +115,8 @@ pub enum StoreOp {
         /// The segments, and what the peer holds there.
         parts: Vec<(Segment, Fingerprint)>,
     },
-    /// Find out which of these records the store lacks: no listed record [`covers`](crate::summary::covers) them.
+    /// Find out which of these records the store lacks: no listed record
+    /// [`covers`](crate::summary::covers) them.
     Missing {
         /// The segment that has them.
         segment: Segment,
@@ -135,16 +142,16 @@ pub enum StoreOp {
 /// Where the records of a [`StoreOp::Put`] come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// A peer has sent, offered or served the records; [`Source::UNKNOWN`] if this node stores them without a pin. A
-    /// pinned slot stays pinned, and its due time is not postponed.
+    /// A peer has sent, offered or served the records; [`Source::UNKNOWN`] if this node stores them
+    /// without a pin. A pinned slot stays pinned, and its due time is not postponed.
     Peer(Source),
     /// This node pins the records.
     Pin {
         /// When they are due to be republished.
         due: UnixTime,
     },
-    /// This node has republished the records. If a slot is no longer pinned, nothing changes, and the verdict is
-    /// [`Verdict::Unchanged`](crate::Verdict::Unchanged).
+    /// This node has republished the records. If a slot is no longer pinned, nothing changes, and
+    /// the verdict is [`Verdict::Unchanged`](crate::Verdict::Unchanged).
     Republished {
         /// When they are due next.
         due: UnixTime,
@@ -160,8 +167,8 @@ pub struct Due {
     pub after: Option<Slot>,
     /// Only records that are due at this time or before.
     pub due_by: UnixTime,
-    /// Also records that are due at this time or later. No record waits that long, so the clock was ahead when the due
-    /// time was set.
+    /// Also records that are due at this time or later. No record waits that long, so the clock was
+    /// ahead when the due time was set.
     pub or_due_from: UnixTime,
     /// Most records to read.
     pub limit: usize,
@@ -181,7 +188,8 @@ pub enum Event<A> {
     Found(Finished<outcome::Found<A>>),
     /// A [`Command::Store`](crate::raw::Command::Store) has ended.
     Stored(Finished<outcome::Stored<A>>),
-    /// A [`Command::StoreMany`](crate::raw::Command::StoreMany) or [`Command::Renew`](crate::raw::Command::Renew) has ended.
+    /// A [`Command::StoreMany`](crate::raw::Command::StoreMany) or
+    /// [`Command::Renew`](crate::raw::Command::Renew) has ended.
     StoredMany(Finished<outcome::StoredMany<A>>),
     /// A [`Command::Bootstrap`](crate::raw::Command::Bootstrap) has ended.
     Bootstrapped(Finished<outcome::Bootstrapped>),
@@ -189,29 +197,33 @@ pub enum Event<A> {
     Pong(Finished<outcome::Pong<A>>),
     /// A [`Command::QueryPeer`](crate::raw::Command::QueryPeer) has ended.
     Contacts(Finished<outcome::Contacts<A>>),
-    /// A [`Command::QuerySpace`](crate::raw::Command::QuerySpace) or [`Command::Forget`](crate::raw::Command::Forget) has ended.
+    /// A [`Command::QuerySpace`](crate::raw::Command::QuerySpace) or
+    /// [`Command::Forget`](crate::raw::Command::Forget) has ended.
     Space(Finished<crate::raw::Space>),
     /// A [`Command::CountCopies`](crate::raw::Command::CountCopies) has ended.
     Counted(Finished<outcome::Copies>),
     /// A [`Command::Synchronize`](crate::raw::Command::Synchronize) has ended.
     Synchronized(Finished<outcome::Synchronized>),
-    /// A peer has sent the fingerprint of its [shared set](crate::raw::ReplicaClass::Shared). If the local fingerprint
-    /// differs, the driver should synchronize with the peer.
+    /// A peer has sent the fingerprint of its [shared set](crate::raw::ReplicaClass::Shared). If
+    /// the local fingerprint differs, the driver should synchronize with the peer.
     SharedSetSeen(NodeId, Fingerprint),
     /// A repair has ended.
     Repaired(outcome::Repaired),
-    /// A node was added to the [storing nodes](crate::raw::Kademlia::storing_nodes) or removed, or has a new address.
+    /// A node was added to the [storing nodes](crate::raw::Kademlia::storing_nodes) or removed, or
+    /// has a new address.
     StoringNodesChanged,
-    /// Another node answers at the address of this storing node, which no longer counts. The driver should find out its
-    /// id and ping it: a first node that was set up again has no bootstrap node, and waits to be contacted.
+    /// Another node answers at the address of this storing node, which no longer counts. The driver
+    /// should find out its id and ping it: a first node that was set up again has no bootstrap
+    /// node, and waits to be contacted.
     StoringNodeReplaced(Contact<A>),
-    /// The closest nodes have answered, so the node can find others and be found. Its far buckets may still be filling.
+    /// The closest nodes have answered, so the node can find others and be found. Its far buckets
+    /// may still be filling.
     Joined {
         /// Contacts in the table.
         contacts: usize,
     },
-    /// A peer has a contact with the id of this node, at an address that differs from the observed one. This node may
-    /// have several addresses, or a second node may have the same key.
+    /// A peer has a contact with the id of this node, at an address that differs from the observed
+    /// one. This node may have several addresses, or a second node may have the same key.
     OwnIdSeen(Contact<A>),
     /// The last contact has left the table. The driver should bootstrap until it succeeds.
     Isolated,
@@ -219,11 +231,11 @@ pub enum Event<A> {
     ContactAdded(Contact<A>),
     /// A contact left the table.
     ContactRemoved(NodeId),
-    /// The requests that continued after [`Stored`](Self::Stored) have ended. The event carries the final result and
-    /// the total cost.
+    /// The requests that continued after [`Stored`](Self::Stored) have ended. The event carries the
+    /// final result and the total cost.
     Placed(Finished<outcome::Stored<A>>),
-    /// The wall clock of this node differs from those of most contacts, so it or its peers may refuse valid records.
-    /// Emitted once until [`ClockRecovered`](Self::ClockRecovered).
+    /// The wall clock of this node differs from those of most contacts, so it or its peers may
+    /// refuse valid records. Emitted once until [`ClockRecovered`](Self::ClockRecovered).
     ClockSkewed {
         /// As [`Stats::clock_offset`](crate::raw::Stats::clock_offset).
         offset: i64,
@@ -234,7 +246,8 @@ pub enum Event<A> {
     RepublishDue(Record),
 }
 
-/// A type of [`outcome`], for code that runs any command and takes its result with [`Event::finished`].
+/// A type of [`outcome`], for code that runs any command and takes its result with
+/// [`Event::finished`].
 pub trait Outcome<A>: Sized {
     /// The query that this event ends, if its result has this type.
     fn of(event: Event<A>) -> Option<Finished<Self>>;

@@ -5,8 +5,8 @@ use alloc::collections::BTreeMap;
 use crate::lookup::Referrers;
 use crate::{Address, Contact, Instant, NodeId};
 
-/// Most peers in a cache: enough for half of the contacts of a large table to be unresponsive, and as many to be down.
-/// Beyond, the entry that expires first is dropped.
+/// Most peers in a cache: enough for half of the contacts of a large table to be unresponsive, and
+/// as many to be down. Beyond, the entry that expires first is dropped.
 const MAX_CACHED_PEERS: usize = 256;
 
 /// Why a peer is not treated as alive. A peer without an entry is alive, as far as this node knows.
@@ -14,16 +14,16 @@ const MAX_CACHED_PEERS: usize = 256;
 pub(crate) enum Liveness {
     /// Its responses are late: queries ask another peer at once.
     Unresponsive,
-    /// It did not answer before the last deadline. Lookups ignore it if other peers name it, which they do until they
-    /// notice themselves.
+    /// It did not answer before the last deadline. Lookups ignore it if other peers name it, which
+    /// they do until they notice themselves.
     Down {
         /// The peers that named its address.
         referrers: Referrers,
     },
 }
 
-/// One expiring entry for each peer, valid for one of its addresses: a peer that spreads a wrong address of another one
-/// cannot hide it.
+/// One expiring entry for each peer, valid for one of its addresses: a peer that spreads a wrong
+/// address of another one cannot hide it.
 #[derive(Debug)]
 pub(crate) struct PeerCache<A, T>(BTreeMap<NodeId, CacheEntry<A, T>>);
 
@@ -96,16 +96,17 @@ impl<A: Address> PeerCache<A, Liveness> {
             })
     }
 
-    /// Clears the failures that an outage of this node explains. Failures at addresses that peers have named remain, as they
-    /// limit the dials that a liar can cause.
+    /// Clears the failures that an outage of this node explains. Failures at addresses that peers
+    /// have named remain, as they limit the dials that a liar can cause.
     pub(crate) fn clear_failed_contacts(&mut self) {
         self.0.retain(
             |_, entry| matches!(entry.value, Liveness::Down { referrers } if !referrers.is_empty()),
         );
     }
 
-    /// A message of a peer has arrived. A failure at another host still counts against the peers that named that host,
-    /// or a liar could clear its failures with the keys of the ids that it made up.
+    /// A message of a peer has arrived. A failure at another host still counts against the peers
+    /// that named that host, or a liar could clear its failures with the keys of the ids that it
+    /// made up.
     pub(crate) fn mark_alive(&mut self, peer: &Contact<A>, now: Instant) {
         if let Some((failed, Liveness::Down { referrers })) = self.of(peer.id, now)
             && !referrers.is_empty()

@@ -1,4 +1,5 @@
-//! A running query: its lookup, its requests, and the task that decides what to do next (`task.rs`).
+//! A running query: its lookup, its requests, and the task that decides what to do next
+//! (`task.rs`).
 
 mod bootstrap;
 mod find_node;
@@ -33,7 +34,8 @@ const STRAGGLER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Query<A> {
     /// Its name in events to the application; `None` for the node's own queries.
     pub(crate) id: Option<QueryId>,
-    /// The application was notified that a quorum holds its record. It is notified once more at the end.
+    /// The application was notified that a quorum holds its record. It is notified once more at the
+    /// end.
     pub(crate) is_reported: bool,
     pub(crate) started: Instant,
     /// When records were last transferred; at first when the query started.
@@ -127,8 +129,8 @@ impl<A: Address> Query<A> {
         }
     }
 
-    /// When its timer fires next. It times out for lack of progress, whatever the amount of data and the speed of the
-    /// link.
+    /// When its timer fires next. It times out for lack of progress, whatever the amount of data
+    /// and the speed of the link.
     pub(crate) fn next_deadline(&self, now: Instant) -> Instant {
         let timeout = self.timeout_from + QUERY_TIMEOUT;
         match self.task {
@@ -139,7 +141,8 @@ impl<A: Address> Query<A> {
         }
     }
 
-    /// Takes a response that matches its request. The lookup gets those of its contacts that are alive.
+    /// Takes a response that matches its request. The lookup gets those of its contacts that are
+    /// alive.
     pub(crate) fn on_response(
         &mut self,
         from: &Contact<A>,
@@ -221,7 +224,8 @@ impl<A: Address> Query<A> {
         self.on_failure(id);
     }
 
-    /// The peers that named the address of a contact; `None` if the contact has proven it by answering the lookup.
+    /// The peers that named the address of a contact; `None` if the contact has proven it by
+    /// answering the lookup.
     pub(crate) fn referrers(&self, id: NodeId) -> Option<Referrers> {
         match &self.lookup {
             Some(lookup) => (!lookup.has_answered(id)).then(|| lookup.referrers(id)),
@@ -301,7 +305,8 @@ impl<A: Address> Query<A> {
             .depth(holder.or_else(|| self.closest_result())?)
     }
 
-    /// The event for the application, with the result so far. `contacts` is the size of the routing table.
+    /// The event for the application, with the result so far. `contacts` is the size of the routing
+    /// table.
     pub(crate) fn event(
         &self,
         contacts: usize,

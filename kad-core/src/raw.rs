@@ -1,19 +1,20 @@
 //! The state machine and its messages, for advanced drivers.
 //!
-//! Use [`Kademlia`] in place of an [`Endpoint`](crate::Endpoint) for a transport with streams, a store on another thread,
-//! or a simulation. It is one function from an [`Input`] to [`Output`]s, and one timer. No input can fail: an invalid
-//! message of a peer increments a counter in [`Stats`].
+//! Use [`Kademlia`] in place of an [`Endpoint`](crate::Endpoint) for a transport with streams, a
+//! store on another thread, or a simulation. It is one function from an [`Input`] to [`Output`]s,
+//! and one timer. No input can fail: an invalid message of a peer increments a counter in
+//! [`Stats`].
 //!
-//! The driver then retransmits requests, validates addresses, and [judges](crate::outcome::Votes) the verdicts of a write.
-//! The types of this module change whenever the protocol gains a message.
+//! The driver then retransmits requests, validates addresses, and [judges](crate::outcome::Votes)
+//! the verdicts of a write. The types of this module change whenever the protocol gains a message.
 //!
 //! # The contract
 //!
-//! 1. Start queries with [`Kademlia::query`], and pass everything else that happens to [`Kademlia::handle`]. The
-//!    monotonic clock must not go back; the wall clock may jump.
+//! 1. Start queries with [`Kademlia::query`], and pass everything else that happens to
+//!    [`Kademlia::handle`]. The monotonic clock must not go back; the wall clock may jump.
 //! 2. Carry out the outputs in the [`Outbox`] in order.
-//! 3. Pass [`Input::Timeout`] at the latest [`Output::Deadline`], after the messages that have arrived before. The
-//!    first call outputs the first deadline; an early timeout is harmless.
+//! 3. Pass [`Input::Timeout`] at the latest [`Output::Deadline`], after the messages that have
+//!    arrived before. The first call outputs the first deadline; an early timeout is harmless.
 //!
 //! Each of these has exactly one answer:
 //!
@@ -24,14 +25,16 @@
 //! | [`Input::Request`] | [`Output::Response`], at once or after an [`Input::Store`] |
 //! | [`Kademlia::query`] | the [`Event`] that the [`Command`] names, unless [`Input::Cancel`] comes first |
 //!
-//! Late and repeated responses have no effect. The core has a timeout for each request, so a transport needs none. The
-//! transport checks that a response comes from the peer that was asked, and proves the id of the sender of each request.
-//! [`contract::Checked`](crate::contract::Checked) checks a driver in tests.
+//! Late and repeated responses have no effect. The core has a timeout for each request, so a
+//! transport needs none. The transport checks that a response comes from the peer that was asked,
+//! and proves the id of the sender of each request. [`contract::Checked`](crate::contract::Checked)
+//! checks a driver in tests.
 //!
 //! # Messages
 //!
-//! The feature `wire` adds the codec of the messages, which verifies records and matches responses to requests. It
-//! carries [addresses of any kind](crate::wire::EncodeAddress). [`wire::Datagrams`](crate::wire::Datagrams) signs messages for transports that do not
+//! The feature `wire` adds the codec of the messages, which verifies records and matches responses
+//! to requests. It carries [addresses of any kind](crate::wire::EncodeAddress).
+//! [`wire::Datagrams`](crate::wire::Datagrams) signs messages for transports that do not
 //! authenticate peers.
 //!
 //! # A driver
@@ -94,7 +97,8 @@
 //!
 //! # Bounds
 //!
-//! Everything that grows has a limit. Fixed limits are documented at their constants. The [`Config`] sets the rest:
+//! Everything that grows has a limit. Fixed limits are documented at their constants. The
+//! [`Config`] sets the rest:
 //!
 //! | what | limit | when reached |
 //! |---|---|---|

@@ -1,15 +1,17 @@
 //! Records: the signed or content-addressed values that the network stores.
 //!
-//! The bytes of a record are the same in messages, on disk and under the signature; `docs/protocol.md` specifies them.
-//! There are two types, and [`Record::verify`] turns one into the other:
+//! The bytes of a record are the same in messages, on disk and under the signature;
+//! `docs/protocol.md` specifies them. There are two types, and [`Record::verify`] turns one into
+//! the other:
 //!
 //! ```text
 //!   bytes ──RawRecord::parse──►  RawRecord  ──Record::verify──►  Record
 //!            (layout only)       from a disk     (hash, signature, dates)    what the core handles
 //! ```
 //!
-//! A [`Record`] exists only after signing or verifying it, so no code needs to check it again. Verification takes a
-//! hash (immutable) or a signature check (about 50 µs), so do it on the task that received the bytes.
+//! A [`Record`] exists only after signing or verifying it, so no code needs to check it again.
+//! Verification takes a hash (immutable) or a signature check (about 50 µs), so do it on the task
+//! that received the bytes.
 
 mod error;
 mod layout;
@@ -31,19 +33,23 @@ pub use self::versions::{next_clock_version, next_issued, next_version, renew};
 use crate::crypto::{self, Domain, Keypair};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 
-/// The largest immutable value in bytes, 256 KiB: a chunk of a file. `docs/performance.md` compares other sizes.
+/// The largest immutable value in bytes, 256 KiB: a chunk of a file. `docs/performance.md` compares
+/// other sizes.
 pub const MAX_VALUE: usize = 256 * 1024;
 
-/// The largest value of a mutable record in bytes, 64 KiB. Its writer sends each version to each holder.
+/// The largest value of a mutable record in bytes, 64 KiB. Its writer sends each version to each
+/// holder.
 pub const MAX_MUTABLE_VALUE: usize = 64 * 1024;
 
 /// The largest payload of a provider record in bytes, enough for a few addresses.
 pub const MAX_PROVIDER_PAYLOAD: usize = 1024;
 
-/// How far in the future a record may have been issued: 10 min, as computer clocks differ by that much.
+/// How far in the future a record may have been issued: 10 min, as computer clocks differ by that
+/// much.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(600);
 
-/// The shortest lifetime of a pinned record: it is renewed after half of it, which takes a lookup and its STOREs.
+/// The shortest lifetime of a pinned record: it is renewed after half of it, which takes a lookup
+/// and its STOREs.
 pub const MIN_PINNED_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The kinds of record, with their numbers in messages.
@@ -73,16 +79,20 @@ impl Kind {
 
 /// Which setting of the network decides how many nodes hold a record.
 ///
-/// Repair compares each class separately. A new kind of record needs a new class, so that older releases never fetch it.
+/// Repair compares each class separately. A new kind of record needs a new class, so that older
+/// releases never fetch it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum ReplicaClass {
     /// k nodes.
     #[default]
     All,
-    /// [`Config::chunk_replicas`](crate::raw::Config::chunk_replicas) nodes, for the chunks of files.
+    /// [`Config::chunk_replicas`](crate::raw::Config::chunk_replicas) nodes, for the chunks of
+    /// files.
     Chunk,
-    /// All nodes of a network of members, also those that store nothing else. These values form the *shared set*: they never
-    /// expire, and [`Command::Synchronize`](crate::raw::Command::Synchronize) spreads them. A write goes to k nodes.
+    /// All nodes of a network of members, also those that store nothing else. These values form the
+    /// *shared set*: they never expire, and
+    /// [`Command::Synchronize`](crate::raw::Command::Synchronize) spreads them. A write goes to k
+    /// nodes.
     Shared,
 }
 
@@ -102,8 +112,9 @@ impl ReplicaClass {
     }
 }
 
-/// The type of the value of an immutable record. The key is the hash of type and value, so no peer can pass a chunk of
-/// a file as an index, or change its replica class. The number of replicas is not a part of the key.
+/// The type of the value of an immutable record. The key is the hash of type and value, so no peer
+/// can pass a chunk of a file as an index, or change its replica class. The number of replicas is
+/// not a part of the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Content {
     /// Bytes of the application, or a chunk of a file.
@@ -225,10 +236,12 @@ impl Record {
         Self::verify(RawRecord::immutable(content, value, expiry)?, rules, now)
     }
 
-    /// A version of the mutable record that `owner` has under `salt`. The greatest `seq` wins everywhere.
+    /// A version of the mutable record that `owner` has under `salt`. The greatest `seq` wins
+    /// everywhere.
     ///
     /// # Errors
-    /// [`RecordError::TooLarge`] (value or salt), [`RecordError::BadLifetime`] or [`RecordError::Expired`].
+    /// [`RecordError::TooLarge`] (value or salt), [`RecordError::BadLifetime`] or
+    /// [`RecordError::Expired`].
     pub fn mutable(
         owner: &Keypair,
         version: &MutableVersion<'_>,
@@ -240,10 +253,12 @@ impl Record {
         Self::verify(RawRecord::mutable(owner, version, digest)?, rules, now)
     }
 
-    /// The announcement that `provider` has what the key names, with an optional payload such as addresses.
+    /// The announcement that `provider` has what the key names, with an optional payload such as
+    /// addresses.
     ///
     /// # Errors
-    /// [`RecordError::TooLarge`] (payload), [`RecordError::BadLifetime`] or [`RecordError::Expired`].
+    /// [`RecordError::TooLarge`] (payload), [`RecordError::BadLifetime`] or
+    /// [`RecordError::Expired`].
     pub fn provider(
         provider: &Keypair,
         announcement: &Announcement<'_>,
@@ -298,7 +313,8 @@ impl Record {
         Ok(Self { raw, key })
     }
 
-    /// Returns this immutable value with a new expiry. A signed record contains its expiry and is returned unchanged.
+    /// Returns this immutable value with a new expiry. A signed record contains its expiry and is
+    /// returned unchanged.
     #[must_use]
     pub fn with_expiry(&self, expiry: UnixTime) -> Self {
         let raw = self.raw.with_expiry(expiry);
@@ -325,7 +341,8 @@ impl Record {
         }
     }
 
-    /// The value, or the payload of a provider; empty for a tombstone. Shares the memory of the record.
+    /// The value, or the payload of a provider; empty for a tombstone. Shares the memory of the
+    /// record.
     #[must_use]
     pub fn value(&self) -> Bytes {
         self.as_bytes().slice(self.value_range())
@@ -361,8 +378,8 @@ impl fmt::Debug for Record {
 /// One version of a mutable record.
 #[derive(Debug, Clone, Copy)]
 pub struct MutableVersion<'a> {
-    /// Distinguishes the records of one owner, at most [`MAX_SALT`] bytes. The empty salt is that of the peer record,
-    /// whose key is the node id of the owner.
+    /// Distinguishes the records of one owner, at most [`MAX_SALT`] bytes. The empty salt is that
+    /// of the peer record, whose key is the node id of the owner.
     pub salt: &'a [u8],
     /// The sequence number, which grows with each version.
     pub seq: u64,
@@ -381,7 +398,8 @@ pub struct Announcement<'a> {
     pub key: Key,
     /// The time of the signature. The newest announcement wins.
     pub issued: UnixTime,
-    /// The time at which it expires. A withdrawal needs exactly the longest lifetime of the network.
+    /// The time at which it expires. A withdrawal needs exactly the longest lifetime of the
+    /// network.
     pub expiry: UnixTime,
     /// A payload of at most [`MAX_PROVIDER_PAYLOAD`] bytes, or `None` to withdraw the announcement.
     pub payload: Option<&'a [u8]>,
@@ -396,7 +414,8 @@ pub fn immutable_key(content: Content, value: &[u8]) -> Key {
     ))
 }
 
-/// The key of the mutable record that `owner` has under `salt`. The empty salt is that of the peer record.
+/// The key of the mutable record that `owner` has under `salt`. The empty salt is that of the peer
+/// record.
 #[must_use]
 pub fn mutable_key(owner: NodeId, salt: &[u8]) -> Key {
     match salt {

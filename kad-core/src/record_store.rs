@@ -5,14 +5,16 @@ use crate::{Keypair, Rules, UnixTime};
 
 /// The records of an [`Endpoint`](crate::Endpoint).
 ///
-/// `kad_store::Store` implements this trait, in memory and on any database. Implement it yourself only without `std`, or
-/// to wrap another store.
+/// `kad_store::Store` implements this trait, in memory and on any database. Implement it yourself
+/// only without `std`, or to wrap another store.
 pub trait RecordStore {
-    /// Carries out an operation. Each variant of [`StoreReply`] names the operations that it answers, and
-    /// [`StoreReply::Failed`] answers any operation. The endpoint waits for the call, and peers wait 2 s for the endpoint.
+    /// Carries out an operation. Each variant of [`StoreReply`] names the operations that it
+    /// answers, and [`StoreReply::Failed`] answers any operation. The endpoint waits for the call,
+    /// and peers wait 2 s for the endpoint.
     ///
-    /// Writes must be durable when the call returns. Records that are read must be [verified](crate::Record::verify) by
-    /// `rules`. `owner` is the key of the node, with which [`StoreOp::Due`] [renews](crate::record::renew) pinned records.
+    /// Writes must be durable when the call returns. Records that are read must be
+    /// [verified](crate::Record::verify) by `rules`. `owner` is the key of the node, with which
+    /// [`StoreOp::Due`] [renews](crate::record::renew) pinned records.
     fn execute(&mut self, op: StoreOp, owner: &Keypair, rules: &Rules, now: UnixTime)
     -> StoreReply;
 }

@@ -9,9 +9,9 @@
 //! | census | second half of a repair: this node sends missing replicas of its records; also when it leaves | `census.rs` |
 //! | read repair | a read finds holders of an older version | `query/find_value.rs`, `query/store.rs` |
 //!
-//! Each pinned record has a *due time*. It is in the store, so replication continues after a restart where it was. A
-//! *scan* reads the due records, which are then republished. [`Replication`] is the schedule of this work, and
-//! `kademlia/replication.rs` starts its queries.
+//! Each pinned record has a *due time*. It is in the store, so replication continues after a
+//! restart where it was. A *scan* reads the due records, which are then republished.
+//! [`Replication`] is the schedule of this work, and `kademlia/replication.rs` starts its queries.
 
 mod anti_entropy;
 mod census;
@@ -36,19 +36,20 @@ use crate::rng::Rng;
 use crate::task::NextRepublish;
 use crate::{Duration, Instant, Now, UnixTime};
 
-/// Bytes of own records in flight to the nodes of a region when they are republished: one of the largest is sent while
-/// another is acknowledged.
+/// Bytes of own records in flight to the nodes of a region when they are republished: one of the
+/// largest is sent while another is acknowledged.
 pub(crate) const MAX_REPUBLISH_BYTES: usize = 2 * MAX_RECORD_BYTES;
 
-/// Bytes in flight in a bulk write, for which the application waits: 100 Mbit/s with round trips of 80 ms.
+/// Bytes in flight in a bulk write, for which the application waits: 100 Mbit/s with round trips of
+/// 80 ms.
 pub(crate) const MAX_BULK_BYTES: usize = 1 << 20;
 
-/// Published immutable values of at least this many bytes are offered before they are sent: two more round trips take
-/// less time than 20 copies over an uplink of 10 Mbit/s.
+/// Published immutable values of at least this many bytes are offered before they are sent: two
+/// more round trips take less time than 20 copies over an uplink of 10 Mbit/s.
 pub(crate) const OFFER_THRESHOLD: usize = 4096;
 
-/// Republished immutable values of at least this many bytes are offered before they are sent: nearly all holders have
-/// them already, and an offer takes about 50 bytes.
+/// Republished immutable values of at least this many bytes are offered before they are sent:
+/// nearly all holders have them already, and an offer takes about 50 bytes.
 pub(crate) const REPUBLISH_OFFER_THRESHOLD: usize = 128;
 
 /// A record that too few peers have accepted is republished after this time.
@@ -57,11 +58,12 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(600);
 /// A due record with at most this lifetime does not wait for the republishing of other records.
 pub(crate) const URGENT_LIFETIME: Duration = RETRY_DELAY.saturating_mul(2);
 
-/// The shortest time until a record is republished, however soon it expires: a lookup and its STOREs take some seconds.
+/// The shortest time until a record is republished, however soon it expires: a lookup and its
+/// STOREs take some seconds.
 const MIN_REPUBLISH_DELAY: Duration = Duration::from_secs(5);
 
-/// A signed record that its owner does not renew, or that all peers refuse, is republished after an eighth of the
-/// interval, three hours by default.
+/// A signed record that its owner does not renew, or that all peers refuse, is republished after an
+/// eighth of the interval, three hours by default.
 const EXPIRING_DIVISOR: u32 = 8;
 
 /// Interval at which a node removes expired records, unless it repairs more often.
@@ -70,8 +72,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval at which a few of one's own machines ping each other.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// When records expire, and are scanned and repaired. Each `poll_*` method returns whether its work is due, and then
-/// schedules the next time.
+/// When records expire, and are scanned and repaired. Each `poll_*` method returns whether its work
+/// is due, and then schedules the next time.
 #[derive(Debug)]
 pub(crate) struct Replication {
     next_expiry: Instant,
@@ -81,8 +83,8 @@ pub(crate) struct Replication {
     next_heartbeat: Instant,
     /// When a repair in an open network next includes a census.
     next_census: Instant,
-    /// Additional scans for own records that are due within two scan intervals. They are at whole seconds, which bounds
-    /// their number.
+    /// Additional scans for own records that are due within two scan intervals. They are at whole
+    /// seconds, which bounds their number.
     early_scans: BTreeSet<Instant>,
     /// Whether the store is reading due records.
     pub(crate) is_scanning: bool,
@@ -183,7 +185,8 @@ impl Replication {
         let half = lifetime.map_or(Duration::MAX, |secs| Duration::from_secs(secs / 2));
         let wait = match when {
             NextRepublish::Normal => half.min(config.republish_interval),
-            // Without a lower limit, the wait would halve with every attempt as the expiry approaches.
+            // Without a lower limit, the wait would halve with every attempt as the expiry
+            // approaches.
             NextRepublish::Expiring => half.clamp(
                 config.republish_interval / EXPIRING_DIVISOR,
                 config.republish_interval,
@@ -221,13 +224,14 @@ fn expiry_interval(config: &Config) -> Duration {
     config.repair_interval.min(EXPIRY_INTERVAL)
 }
 
-/// The interval of a census in an open network. There, holders differ all the time, and nearly every missing replica is
-/// fetched by its node.
+/// The interval of a census in an open network. There, holders differ all the time, and nearly
+/// every missing replica is fetched by its node.
 fn census_interval(config: &Config) -> Duration {
     config.repair_interval.saturating_mul(12)
 }
 
-/// No record that is stored now is due later than this. A later due time was written while the clock was ahead.
+/// No record that is stored now is due later than this. A later due time was written while the
+/// clock was ahead.
 pub(crate) fn max_due_time(config: &Config, now: UnixTime) -> UnixTime {
     now + config.republish_interval.max(RENEWED_LIFETIME)
 }

@@ -1,4 +1,5 @@
-//! Requests in flight: what was asked of which peer, how long the response may take, and how a request ends.
+//! Requests in flight: what was asked of which peer, how long the response may take, and how a
+//! request ends.
 
 mod percentile;
 mod timeouts;
@@ -12,26 +13,29 @@ use crate::slab::{Handle, Slab};
 use crate::summary::is_shared_set;
 use crate::{Address, Contact, Duration, Instant, NodeId, QueryError};
 
-/// The uplink of this node has stalled if the transport reports no progress of a waiting request for this time.
-/// Bytes of a response extend its deadlines by this time at most.
+/// The uplink of this node has stalled if the transport reports no progress of a waiting request
+/// for this time. Bytes of a response extend its deadlines by this time at most.
 pub(crate) const UPLINK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Replaces [`UPLINK_TIMEOUT`] for the response to a large read: a chunk at 1 kB/s, as from a holder with a rate limit and
-/// many readers. Another holder is asked much sooner.
+/// Replaces [`UPLINK_TIMEOUT`] for the response to a large read: a chunk at 1 kB/s, as from a
+/// holder with a rate limit and many readers. Another holder is asked much sooner.
 pub(crate) const LARGE_READ_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A node answers an OFFER within this time, with [`Verdict::Wanted`](crate::Verdict) for the values that it could not
-/// fetch. A holder sends two chunks to four nodes in this time at 1 Mbit/s.
+/// A node answers an OFFER within this time, with [`Verdict::Wanted`](crate::Verdict) for the
+/// values that it could not fetch. A holder sends two chunks to four nodes in this time at 1
+/// Mbit/s.
 pub(crate) const OFFER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// PINGs in flight to unknown peers, which might enter the table. Peers beyond the share of their address group are not
-/// pinged this time.
+/// PINGs in flight to unknown peers, which might enter the table. Peers beyond the share of their
+/// address group are not pinged this time.
 const MAX_PROBES: usize = 32;
 
-/// Requests to one contact that end or are abandoned with its PING; those beyond reach their own deadlines.
+/// Requests to one contact that end or are abandoned with its PING; those beyond reach their own
+/// deadlines.
 const MAX_ENDED_AT_ONCE: usize = 16;
 
-/// Abandoned requests in flight. Further ones are cancelled, and their peers do not count as failed.
+/// Abandoned requests in flight. Further ones are cancelled, and their peers do not count as
+/// failed.
 const MAX_ABANDONED: usize = 128;
 
 /// The requests in flight.
@@ -44,7 +48,8 @@ impl<A: Address> Requests<A> {
         probes.map(|probe| &probe.contact)
     }
 
-    /// Whether a peer is being probed at this address. A PING to another address says nothing about this one.
+    /// Whether a peer is being probed at this address. A PING to another address says nothing about
+    /// this one.
     pub(crate) fn is_probed(&self, contact: &Contact<A>) -> bool {
         self.probed().any(|probed| probed == contact)
     }
@@ -69,8 +74,9 @@ impl<A: Address> Requests<A> {
         handles.take(MAX_ENDED_AT_ONCE).collect()
     }
 
-    /// Records are moving to or from a peer. Other records wait for the same link, disk or rate limit, so their wait is
-    /// not a silence of the peer, for up to their [`progress_limit`](PendingRequest::progress_limit).
+    /// Records are moving to or from a peer. Other records wait for the same link, disk or rate
+    /// limit, so their wait is not a silence of the peer, for up to their
+    /// [`progress_limit`](PendingRequest::progress_limit).
     pub(crate) fn on_transfer_progress(
         &mut self,
         peer: NodeId,
@@ -107,7 +113,8 @@ pub(crate) struct PendingRequest<A> {
     pub(crate) kind: RequestKind,
     /// When the core output it.
     pub(crate) created: Instant,
-    /// When it was sent: `created`, or when the peer's host acknowledged it if it had to wait for the uplink.
+    /// When it was sent: `created`, or when the peer's host acknowledged it if it had to wait for
+    /// the uplink.
     pub(crate) sent: Instant,
     /// When the latest bytes of the request or of its response got through.
     pub(crate) last_progress: Instant,
@@ -117,8 +124,8 @@ pub(crate) struct PendingRequest<A> {
     /// Whether it belongs to a [`Read::Large`](crate::raw::Read::Large).
     pub(crate) is_large_read: bool,
     pub(crate) state: RequestState,
-    /// The peer switched to client mode after this was sent: its response counts, but does not add it to the routing
-    /// table.
+    /// The peer switched to client mode after this was sent: its response counts, but does not add
+    /// it to the routing table.
     pub(crate) is_to_client: bool,
 }
 
@@ -129,8 +136,8 @@ pub(crate) enum RequestState {
     Waiting,
     /// The response is late, and the query has asked another peer as well.
     Hedged,
-    /// The query has ended or continues without the response. One that still comes is used, and shows that the peer is
-    /// alive.
+    /// The query has ended or continues without the response. One that still comes is used, and
+    /// shows that the peer is alive.
     Abandoned,
 }
 
@@ -223,7 +230,8 @@ impl<A> PendingRequest<A> {
         self.query.is_none()
     }
 
-    /// Whether the response is late, so that another peer is asked as well. Always false for a PING.
+    /// Whether the response is late, so that another peer is asked as well. Always false for a
+    /// PING.
     pub(crate) fn is_hedged(&self) -> bool {
         self.state == RequestState::Hedged && self.kind != RequestKind::Ping
     }
@@ -243,7 +251,8 @@ pub(crate) enum RequestKind {
         entries: usize,
         fetches: bool,
     },
-    /// `is_shared`: whether it covers only the shared set, which also a node that stores nothing compares.
+    /// `is_shared`: whether it covers only the shared set, which also a node that stores nothing
+    /// compares.
     Compare {
         parts: usize,
         is_shared: bool,
@@ -302,8 +311,8 @@ impl RequestKind {
         )
     }
 
-    /// Whether the response time shows how fast the peer transfers records. That of an OFFER depends on the peers that
-    /// it fetches from.
+    /// Whether the response time shows how fast the peer transfers records. That of an OFFER
+    /// depends on the peers that it fetches from.
     pub(crate) const fn is_transfer(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,5 @@
-//! A small deterministic generator for jitter and refresh targets. Nothing that must be secret comes from here.
+//! A small deterministic generator for jitter and refresh targets. Nothing that must be secret
+//! comes from here.
 
 use crate::raw::Prefix;
 use crate::{Distance, Duration, Key};
@@ -20,7 +21,8 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A random distance whose first set bit is `index`: a key of that bucket, relative to the local id.
+    /// A random distance whose first set bit is `index`: a key of that bucket, relative to the
+    /// local id.
     pub(crate) fn distance_in_bucket(&mut self, index: u32) -> Distance {
         let mut limbs = [
             self.next_u64(),
@@ -58,7 +60,8 @@ impl Rng {
         }
     }
 
-    /// The duration, shortened at random by up to an eighth, so that timers armed together do not fire together.
+    /// The duration, shortened at random by up to an eighth, so that timers armed together do not
+    /// fire together.
     pub(crate) fn with_jitter(&mut self, duration: Duration) -> Duration {
         let eighth = u64::try_from(duration.as_micros() / 8).unwrap_or(u64::MAX);
         match eighth {

@@ -1,16 +1,18 @@
-//! Shares of address groups in a limited resource: space in a store, the providers of a key, connections, permits.
+//! Shares of address groups in a limited resource: space in a store, the providers of a key,
+//! connections, permits.
 
 use alloc::collections::BTreeMap;
 use core::array;
 
 use crate::raw::Source;
 
-/// What each address group (IPv4 /24, IPv6 /48) holds of a resource that is never taken back, and how much more it may
-/// get.
+/// What each address group (IPv4 /24, IPv6 /48) holds of a resource that is never taken back, and
+/// how much more it may get.
 ///
-/// A group gets more while it stays within `capacity × (free / capacity)²` (dynamic thresholds, Choudhury and Hahne
-/// 1998). So one group gets 38 % at most, and n groups leave about 1/n free, in whatever order they come. The groups of
-/// one IPv6 /32 get half at most. [`Source::UNKNOWN`] has no share, and may use all that is free.
+/// A group gets more while it stays within `capacity × (free / capacity)²` (dynamic thresholds,
+/// Choudhury and Hahne 1998). So one group gets 38 % at most, and n groups leave about 1/n free, in
+/// whatever order they come. The groups of one IPv6 /32 get half at most. [`Source::UNKNOWN`] has
+/// no share, and may use all that is free.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Shares {
     total: u64,
@@ -43,11 +45,13 @@ impl Shares {
             && (self.held_by(source) == 0 || self.is_within_threshold(source, amount, capacity))
     }
 
-    /// Whether a group may renew a record of `amount`, which the caller has subtracted from its `previous` group. A group
-    /// that stays within an equal share always may, however full the resource is.
+    /// Whether a group may renew a record of `amount`, which the caller has subtracted from its
+    /// `previous` group. A group that stays within an equal share always may, however full the
+    /// resource is.
     ///
-    /// For the record of another group, the equal share leaves space for one more group. Otherwise two groups could fill the
-    /// resource for ever: one stores its first record again and again, and the other takes it over.
+    /// For the record of another group, the equal share leaves space for one more group. Otherwise
+    /// two groups could fill the resource for ever: one stores its first record again and again,
+    /// and the other takes it over.
     #[must_use]
     pub fn admits_renewal(
         &self,
@@ -118,12 +122,13 @@ impl Shares {
     }
 }
 
-/// The member to evict from a full list, such as that of connections. `all` has its members and the new member, each with
-/// its sender and a rank, such as its idle time. Within the group with the most members, and among groups with equally
-/// many, the greatest rank is evicted.
+/// The member to evict from a full list, such as that of connections. `all` has its members and the
+/// new member, each with its sender and a rank, such as its idle time. Within the group with the
+/// most members, and among groups with equally many, the greatest rank is evicted.
 ///
-/// Groups are compared from wide to narrow: IPv4 /16, /24 and /32, IPv6 /32, /48, /56 and /64. So an attacker with a
-/// whole prefix has the share of one group. Members without a sender count only if they are more than half of all.
+/// Groups are compared from wide to narrow: IPv4 /16, /24 and /32, IPv6 /32, /48, /56 and /64. So
+/// an attacker with a whole prefix has the share of one group. Members without a sender count only
+/// if they are more than half of all.
 pub fn eviction_victim<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clone) -> Option<T> {
     let mut total = 0;
     let mut counts = BTreeMap::<u64, u64>::new();
@@ -148,12 +153,12 @@ pub fn eviction_victim<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Cl
         .map(|(member, _)| member)
 }
 
-/// Whether a sender gets one of `capacity` permits, for work that cannot be interrupted. `held` has the sender of each
-/// permit in use.
+/// Whether a sender gets one of `capacity` permits, for work that cannot be interrupted. `held` has
+/// the sender of each permit in use.
 ///
-/// A sender may hold as many as are free, and its widest address group twice as many (dynamic thresholds, Choudhury and
-/// Hahne 1998). The last quarter is for groups that hold none. So one sender gets half at most, and using up all
-/// permits takes more than `capacity / 4` groups.
+/// A sender may hold as many as are free, and its widest address group twice as many (dynamic
+/// thresholds, Choudhury and Hahne 1998). The last quarter is for groups that hold none. So one
+/// sender gets half at most, and using up all permits takes more than `capacity / 4` groups.
 pub fn is_within_share(
     held: impl Iterator<Item = Source>,
     newcomer: Source,

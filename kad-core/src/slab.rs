@@ -5,7 +5,8 @@
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut};
 
-/// Values at stable indexes. Indexes are reused, but a late response never finds the value of a later request.
+/// Values at stable indexes. Indexes are reused, but a late response never finds the value of a
+/// later request.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
     /// Each value with its generation.
@@ -53,7 +54,8 @@ impl<T> Slab<T> {
         self.next_generation = generation.wrapping_add(1);
         let index = self.free.pop().unwrap_or_else(|| {
             if self.entries.len() == self.entries.capacity() {
-                // A Vec begins with four entries. Most nodes have one query, which takes some hundred bytes.
+                // A Vec begins with four entries. Most nodes have one query, which takes some
+                // hundred bytes.
                 self.entries.reserve_exact((self.entries.len() / 2).max(1));
             }
             self.entries.push(None);

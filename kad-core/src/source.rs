@@ -8,8 +8,8 @@ use crate::{Address, Contact, NodeId};
 /// Marks a sender without wider groups: that of a node id or of a private address.
 const UNGROUPED: u64 = 1 << 63;
 
-/// The sender of a record, as a number that all nodes of one address group share. A store limits the share of each.
-/// Two senders may have the same number by chance.
+/// The sender of a record, as a number that all nodes of one address group share. A store limits
+/// the share of each. Two senders may have the same number by chance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Source(u64);
 
@@ -29,8 +29,9 @@ impl Source {
         self.0
     }
 
-    /// A peer as a sender: the /24 or /48 of its address ([`AddressGroups::narrow`](crate::raw::AddressGroups)), as ids cost
-    /// nothing. Where addresses have no groups, as on loopback and in private networks, each peer has its own.
+    /// A peer as a sender: the /24 or /48 of its address
+    /// ([`AddressGroups::narrow`](crate::raw::AddressGroups)), as ids cost nothing. Where addresses
+    /// have no groups, as on loopback and in private networks, each peer has its own.
     #[must_use]
     pub fn of<A: Address>(peer: &Contact<A>) -> Self {
         match peer.address.groups() {

@@ -19,8 +19,9 @@ pub struct Stats {
     pub isolated: bool,
     /// Estimated size of the network now.
     pub network_size: Option<NetworkSize>,
-    /// Median difference in seconds between the wall clocks of recently pinged contacts and that of this node; negative
-    /// if theirs are behind, `None` with too few samples. For information only, as peers may lie.
+    /// Median difference in seconds between the wall clocks of recently pinged contacts and that of
+    /// this node; negative if theirs are behind, `None` with too few samples. For information only,
+    /// as peers may lie.
     pub clock_offset: Option<i64>,
     /// Requests sent.
     pub requests_sent: u64,
@@ -34,7 +35,8 @@ pub struct Stats {
     pub hedges: u64,
     /// Contacts from peers that were not asked because of dial limits.
     pub dials_limited: u64,
-    /// Writes and reads that asked more than the k closest nodes, as these looked like a Sybil cluster.
+    /// Writes and reads that asked more than the k closest nodes, as these looked like a Sybil
+    /// cluster.
     pub sybil_defences: u64,
     /// Requests of peers.
     pub requests_received: u64,
@@ -58,7 +60,8 @@ pub struct Stats {
     pub proximity_swaps: u64,
     /// Of these, contacts that were replaced to fill a gap in their bucket.
     pub gap_swaps: u64,
-    /// Own records that were republished one by one, as their closest nodes looked like a Sybil cluster.
+    /// Own records that were republished one by one, as their closest nodes looked like a Sybil
+    /// cluster.
     pub replications: u64,
     /// Regions of the key space in which own records were republished.
     pub regions_republished: u64,
@@ -92,9 +95,11 @@ pub struct Refused {
     pub forged: u64,
     /// Expired.
     pub expired: u64,
-    /// A lifetime longer than the network allows, or a tombstone with a shorter one than the longest.
+    /// A lifetime longer than the network allows, or a tombstone with a shorter one than the
+    /// longest.
     pub bad_lifetime: u64,
-    /// Issued more than [`MAX_CLOCK_SKEW`](crate::record::MAX_CLOCK_SKEW) ahead of this node's clock.
+    /// Issued more than [`MAX_CLOCK_SKEW`](crate::record::MAX_CLOCK_SKEW) ahead of this node's
+    /// clock.
     pub future: u64,
     /// Denied by the operator or the application.
     pub denied: u64,

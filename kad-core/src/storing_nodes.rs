@@ -1,8 +1,8 @@
 //! The storing nodes among one's own machines, including those that do not answer now.
 //!
-//! A routing table drops a machine seconds after it fails. If writes then wanted fewer replicas, the last machine of
-//! three would acknowledge a single copy. So a node counts until it has left, the operator names it as gone, another
-//! node answers at its address, or a week has passed.
+//! A routing table drops a machine seconds after it fails. If writes then wanted fewer replicas,
+//! the last machine of three would acknowledge a single copy. So a node counts until it has left,
+//! the operator names it as gone, another node answers at its address, or a week has passed.
 
 use alloc::vec::Vec;
 
@@ -11,8 +11,8 @@ use crate::{Address, Contact, Duration, NodeId, UnixTime};
 /// An unreachable node no longer counts after a week.
 pub const FORGET_AFTER: Duration = Duration::from_secs(7 * 86_400);
 
-/// Most storing nodes that are remembered; the one that answered longest ago is dropped first. Beyond k, their number
-/// has no effect.
+/// Most storing nodes that are remembered; the one that answered longest ago is dropped first.
+/// Beyond k, their number has no effect.
 pub const MAX_STORING_NODES: usize = 2 * crate::raw::MAX_CLOSER;
 
 /// One of the operator's own machines that stores records for others.
@@ -57,8 +57,8 @@ impl<A: Address> StoringNodes<A> {
         self.reported = Some((count, peer));
     }
 
-    /// A peer has answered. `is_storing` says whether its response shows that it stores records. Returns whether the
-    /// list of contacts has changed.
+    /// A peer has answered. `is_storing` says whether its response shows that it stores records.
+    /// Returns whether the list of contacts has changed.
     pub(crate) fn on_response(
         &mut self,
         from: &Contact<A>,
@@ -98,7 +98,8 @@ impl<A: Address> StoringNodes<A> {
         self.remove(|node| node.contact.id == id)
     }
 
-    /// Removes the nodes that have not answered for [`FORGET_AFTER`], and returns whether there were any.
+    /// Removes the nodes that have not answered for [`FORGET_AFTER`], and returns whether there
+    /// were any.
     pub(crate) fn expire(&mut self, now: UnixTime) -> bool {
         self.remove(|node| node.last_seen + FORGET_AFTER <= now)
     }

@@ -1,23 +1,26 @@
-//! Comparison of two stores by prefixes of the key space (range-based set reconciliation, Meyer 2023).
+//! Comparison of two stores by prefixes of the key space (range-based set reconciliation, Meyer
+//! 2023).
 //!
-//! A [`Prefix`] covers all keys that begin with some bits. Two nodes compare a [`Fingerprint`] of what each holds
-//! there. Equal fingerprints mean equal records, at a cost of 36 bytes however many there are. Where fingerprints
-//! differ, the prefix is split into sixteen longer ones, down to prefixes with so few records that their marks are
-//! listed.
+//! A [`Prefix`] covers all keys that begin with some bits. Two nodes compare a [`Fingerprint`] of
+//! what each holds there. Equal fingerprints mean equal records, at a cost of 36 bytes however many
+//! there are. Where fingerprints differ, the prefix is split into sixteen longer ones, down to
+//! prefixes with so few records that their marks are listed.
 //!
 //! A *mark* names one version of one record: the first 96 bits of the hash of its bytes
-//! ([`RawRecord::mark`](crate::raw::RawRecord::mark)). Immutable records that differ in their expiry alone have the same
-//! mark.
+//! ([`RawRecord::mark`](crate::raw::RawRecord::mark)). Immutable records that differ in their
+//! expiry alone have the same mark.
 //!
-//! In an index and in a list, the last of the 96 bits is replaced by the *expiring* bit ([`listed_mark`]): 1 for an
-//! immutable value that has at most [`EXPIRING_LIFETIME`] left, otherwise 0. So a replica that has missed its renewal
-//! differs from the other replicas before it expires. Expired records are not listed.
+//! In an index and in a list, the last of the 96 bits is replaced by the *expiring* bit
+//! ([`listed_mark`]): 1 for an immutable value that has at most [`EXPIRING_LIFETIME`] left,
+//! otherwise 0. So a replica that has missed its renewal differs from the other replicas before it
+//! expires. Expired records are not listed.
 //!
 //! # The fingerprint of a set of records
 //!
-//! It is the root of a Merkle tree whose shape depends on the records alone, not on the order in which they came. The
-//! [`Position`] of a record is a string of 160 bits: the first 64 bits of its key, then its mark. `H` is the hash of
-//! [`Domain::Fingerprint`], and `count` the number of records as 4 bytes; all numbers are big-endian.
+//! It is the root of a Merkle tree whose shape depends on the records alone, not on the order in
+//! which they came. The [`Position`] of a record is a string of 160 bits: the first 64 bits of its
+//! key, then its mark. `H` is the hash of [`Domain::Fingerprint`], and `count` the number of
+//! records as 4 bytes; all numbers are big-endian.
 //!
 //! ```text
 //! 0 or 1 records   the mark, if there is one, and zeros up to 32 bytes
@@ -28,10 +31,11 @@
 //!
 //! # What an attacker can do
 //!
-//! To hide a record of another publisher from a node that lacks it, an attacker needs two different sets with one
-//! fingerprint (2^128 hashes), or a record with the same mark (2^95 hashes for a given record, some 2^75 for any one of
-//! a million). Two records of the attacker's own with one mark take 2^48 hashes and hide only each other. Marks of 64
-//! bits would not do: a few graphics cards find one of a million in days.
+//! To hide a record of another publisher from a node that lacks it, an attacker needs two different
+//! sets with one fingerprint (2^128 hashes), or a record with the same mark (2^95 hashes for a
+//! given record, some 2^75 for any one of a million). Two records of the attacker's own with one
+//! mark take 2^48 hashes and hide only each other. Marks of 64 bits would not do: a few graphics
+//! cards find one of a million in days.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -46,17 +50,19 @@ pub const PART_BITS: u8 = 4;
 /// Parts into which a prefix is split.
 pub const PARTS: usize = 1 << PART_BITS;
 
-/// The longest prefix in bits. Records under keys with the same 64 bits are compared together; mostly they have one
-/// key.
+/// The longest prefix in bits. Records under keys with the same 64 bits are compared together;
+/// mostly they have one key.
 pub const MAX_PREFIX_BITS: u8 = 64;
 
 /// The most prefixes in one COMPARE: more than a node is responsible for.
 pub const MAX_COMPARED: usize = 64;
 
-/// The marks of up to 64 records are listed: 768 bytes, where sixteen fingerprints take 528 and a further request.
+/// The marks of up to 64 records are listed: 768 bytes, where sixteen fingerprints take 528 and a
+/// further request.
 pub const LISTED: usize = 64;
 
-/// The most marks listed for one prefix: twice the providers that a store keeps for one key by default.
+/// The most marks listed for one prefix: twice the providers that a store keeps for one key by
+/// default.
 pub const MAX_LISTED: usize = 512;
 
 /// The most marks in one response, 24 KiB; further parts are answered with their fingerprints.
@@ -65,11 +71,12 @@ pub const MAX_MARKS: usize = 2048;
 /// Records whose marks are hashed at once in a [`Fingerprint`]; a larger set is split in two.
 pub const LEAF: usize = 32;
 
-/// The lifetime with which the chunks of a file are uploaded: 1 h. They are extended once the file is complete, so a put
-/// that fails gives its space back after this time.
+/// The lifetime with which the chunks of a file are uploaded: 1 h. They are extended once the file
+/// is complete, so a put that fails gives its space back after this time.
 pub const UPLOAD_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// An immutable value is *expiring* if it has at most 70 min left: [`UPLOAD_LIFETIME`] and the tolerated clock skew.
+/// An immutable value is *expiring* if it has at most 70 min left: [`UPLOAD_LIFETIME`] and the
+/// tolerated clock skew.
 pub const EXPIRING_LIFETIME: Duration =
     UPLOAD_LIFETIME.saturating_add(crate::record::MAX_CLOCK_SKEW);
 
@@ -92,8 +99,8 @@ pub const fn is_same_record(a: u128, b: u128) -> bool {
     listed_mark(a, false) == listed_mark(b, false)
 }
 
-/// Whether a node that lists `held` gains nothing by fetching `wanted`: the record is the same, and `held` is lasting or
-/// `wanted` is expiring.
+/// Whether a node that lists `held` gains nothing by fetching `wanted`: the record is the same, and
+/// `held` is lasting or `wanted` is expiring.
 #[must_use]
 pub const fn covers(held: u128, wanted: u128) -> bool {
     is_same_record(held, wanted) && (held & EXPIRING == 0 || wanted & EXPIRING != 0)
@@ -121,7 +128,8 @@ impl Prefix {
     /// All keys.
     pub const ALL: Self = Self { bits: 0, length: 0 };
 
-    /// The keys that have the first `length` bits in common with `bits`. `length` is capped at [`MAX_PREFIX_BITS`].
+    /// The keys that have the first `length` bits in common with `bits`. `length` is capped at
+    /// [`MAX_PREFIX_BITS`].
     #[must_use]
     pub const fn new(bits: u64, length: u8) -> Self {
         let length = if length > MAX_PREFIX_BITS {
@@ -207,7 +215,8 @@ impl Prefix {
     }
 }
 
-/// The records under a prefix with the same number of replicas, on which the responsible nodes depend.
+/// The records under a prefix with the same number of replicas, on which the responsible nodes
+/// depend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Segment {
     /// How many nodes hold the records.
@@ -254,7 +263,8 @@ pub(crate) fn is_shared_set(parts: &[(Segment, Fingerprint)]) -> bool {
         .all(|(segment, _)| segment.replicas == ReplicaClass::Shared)
 }
 
-/// The position of a record in the tree of a [`Fingerprint`]: the first 64 bits of its key, then its mark.
+/// The position of a record in the tree of a [`Fingerprint`]: the first 64 bits of its key, then
+/// its mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position([u64; 3]);
 
@@ -287,7 +297,8 @@ impl Position {
         self.0[(bit / 64) as usize] >> (63 - bit % 64) & 1 == 1
     }
 
-    /// How many bits, from the top, two positions have in common; [`BITS`](Self::BITS) if they are equal.
+    /// How many bits, from the top, two positions have in common; [`BITS`](Self::BITS) if they are
+    /// equal.
     #[must_use]
     pub const fn common_bits(self, other: Self) -> u8 {
         let mut limb = 0;
@@ -312,8 +323,8 @@ pub struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// The fingerprint of records in any order, each given by the first 64 bits of its key and its mark. It takes
-    /// linear time; an index that keeps the hashes of its nodes is faster.
+    /// The fingerprint of records in any order, each given by the first 64 bits of its key and its
+    /// mark. It takes linear time; an index that keeps the hashes of its nodes is faster.
     #[must_use]
     pub fn of(records: impl IntoIterator<Item = (u64, u128)>) -> Self {
         let positions = records
@@ -359,8 +370,8 @@ impl Fingerprint {
         Self { count, hash }
     }
 
-    /// The fingerprint of more than [`LEAF`] records, from those of the records with a 0 and with a 1 at the first bit
-    /// in which they differ.
+    /// The fingerprint of more than [`LEAF`] records, from those of the records with a 0 and with a
+    /// 1 at the first bit in which they differ.
     #[must_use]
     pub fn inner(zeros: Self, ones: Self) -> Self {
         let count = zeros.count.saturating_add(ones.count);
@@ -377,7 +388,8 @@ impl Fingerprint {
 pub enum Difference {
     /// Both hold the same records.
     Same,
-    /// It holds too many records to list them: their fingerprints in each of the sixteen [`parts`](Prefix::parts).
+    /// It holds too many records to list them: their fingerprints in each of the sixteen
+    /// [`parts`](Prefix::parts).
     Parts(Box<[Fingerprint; PARTS]>),
     /// It holds the records with these marks, ascending, at most [`MAX_LISTED`].
     Listed(Vec<u128>),
@@ -465,8 +477,8 @@ mod tests {
         }
     }
 
-    /// Wagner's attack on sums needs sets whose marks add up to the same number. Here those are given: a node lacks the
-    /// record with mark 5, and has one of the attacker's in its place.
+    /// Wagner's attack on sums needs sets whose marks add up to the same number. Here those are
+    /// given: a node lacks the record with mark 5, and has one of the attacker's in its place.
     #[test]
     fn sets_whose_marks_have_the_same_sum_have_different_fingerprints() {
         let of = |marks: [u128; 3]| Fingerprint::of(marks.map(|mark| (7, mark << 32)));

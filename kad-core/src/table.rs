@@ -1,14 +1,17 @@
-//! The routing table: many contacts near this node's id, few far away (Kademlia paper, sections 2.2 and 2.4).
+//! The routing table: many contacts near this node's id, few far away (Kademlia paper, sections 2.2
+//! and 2.4).
 //!
-//! Bucket `i` holds contacts whose ids share exactly `i` leading bits with the local one, so bucket 0 is the far half
-//! of the key space. All contacts are in one array, bucket after bucket from far to near, and within a bucket the least
-//! recently seen first. Replacements are in a second array of the same order.
+//! Bucket `i` holds contacts whose ids share exactly `i` leading bits with the local one, so bucket
+//! 0 is the far half of the key space. All contacts are in one array, bucket after bucket from far
+//! to near, and within a bucket the least recently seen first. Replacements are in a second array
+//! of the same order.
 //!
-//! A contact enters only after it has answered this node ([`RoutingTable::on_response`]). A full bucket keeps its live
-//! contacts, because nodes with a long uptime tend to stay online (paper, figure 1), and because an attacker could
-//! otherwise replace them. There are three exceptions: the contacts closest to this node's id always enter
-//! (`table/neighbourhood.rs`), and a share of a far bucket is open to contacts from a part of the key space that the
-//! bucket lacks (`table/gap_filling.rs`) and to faster ones (`table/proximity.rs`).
+//! A contact enters only after it has answered this node ([`RoutingTable::on_response`]). A full
+//! bucket keeps its live contacts, because nodes with a long uptime tend to stay online (paper,
+//! figure 1), and because an attacker could otherwise replace them. There are three exceptions: the
+//! contacts closest to this node's id always enter (`table/neighbourhood.rs`), and a share of a far
+//! bucket is open to contacts from a part of the key space that the bucket lacks
+//! (`table/gap_filling.rs`) and to faster ones (`table/proximity.rs`).
 
 mod buckets;
 mod closest;
@@ -34,7 +37,8 @@ pub struct RoutingTable<A> {
     config: TableConfig,
     /// The contacts.
     live: Buckets<A>,
-    /// The replacement caches: contacts that answered when their bucket was full, least recently seen first.
+    /// The replacement caches: contacts that answered when their bucket was full, least recently
+    /// seen first.
     replacements: Buckets<A>,
 }
 
@@ -55,7 +59,8 @@ pub enum InsertResult<A> {
     },
     /// Its bucket is full. It is a replacement now.
     Waiting {
-        /// The contact of the bucket that was idle for longest: PING it, unless it has answered lately.
+        /// The contact of the bucket that was idle for longest: PING it, unless it has answered
+        /// lately.
         probe: Option<Contact<A>>,
     },
     /// It may not enter.
@@ -164,8 +169,8 @@ impl<A: Address> RoutingTable<A> {
         self.live.closest_bucket()
     }
 
-    /// Whether to PING a peer that sent a request: it is not known at this address and would enter the table or become
-    /// a replacement.
+    /// Whether to PING a peer that sent a request: it is not known at this address and would enter
+    /// the table or become a replacement.
     #[must_use]
     pub fn would_accept(&self, contact: &Contact<A>) -> bool {
         let Some(index) = self.index(contact.id) else {
@@ -183,8 +188,8 @@ impl<A: Address> RoutingTable<A> {
         fits && self.is_within_group_limits(index, contact)
     }
 
-    /// A contact has answered at this address, which replaces the known one unless the limit of its address group is
-    /// reached.
+    /// A contact has answered at this address, which replaces the known one unless the limit of its
+    /// address group is reached.
     pub fn on_response(
         &mut self,
         now: Instant,
@@ -196,7 +201,8 @@ impl<A: Address> RoutingTable<A> {
         };
         let bucket = self.live.bucket(index);
         let position = self.live.position(index, contact.id);
-        // A new address is checked too. Otherwise contacts could enter from many groups and then move to one.
+        // A new address is checked too. Otherwise contacts could enter from many groups and then
+        // move to one.
         if position.is_none_or(|position| bucket[position].contact.address != contact.address)
             && !self.is_within_group_limits(index, contact)
         {
@@ -240,9 +246,9 @@ impl<A: Address> RoutingTable<A> {
         InsertResult::Waiting { probe }
     }
 
-    /// A request to a contact has failed. The contact is removed after the configured number of consecutive failures. A
-    /// failure at another address than the known one does not count: that address is wrong or out of date.
-    /// `min_last_seen` is as in [`remove`](Self::remove).
+    /// A request to a contact has failed. The contact is removed after the configured number of
+    /// consecutive failures. A failure at another address than the known one does not count: that
+    /// address is wrong or out of date. `min_last_seen` is as in [`remove`](Self::remove).
     pub fn on_failure(&mut self, min_last_seen: Instant, contact: &Contact<A>) -> RemoveResult<A> {
         let id = contact.id;
         let Some(index) = self.index(id) else {
@@ -267,9 +273,9 @@ impl<A: Address> RoutingTable<A> {
         }
     }
 
-    /// Removes a contact at once: it has left or is in client mode. A replacement that has answered since
-    /// `min_last_seen` enters instead: the closest if it is a neighbour now, else the latest seen. Older ones have to
-    /// answer first: see [`next_replacement`](Self::next_replacement).
+    /// Removes a contact at once: it has left or is in client mode. A replacement that has answered
+    /// since `min_last_seen` enters instead: the closest if it is a neighbour now, else the latest
+    /// seen. Older ones have to answer first: see [`next_replacement`](Self::next_replacement).
     pub fn remove(&mut self, min_last_seen: Instant, id: NodeId) -> RemoveResult<A> {
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
@@ -300,8 +306,8 @@ impl<A: Address> RoutingTable<A> {
         )
     }
 
-    /// The best replacement for a bucket, among those that have answered since `min_last_seen` and may still enter: the
-    /// limits of their address groups may be reached by now.
+    /// The best replacement for a bucket, among those that have answered since `min_last_seen` and
+    /// may still enter: the limits of their address groups may be reached by now.
     fn best_replacement(&self, index: u32, min_last_seen: Instant) -> Option<&TableEntry<A>> {
         let cache = self.replacements.bucket(index);
         let eligible = || {
@@ -324,8 +330,8 @@ impl<A: Address> RoutingTable<A> {
         InsertResult::Added
     }
 
-    /// Replaces a contact by another one that has just answered. The former is likely alive, so it becomes a
-    /// replacement.
+    /// Replaces a contact by another one that has just answered. The former is likely alive, so it
+    /// becomes a replacement.
     fn replace(
         &mut self,
         index: u32,

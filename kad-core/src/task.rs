@@ -1,7 +1,8 @@
 //! The interface between the state machine and each kind of query.
 //!
-//! A task sends nothing itself. The state machine calls [`QueryTask::next`] until that returns [`QueryAction::Wait`] or
-//! [`QueryAction::Finish`], carries out each action, and reports the results.
+//! A task sends nothing itself. The state machine calls [`QueryTask::next`] until that returns
+//! [`QueryAction::Wait`] or [`QueryAction::Finish`], carries out each action, and reports the
+//! results.
 
 use alloc::vec::Vec;
 
@@ -29,8 +30,8 @@ pub(crate) trait QueryTask<A: Address> {
         LookupUpdate::from_nodes(response)
     }
 
-    /// A request has failed. Returns whether the peer failed to store a record, which excludes it from the results of
-    /// the lookup even if it answered before.
+    /// A request has failed. Returns whether the peer failed to store a record, which excludes it
+    /// from the results of the lookup even if it answered before.
     fn on_failure(&mut self, _id: NodeId) -> bool {
         false
     }
@@ -38,7 +39,8 @@ pub(crate) trait QueryTask<A: Address> {
     /// The response of a peer is late, but the query still waits for it.
     fn on_late(&mut self, _: NodeId) {}
 
-    /// The query continues without a response, which is still used if it comes. Returns the same as `on_failure`.
+    /// The query continues without a response, which is still used if it comes. Returns the same as
+    /// `on_failure`.
     fn on_abandoned(&mut self, id: NodeId) -> bool {
         self.on_failure(id)
     }
@@ -73,15 +75,18 @@ pub(crate) enum QueryAction<A> {
     PutOwn {
         entries: Vec<StoreEntry>,
         when: NextRepublish,
-        /// Whether this write pins the records. A later write changes only records that are still pinned.
+        /// Whether this write pins the records. A later write changes only records that are still
+        /// pinned.
         is_first: bool,
     },
-    /// Write the expiries of republished values to the local store, with the time of the next republishing.
+    /// Write the expiries of republished values to the local store, with the time of the next
+    /// republishing.
     Reschedule {
         values: Vec<(Key, UnixTime)>,
         when: NextRepublish,
     },
-    /// Write records of other nodes to the local store. They count towards the share of the peer `from`.
+    /// Write records of other nodes to the local store. They count towards the share of the peer
+    /// `from`.
     PutOthers {
         entries: Vec<StoreEntry>,
         from: Option<Contact<A>>,
@@ -90,7 +95,8 @@ pub(crate) enum QueryAction<A> {
     AnnounceJoined,
     /// Start the lookup of the next bucket that is not full; end the query if there is none.
     NextBucket,
-    /// Start the lookup of a random key in the current part of the result radius, for the Sybil defence.
+    /// Start the lookup of a random key in the current part of the result radius, for the Sybil
+    /// defence.
     ProbePart(SybilDefence),
     /// Start the lookup of the region of this key.
     FindRegion(Key),
@@ -116,7 +122,8 @@ impl<A: Address> QueryAction<A> {
         )
     }
 
-    /// Continues the Sybil defence with the next part of the result radius, or ends the query after the last one.
+    /// Continues the Sybil defence with the next part of the result radius, or ends the query after
+    /// the last one.
     pub(crate) fn probe_next_part(defence: &mut SybilDefence) -> Self {
         if defence.next_part() {
             Self::ProbePart(*defence)
@@ -136,8 +143,8 @@ impl<A: Address> QueryAction<A> {
 pub(crate) enum NextRepublish {
     /// After the interval, or half of its lifetime.
     Normal,
-    /// A signed record that was not renewed: after half of its remaining lifetime, but no sooner than an eighth of the
-    /// interval.
+    /// A signed record that was not renewed: after half of its remaining lifetime, but no sooner
+    /// than an eighth of the interval.
     Expiring,
     /// All nodes refuse it permanently: after a part of the interval.
     Refused,

@@ -39,7 +39,8 @@ impl Instant {
         Self::ZERO + self.since(Self::ZERO + duration)
     }
 
-    /// The time `delay` later, and strictly later: a timer never fires at the instant at which it is set.
+    /// The time `delay` later, and strictly later: a timer never fires at the instant at which it
+    /// is set.
     pub(crate) fn after(self, delay: Duration) -> Self {
         self + delay.max(Duration::from_micros(1))
     }
@@ -56,7 +57,8 @@ impl Add<Duration> for Instant {
     }
 }
 
-/// A reading of the wall clock, in seconds since the Unix epoch. Used for expiries only, as wall clocks may jump.
+/// A reading of the wall clock, in seconds since the Unix epoch. Used for expiries only, as wall
+/// clocks may jump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct UnixTime(u64);
 
@@ -116,7 +118,8 @@ impl UnixTime {
 
 #[cfg(feature = "std")]
 impl Now {
-    /// Reads both clocks of the operating system, for drivers. `origin` is the same in all calls for one node.
+    /// Reads both clocks of the operating system, for drivers. `origin` is the same in all calls
+    /// for one node.
     #[must_use]
     pub fn system(origin: std::time::Instant) -> Self {
         Self {

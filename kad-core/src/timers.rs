@@ -1,7 +1,7 @@
 //! The deadlines of requests, of queries and of the maintenance: at most one for each.
 //!
-//! They can be moved and removed, or the deadlines of answered requests would wake the driver thousands of times a
-//! second.
+//! They can be moved and removed, or the deadlines of answered requests would wake the driver
+//! thousands of times a second.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 

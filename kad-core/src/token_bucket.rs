@@ -4,8 +4,8 @@ use crate::{Duration, Instant};
 
 /// Allows a burst, and after it a steady rate.
 ///
-/// It stores only the time at which it is full again (the generic cell rate algorithm, ITU-T I.371), so frequent calls
-/// lose nothing by rounding.
+/// It stores only the time at which it is full again (the generic cell rate algorithm, ITU-T
+/// I.371), so frequent calls lose nothing by rounding.
 #[derive(Debug, Clone)]
 pub struct TokenBucket {
     tokens: u64,
@@ -16,7 +16,8 @@ pub struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// A full bucket that holds `burst` tokens, and gains `tokens` in each `period`. A period of zero is no limit.
+    /// A full bucket that holds `burst` tokens, and gains `tokens` in each `period`. A period of
+    /// zero is no limit.
     #[must_use]
     pub fn new(burst: u64, tokens: u64, period: Duration) -> Self {
         Self {
@@ -75,7 +76,8 @@ mod tests {
     const MILLION: u64 = 1_000_000;
 
     proptest! {
-        /// The oracle looks at every window: what was granted in it is what came in that time, and one bucket.
+        /// The oracle looks at every window: what was granted in it is what came in that time, and
+        /// one bucket.
         #[test]
         fn no_window_has_more_than_its_time_and_one_bucket(
             asks in prop::collection::vec((0u64..400_000, 1u64..900), 1..80),

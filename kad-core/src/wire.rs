@@ -4,13 +4,14 @@
 //!   version:1  kind:1  flags:1  body…  extensions…
 //! ```
 //!
-//! `docs/protocol.md` specifies every byte for other implementations, with test vectors that the tests of this crate
-//! read. The body uses the standard configuration of bincode 2, which only this module depends on.
+//! `docs/protocol.md` specifies every byte for other implementations, with test vectors that the
+//! tests of this crate read. The body uses the standard configuration of bincode 2, which only this
+//! module depends on.
 //!
-//! The codec names each field that it writes, so that a change of the core's types cannot change the protocol by
-//! accident. Truncated or oversized frames, unknown mandatory flags and excessive element counts are refused with a
-//! specific error before anything is allocated. Decoding verifies every record (about 50 µs for a signature), so
-//! decode on the task that received the frame.
+//! The codec names each field that it writes, so that a change of the core's types cannot change
+//! the protocol by accident. Truncated or oversized frames, unknown mandatory flags and excessive
+//! element counts are refused with a specific error before anything is allocated. Decoding verifies
+//! every record (about 50 µs for a signature), so decode on the task that received the frame.
 
 mod address;
 pub mod body;
@@ -40,8 +41,9 @@ use self::records::Context;
 use crate::raw::{Request, Response};
 use crate::{Rules, UnixTime};
 
-/// Largest frame in bytes, header included: a record of maximum size, a full list of contacts, and the other fields.
-/// A transport refuses larger ones in both directions before it allocates memory for them.
+/// Largest frame in bytes, header included: a record of maximum size, a full list of contacts, and
+/// the other fields. A transport refuses larger ones in both directions before it allocates memory
+/// for them.
 pub const MAX_FRAME: usize = 272 * 1024;
 
 /// The protocol version in each frame.
@@ -67,7 +69,8 @@ const FLAG_CLIENT_MODE: u8 = 1;
 /// Flags that a receiver must know or else refuse the frame. It ignores the others.
 const FLAGS_MUST_UNDERSTAND: u8 = 0xf0;
 
-/// Number of the extension that requests the target's peer record in FIND_NODE and carries it in NODES.
+/// Number of the extension that requests the target's peer record in FIND_NODE and carries it in
+/// NODES.
 const EXTENSION_PEER_RECORD: u16 = 1;
 
 /// Number of the extension of any request that carries the external address of its sender.
@@ -79,8 +82,8 @@ const EXTENSION_SOFTWARE_VERSION: u16 = 3;
 /// The longest software version in bytes, which fits into a column of a table.
 const MAX_SOFTWARE_VERSION: usize = 32;
 
-/// Reads the software version of a peer; `None` unless it has 1 to 32 printable ASCII characters without spaces, as it
-/// is shown in terminals.
+/// Reads the software version of a peer; `None` unless it has 1 to 32 printable ASCII characters
+/// without spaces, as it is shown in terminals.
 #[must_use]
 pub fn parse_software_version(bytes: &[u8]) -> Option<&str> {
     let is_valid =
@@ -88,8 +91,8 @@ pub fn parse_software_version(bytes: &[u8]) -> Option<&str> {
     str::from_utf8(bytes).ok().filter(|_| is_valid)
 }
 
-/// Kinds of frames. The kind of a response is that of its request with the top bit set; OFFER is answered with STORED,
-/// and FORGET like SPACE.
+/// Kinds of frames. The kind of a response is that of its request with the top bit set; OFFER is
+/// answered with STORED, and FORGET like SPACE.
 mod kind {
     pub(super) const PING: u8 = 0x01;
     pub(super) const FIND_NODE: u8 = 0x02;
@@ -116,8 +119,8 @@ mod kind {
 pub struct IncomingRequest {
     /// Whether the sender is in client mode and must not enter routing tables.
     pub client_mode: bool,
-    /// The address at which the sender claims to be reachable, in place of the source address of its packets. It is
-    /// not verified, and may be out of scope.
+    /// The address at which the sender claims to be reachable, in place of the source address of
+    /// its packets. It is not verified, and may be out of scope.
     pub external_address: Option<SocketAddr>,
     /// The request. The records of a STORE are verified, each with its own result.
     pub request: Request,
@@ -146,14 +149,16 @@ impl Codec {
         }
     }
 
-    /// Adds this address to each request, as the one under which peers should list the sender. Default none.
+    /// Adds this address to each request, as the one under which peers should list the sender.
+    /// Default none.
     #[must_use]
     pub const fn with_external_address(mut self, address: Option<SocketAddr>) -> Self {
         self.external_address = address;
         self
     }
 
-    /// Adds this [software version](parse_software_version) to each PONG that has none. Default none.
+    /// Adds this [software version](parse_software_version) to each PONG that has none. Default
+    /// none.
     #[must_use]
     pub const fn with_software_version(mut self, version: &'static str) -> Self {
         self.software_version = Some(version);
@@ -175,7 +180,8 @@ impl Codec {
     /// Encodes a request. `now` determines the remaining lifetime of immutable records.
     ///
     /// # Errors
-    /// If the request exceeds the limits of the core, or a STORE entry is not a record; see [`EncodeError`].
+    /// If the request exceeds the limits of the core, or a STORE entry is not a record; see
+    /// [`EncodeError`].
     pub fn encode_request(
         &self,
         now: UnixTime,
@@ -204,7 +210,8 @@ impl Codec {
         frame.get(1).is_some_and(|kind| kind & kind::RESPONSE != 0)
     }
 
-    /// Whether a frame claims to be a STORE, whose records take long to verify. The frame may still be invalid.
+    /// Whether a frame claims to be a STORE, whose records take long to verify. The frame may still
+    /// be invalid.
     #[must_use]
     pub fn is_store(frame: &[u8]) -> bool {
         frame.get(1) == Some(&kind::STORE)
@@ -213,8 +220,8 @@ impl Codec {
     /// Decodes and verifies a request. Records share the memory of the frame.
     ///
     /// # Errors
-    /// If the frame is not a valid request; answer with [`DecodeError::rejection`]. An invalid record in a STORE
-    /// fails only its own entry.
+    /// If the frame is not a valid request; answer with [`DecodeError::rejection`]. An invalid
+    /// record in a STORE fails only its own entry.
     pub fn decode_request(
         &self,
         now: UnixTime,
@@ -263,7 +270,8 @@ impl Codec {
     /// Decodes and verifies the response to `request`. Records share the memory of the frame.
     ///
     /// # Errors
-    /// If the frame is malformed, does not answer the request, or has a record that is invalid or was not requested.
+    /// If the frame is malformed, does not answer the request, or has a record that is invalid or
+    /// was not requested.
     pub fn decode_response<A: EncodeAddress>(
         &self,
         now: UnixTime,

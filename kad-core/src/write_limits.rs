@@ -1,16 +1,18 @@
 //! A rate limit for new versions of each record.
 //!
-//! Each version costs a write and a flush, and an owner can sign any number of them. A token bucket for each record
-//! allows a burst of versions and then one per interval. Only versions that were stored count: another peer could
-//! otherwise use up the tokens of a record by sending known versions.
+//! Each version costs a write and a flush, and an owner can sign any number of them. A token bucket
+//! for each record allows a burst of versions and then one per interval. Only versions that were
+//! stored count: another peer could otherwise use up the tokens of a record by sending known
+//! versions.
 
 use alloc::collections::BTreeMap;
 
 use crate::raw::{Slot, TokenBucket};
 use crate::{Duration, Instant};
 
-/// Records whose buckets are not full: those written within the last seconds. Beyond, the one whose bucket is full
-/// first is dropped. To evade its limit, a writer has to write a thousand other records.
+/// Records whose buckets are not full: those written within the last seconds. Beyond, the one whose
+/// bucket is full first is dropped. To evade its limit, a writer has to write a thousand other
+/// records.
 const MAX_LIMITED_RECORDS: usize = 1024;
 
 /// The token buckets of records.
@@ -22,7 +24,8 @@ pub(crate) struct WriteLimits {
 }
 
 impl WriteLimits {
-    /// Allows `burst` versions of each record, and one more per `interval`. An interval of zero is no limit.
+    /// Allows `burst` versions of each record, and one more per `interval`. An interval of zero is
+    /// no limit.
     pub(crate) const fn new(burst: usize, interval: Duration) -> Self {
         Self {
             burst: burst as u64,
@@ -38,8 +41,9 @@ impl WriteLimits {
         available.try_into().unwrap_or(usize::MAX)
     }
 
-    /// Counts a stored version. Concurrent writes may exceed the limit; then the record waits for longer, by a second
-    /// burst at most, because another peer may have replayed its whole history to a node that held none of it.
+    /// Counts a stored version. Concurrent writes may exceed the limit; then the record waits for
+    /// longer, by a second burst at most, because another peer may have replayed its whole history
+    /// to a node that held none of it.
     pub(crate) fn record(&mut self, slot: Slot, now: Instant) {
         if self.interval == Duration::ZERO {
             return;

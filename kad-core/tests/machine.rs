@@ -1,4 +1,5 @@
-//! One machine under arbitrary inputs. [`driver`] has the inputs, and [`Checked`] checks the outputs.
+//! One machine under arbitrary inputs. [`driver`] has the inputs, and [`Checked`] checks the
+//! outputs.
 
 mod driver;
 
@@ -46,7 +47,8 @@ fn every_kind_of_message_is_generated() {
         run_and_record(&bytes(seed), &mut kinds);
     }
     assert_eq!((kinds.requests.len(), kinds.responses.len()), (9, 8));
-    // The machine sends an OFFER only after a complete lookup, so this shows that the runs get that far.
+    // The machine sends an OFFER only after a complete lookup, so this shows that the runs get that
+    // far.
     let offer = Request::Offer {
         entries: Vec::new(),
     };
@@ -100,7 +102,8 @@ fn the_clock_may_stand_at_the_end_of_time() {
     assert!(driven.machine.pending_requests().is_empty());
 }
 
-/// A machine that knows the contacts at the addresses 0 to `contacts`, half of them in each of two buckets.
+/// A machine that knows the contacts at the addresses 0 to `contacts`, half of them in each of two
+/// buckets.
 fn with_contacts(contacts: u32) -> Driven {
     let mut config = Config::default();
     config.table.bucket_size = 200;
@@ -209,8 +212,8 @@ fn contacts_that_cannot_be_asked_delay_no_others_and_are_retried() {
             .expect("the table is not empty");
         assert!(longest < refresh, "{longest:?}");
     }
-    // A request that does not leave this node says nothing about its recipient. All are asked once, and of those that
-    // are left some four times in an interval.
+    // A request that does not leave this node says nothing about its recipient. All are asked once,
+    // and of those that are left some four times in an interval.
     assert_eq!(driven.machine.machine().table().len(), 200);
     assert!((40 + 6 * 4 * 8..1000).contains(&asked), "{asked} PINGs");
 }
@@ -340,7 +343,8 @@ fn unknown_peers_that_delay_pings_do_not_keep_the_dead_in_the_table() {
     assert!(driven.machine.machine().table().get(dead.id).is_none());
 }
 
-/// Answers what the machine asks, with no news; what it asks those at other addresses than these never leaves it.
+/// Answers what the machine asks, with no news; what it asks those at other addresses than these
+/// never leaves it.
 fn answer_all(
     driven: &mut Driven,
     outputs_left: &mut Vec<Output<u32>>,
@@ -414,7 +418,8 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
     let new = RECORDS[2].clone();
     let mut repairs = 0;
     for round in 0..20 {
-        // Two holders, one of which has the older version and never answers when it is sent the newer one.
+        // Two holders, one of which has the older version and never answers when it is sent the
+        // newer one.
         let from = Contact::new(
             NodeId::from_limbs([0, 0, 0, 1 + round % 2]),
             1 + round as u32 % 2,

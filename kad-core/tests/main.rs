@@ -1,4 +1,5 @@
-//! The integration tests of `kad-core`. They share one program, which is quicker to build and to run.
+//! The integration tests of `kad-core`. They share one program, which is quicker to build and to
+//! run.
 
 #[cfg(feature = "wire")]
 mod endpoint;

@@ -57,7 +57,8 @@ fn random(state: &mut u64) -> u64 {
     (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb)
 }
 
-/// A state machine that received requests from 100,000 nodes, each of which answered the resulting PING.
+/// A state machine that received requests from 100,000 nodes, each of which answered the resulting
+/// PING.
 fn full(outbox: &mut Outbox<u32>, config: &Arc<Config>) -> Kademlia<u32> {
     let mut state = 1;
     let mut id = || NodeId::from_limbs([0; 4].map(|_: u64| random(&mut state)));

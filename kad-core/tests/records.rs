@@ -357,8 +357,8 @@ fn the_table_of_verdicts() {
     assert!(Verdict::Unchanged.is_acknowledgement() && !stale(2).is_acknowledgement());
 }
 
-/// Records of one slot that differ in everything that precedence compares. They are not signed, as it does not verify
-/// them.
+/// Records of one slot that differ in everything that precedence compares. They are not signed, as
+/// it does not verify them.
 fn raws() -> impl Strategy<Value = RawRecord> {
     let fields = (
         0..3u64,

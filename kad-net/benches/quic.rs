@@ -1,8 +1,8 @@
 //! What a request over QUIC costs, beside the same exchange over bare quinn with the same TLS.
 //!
-//! `cargo bench -p kad-net --bench quic` runs criterion; with `-- --cpu` it prints processor time and memory instead
-//! (Linux), with `-- --streams` what a stream of an application costs beside a stream of bare quinn, in processor time
-//! and bytes on the wire.
+//! `cargo bench -p kad-net --bench quic` runs criterion; with `-- --cpu` it prints processor time
+//! and memory instead (Linux), with `-- --streams` what a stream of an application costs beside a
+//! stream of bare quinn, in processor time and bytes on the wire.
 
 use std::hint::black_box;
 use std::net::SocketAddr;
@@ -97,7 +97,8 @@ fn node(secret: [u8; 32], limits: QuicLimits) -> QuicTransport {
     .unwrap()
 }
 
-/// A client and a server of quinn with nothing around them: no pool, no queue, no guards, no client certificate.
+/// A client and a server of quinn with nothing around them: no pool, no queue, no guards, no client
+/// certificate.
 struct Bare {
     _client: quinn::Endpoint,
     connection: quinn::Connection,
@@ -204,7 +205,8 @@ async fn drain(mut from: impl AsyncRead + Unpin) {
     }
 }
 
-/// Compares an application stream with one of bare quinn. Runs alternate, so that both see the same load.
+/// Compares an application stream with one of bare quinn. Runs alternate, so that both see the same
+/// load.
 fn streams(runtime: &Runtime) {
     const TOTAL: usize = 64 * 1024 * 1024;
     print(
@@ -324,7 +326,8 @@ fn processor_time(runtime: &Runtime) {
         );
     }
 
-    // Every connection has both ends in this process, and each peer its endpoint; the endpoints are made first.
+    // Every connection has both ends in this process, and each peer its endpoint; the endpoints are
+    // made first.
     let limits = QuicLimits {
         connections: 4096,
         ..QuicLimits::default()

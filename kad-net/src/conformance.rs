@@ -29,8 +29,9 @@
 //! # });
 //! ```
 //!
-//! The suite checks each [`Requirement`] with new nodes. It needs a tokio runtime with a clock, which may be paused.
-//! It does not measure speed and cannot detect tasks that a transport leaves behind; test that separately.
+//! The suite checks each [`Requirement`] with new nodes. It needs a tokio runtime with a clock,
+//! which may be paused. It does not measure speed and cannot detect tasks that a transport leaves
+//! behind; test that separately.
 
 mod checks;
 mod fixture;
@@ -58,10 +59,11 @@ pub trait Factory: Sync {
         &self,
     ) -> impl Future<Output = <Self::Transport as Transport>::Address> + Send;
 
-    /// Sends `frame` as a request to `to`, in the name of the public key `claimed` and without its secret. Returns when
-    /// that has failed or the request was answered.
+    /// Sends `frame` as a request to `to`, in the name of the public key `claimed` and without its
+    /// secret. Returns when that has failed or the request was answered.
     ///
-    /// The default does nothing: the suite then does not check whether the transport verifies identities.
+    /// The default does nothing: the suite then does not check whether the transport verifies
+    /// identities.
     fn impersonate(
         &self,
         _claimed: PublicKey,
@@ -71,9 +73,11 @@ pub trait Factory: Sync {
         async {}
     }
 
-    /// Cuts the connections of a node without notifying its peers, for example by opening it again at the same address.
+    /// Cuts the connections of a node without notifying its peers, for example by opening it again
+    /// at the same address.
     ///
-    /// The default returns the node unchanged: the suite then does not check whether dead connections are replaced.
+    /// The default returns the node unchanged: the suite then does not check whether dead
+    /// connections are replaced.
     fn restart(
         &self,
         node: Self::Transport,
@@ -100,7 +104,8 @@ pub enum Requirement {
     ImpostorRefused,
     /// `identify` returns the contact at an address.
     Identify,
-    /// Frames of 0 to [`MAX_FRAME`](crate::MAX_FRAME) bytes arrive unchanged; larger ones never arrive.
+    /// Frames of 0 to [`MAX_FRAME`](crate::MAX_FRAME) bytes arrive unchanged; larger ones never
+    /// arrive.
     FrameSizes,
     /// Concurrent requests in both directions each get their own answer.
     ConcurrentRequests,
@@ -116,7 +121,8 @@ pub enum Requirement {
     ConnectionReuse,
     /// Answers report their round-trip time without the time of the dial.
     RoundTripTime,
-    /// A request over a dead pooled connection succeeds after a second dial. Needs [`Factory::restart`].
+    /// A request over a dead pooled connection succeeds after a second dial. Needs
+    /// [`Factory::restart`].
     Redial,
     /// After `close`, all pending futures have resolved and new ones fail.
     Close,

@@ -4,20 +4,25 @@
 //!   kad-core's Request ──wire──► frame ──transport──► frame ──wire──► verified Request
 //! ```
 //!
-//! - [`transport`] is the interface: a [`Transport`] moves opaque frames between nodes and authenticates the nodes.
+//! - [`transport`] is the interface: a [`Transport`] moves opaque frames between nodes and
+//!   authenticates the nodes.
 //! - [`wire`] turns messages into frames and back, and verifies every record on the way in.
 //! - [`memory`] is a transport inside one process, `quic` (on by default) one over the internet.
-//! - [`mod@line`] has the access lines of the memory transport and of the simulator: rate, delay and queue.
-//! - [`membership`] has the certificates and revocations with which QUIC admits only the members of a network.
-//! - [`nat`] has the state machines for NAT traversal, without I/O; the module `peer` runs them over QUIC.
+//! - [`mod@line`] has the access lines of the memory transport and of the simulator: rate, delay
+//!   and queue.
+//! - [`membership`] has the certificates and revocations with which QUIC admits only the members of
+//!   a network.
+//! - [`nat`] has the state machines for NAT traversal, without I/O; the module `peer` runs them
+//!   over QUIC.
 //! - [`semaphore`] shares a limited number of permits fairly between address groups.
 //! - [`conformance`] tests any implementation of [`Transport`].
 //!
-//! `kad-core` chooses which peers to ask, how long to wait and what to store. This crate retries only a request on a
-//! dead pooled connection, and has no request timeout. Without default features it has all modules except QUIC.
+//! `kad-core` chooses which peers to ask, how long to wait and what to store. This crate retries
+//! only a request on a dead pooled connection, and has no request timeout. Without default features
+//! it has all modules except QUIC.
 //!
-//! `docs/protocol.md` describes the wire format. Such paths name files in the source repository of Nautilus KAD, the
-//! project of this crate.
+//! `docs/protocol.md` describes the wire format. Such paths name files in the source repository of
+//! Nautilus KAD, the project of this crate.
 #![forbid(unsafe_code)]
 
 pub mod conformance;

@@ -1,9 +1,9 @@
 //! Access lines: rate, delay and queue of each direction between a node and the internet.
 //!
-//! The memory transport and the simulator use the same model. A frame occupies the line while its bytes are sent, and
-//! frames are sent in order. The sender's congestion control holds back queued bytes, except for the last
-//! [`ROUTER_BUFFER`] in the router. A small frame therefore waits behind large ones until that buffer has drained,
-//! unless the sender paces.
+//! The memory transport and the simulator use the same model. A frame occupies the line while its
+//! bytes are sent, and frames are sent in order. The sender's congestion control holds back queued
+//! bytes, except for the last [`ROUTER_BUFFER`] in the router. A small frame therefore waits behind
+//! large ones until that buffer has drained, unless the sender paces.
 //!
 //! ```
 //! use kad_core::{Duration, Instant};
@@ -23,8 +23,8 @@ use kad_core::{Duration, Instant};
 /// How long the full buffer of a router takes to drain, as in the tests in `tests/netns`.
 pub const ROUTER_BUFFER: Duration = Duration::from_millis(100);
 
-/// Bytes that a connection sends without waiting for acknowledgements (RFC 9002, section 7.2). Larger frames wait
-/// while the line is busy.
+/// Bytes that a connection sends without waiting for acknowledgements (RFC 9002, section 7.2).
+/// Larger frames wait while the line is busy.
 pub const FIRST_FLIGHT: usize = 14_720;
 
 /// Bytes of a frame in one packet: the payload of QUIC's smallest maximum datagram size.
@@ -33,8 +33,8 @@ const PACKET_PAYLOAD: usize = 1_162;
 /// Header bytes of QUIC, UDP and IPv4 in each packet.
 const PACKET_HEADERS: usize = 66;
 
-/// Bytes that each side sends in a QUIC handshake with two certificates: half of those measured by the test `bytes`
-/// in `tests/quic`.
+/// Bytes that each side sends in a QUIC handshake with two certificates: half of those measured by
+/// the test `bytes` in `tests/quic`.
 pub const HANDSHAKE_BYTES: usize = 2_150;
 
 /// Longest delay of an acknowledgement (RFC 9000, section 18.2).
@@ -100,9 +100,10 @@ impl Line {
         }
     }
 
-    /// One-way time of a frame from this line to another one, without queues: the delay `between` the lines, half a
-    /// round trip of each, jitter, and a round trip for each loss. `random` returns random numbers from 0 to below
-    /// 1; it is not called for lines without jitter and loss.
+    /// One-way time of a frame from this line to another one, without queues: the delay `between`
+    /// the lines, half a round trip of each, jitter, and a round trip for each loss. `random`
+    /// returns random numbers from 0 to below 1; it is not called for lines without jitter and
+    /// loss.
     pub fn transit(
         &self,
         to: &Self,
@@ -180,8 +181,8 @@ impl Queues {
         now + queuing_delay(wait, bytes) + duration
     }
 
-    /// Cancels the unsent part of a frame for which [`send`](Self::send) returned `sent_at`. Frames queued behind it
-    /// keep their times; later ones are sent earlier.
+    /// Cancels the unsent part of a frame for which [`send`](Self::send) returned `sent_at`. Frames
+    /// queued behind it keep their times; later ones are sent earlier.
     pub fn cancel(&mut self, now: Instant, bytes: usize, sent_at: Instant) {
         let unsent = sent_at
             .since(now)
@@ -189,9 +190,9 @@ impl Queues {
         self.up = before(self.up, unsent);
     }
 
-    /// Queues a frame on the downlink. Its last byte arrives now, from an uplink of `sender` bits per second. Returns
-    /// when that byte reaches the node. Earlier bytes have crossed the line already, so an idle line that is at least
-    /// as fast as the sender's adds no time.
+    /// Queues a frame on the downlink. Its last byte arrives now, from an uplink of `sender` bits
+    /// per second. Returns when that byte reaches the node. Earlier bytes have crossed the line
+    /// already, so an idle line that is at least as fast as the sender's adds no time.
     pub fn receive(&mut self, now: Instant, bytes: usize, sender: u64) -> Instant {
         let begins = before(now, transmission_time(sender, bytes));
         let wait = self.down.since(begins);

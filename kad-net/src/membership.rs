@@ -1,7 +1,9 @@
-//! Networks of members: an authority certifies the key and the name of each member, and can revoke it.
+//! Networks of members: an authority certifies the key and the name of each member, and can revoke
+//! it.
 //!
-//! The authority is an Ed25519 key pair, and takes no part in connections. A QUIC transport with a [`Membership`]
-//! admits only peers with a [`Certificate`] and without a [`Revocation`]. The application stores and spreads both.
+//! The authority is an Ed25519 key pair, and takes no part in connections. A QUIC transport with a
+//! [`Membership`] admits only peers with a [`Certificate`] and without a [`Revocation`]. The
+//! application stores and spreads both.
 
 mod certificate;
 mod name;
@@ -14,10 +16,12 @@ use tokio::sync::watch;
 pub use self::certificate::{Certificate, Revocation};
 pub use self::name::{InvalidMemberName, MemberName};
 
-/// The certificates that a node remembers, revoked members included. Further members are admitted, but have no name.
+/// The certificates that a node remembers, revoked members included. Further members are admitted,
+/// but have no name.
 pub const MAX_MEMBERS: usize = 4096;
 
-/// The certificate of this node, and what it knows about the other members. Clones share that knowledge.
+/// The certificate of this node, and what it knows about the other members. Clones share that
+/// knowledge.
 #[derive(Debug, Clone)]
 pub struct Membership {
     authority: PublicKey,
@@ -34,8 +38,8 @@ struct KnownMember {
 }
 
 impl Membership {
-    /// The membership of the node with this certificate. Peers refuse the node unless the authority has signed the
-    /// certificate for the node's key.
+    /// The membership of the node with this certificate. Peers refuse the node unless the authority
+    /// has signed the certificate for the node's key.
     #[must_use]
     pub fn new(authority: PublicKey, certificate: Certificate) -> Self {
         let membership = Self {
@@ -60,7 +64,8 @@ impl Membership {
         &self.certificate
     }
 
-    /// Remembers a member. Returns false, and changes nothing, unless the authority has signed the certificate.
+    /// Remembers a member. Returns false, and changes nothing, unless the authority has signed the
+    /// certificate.
     pub fn insert(&self, certificate: Certificate) -> bool {
         let id = certificate.id();
         if self.get(id).as_ref() == Some(&certificate) {
@@ -80,8 +85,8 @@ impl Membership {
         true
     }
 
-    /// Refuses a member from now on, and closes its connections. Returns false, and changes nothing, unless the
-    /// authority has signed the revocation.
+    /// Refuses a member from now on, and closes its connections. Returns false, and changes
+    /// nothing, unless the authority has signed the revocation.
     pub fn revoke(&self, revocation: Revocation) -> bool {
         if self.revocation(revocation.id()) == Some(revocation) {
             return true;

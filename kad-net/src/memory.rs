@@ -1,5 +1,5 @@
-//! A network within one process: for tests, for simulations on tokio's paused clock, and as a minimal example of a
-//! transport.
+//! A network within one process: for tests, for simulations on tokio's paused clock, and as a
+//! minimal example of a transport.
 //!
 //! ```
 //! # use std::time::Duration;
@@ -20,12 +20,13 @@
 //! # });
 //! ```
 //!
-//! Delays and losses are derived from one seed, so a single-threaded run on the paused clock is reproducible. The first
-//! exchange of two nodes takes one more round trip, like the handshake of a real transport. No tasks are spawned:
-//! dropping the future of a request cancels it. There are no packets, so whole requests and answers are lost.
+//! Delays and losses are derived from one seed, so a single-threaded run on the paused clock is
+//! reproducible. The first exchange of two nodes takes one more round trip, like the handshake of a
+//! real transport. No tasks are spawned: dropping the future of a request cancels it. There are no
+//! packets, so whole requests and answers are lost.
 //!
-//! Nodes have ideal lines unless they join with [`join_over`](Network::join_over). Other lines delay large frames,
-//! and queue those behind them, as [`line`](crate::line) describes.
+//! Nodes have ideal lines unless they join with [`join_over`](Network::join_over). Other lines
+//! delay large frames, and queue those behind them, as [`line`](crate::line) describes.
 
 mod member;
 
@@ -47,7 +48,8 @@ use crate::line::{HANDSHAKE_BYTES, Line};
 use crate::mutex::Mutex;
 use crate::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats};
 
-/// Requests that wait at one node to be accepted. When full, further ones fail with [`Failure::Busy`].
+/// Requests that wait at one node to be accepted. When full, further ones fail with
+/// [`Failure::Busy`].
 ///
 /// Enough if a dozen peers each send a STORE to every replica at once.
 pub const INBOX_CAPACITY: usize = 256;
@@ -129,7 +131,8 @@ impl Network {
 
     /// Adds a node. Its id counts as authenticated.
     ///
-    /// A previous node at this address is disconnected, as if another process had taken over its port.
+    /// A previous node at this address is disconnected, as if another process had taken over its
+    /// port.
     #[must_use]
     pub fn join(&self, id: NodeId, address: SocketAddr) -> MemoryTransport {
         self.join_over(id, address, Line::IDEAL)
@@ -159,7 +162,8 @@ impl Network {
         }
     }
 
-    /// Disconnects a node: everything that it sends or should receive is lost until [`reconnect`](Self::reconnect).
+    /// Disconnects a node: everything that it sends or should receive is lost until
+    /// [`reconnect`](Self::reconnect).
     ///
     /// Returns whether a connected node has this address.
     pub fn disconnect(&self, address: SocketAddr) -> bool {
@@ -175,14 +179,15 @@ impl Network {
             .is_some_and(|member| member.transition(State::Disconnected, State::Up))
     }
 
-    /// Partitions the network: between these addresses and all others everything is lost until [`heal`](Self::heal).
-    /// A second call replaces the first.
+    /// Partitions the network: between these addresses and all others everything is lost until
+    /// [`heal`](Self::heal). A second call replaces the first.
     pub fn partition(&self, partition: impl IntoIterator<Item = SocketAddr>) {
         let partition = partition.into_iter().collect();
         self.0.inner.lock().partition = partition;
     }
 
-    /// Reverts [`partition`](Self::partition). Exchanges that were in flight between the parts stay lost.
+    /// Reverts [`partition`](Self::partition). Exchanges that were in flight between the parts stay
+    /// lost.
     pub fn heal(&self) {
         self.partition([]);
     }
@@ -201,7 +206,8 @@ impl Network {
         }
     }
 
-    /// Samples both directions at once, so that random numbers are used in the order in which requests begin.
+    /// Samples both directions at once, so that random numbers are used in the order in which
+    /// requests begin.
     fn sample(&self) -> [Direction; 2] {
         let Conditions { delay, loss } = &self.0.conditions;
         let mut inner = self.0.inner.lock();
@@ -388,7 +394,8 @@ impl MemoryTransport {
         }
     }
 
-    /// Whether a frame between this node and `address` arrives, as far as this node and the network are concerned.
+    /// Whether a frame between this node and `address` arrives, as far as this node and the network
+    /// are concerned.
     fn arrives(&self, address: SocketAddr, direction: &Direction) -> bool {
         let partition = &self.network.0.inner.lock().partition;
         let same_side =
@@ -396,8 +403,8 @@ impl MemoryTransport {
         !direction.lost && self.member.is_up() && same_side
     }
 
-    /// Waits for a handshake if the address belongs to a node without a connection to this one. Lost handshakes are
-    /// repeated, so none fails. If no node is there, the request fails instead.
+    /// Waits for a handshake if the address belongs to a node without a connection to this one.
+    /// Lost handshakes are repeated, so none fails. If no node is there, the request fails instead.
     async fn handshake(&self, address: SocketAddr) {
         let unconnected =
             |peer: &Arc<Member>| peer.is_up() && !self.member.is_connected_to(peer.number);
@@ -574,8 +581,8 @@ async fn unreachable() -> MemoryError {
     MemoryError::Unreachable
 }
 
-/// Resolves when no answer can come any more: at once if the peer closed, after the timeout if a node was
-/// disconnected.
+/// Resolves when no answer can come any more: at once if the peer closed, after the timeout if a
+/// node was disconnected.
 async fn disconnected(local: &Member, peer: &Member) -> MemoryError {
     let timeout = async {
         tokio::select! {

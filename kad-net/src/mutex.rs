@@ -2,7 +2,8 @@
 
 use std::sync::{MutexGuard, PoisonError};
 
-/// A mutex that a panic does not poison: each method under a lock leaves a valid state at every step.
+/// A mutex that a panic does not poison: each method under a lock leaves a valid state at every
+/// step.
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(std::sync::Mutex<T>);
 

@@ -1,34 +1,40 @@
-//! Connections to peers by their id, whatever NATs lie between: reachability (AutoNAT), relays (Circuit Relay v2), hole
-//! punching (DCUtR), and streams that survive a change of path.
+//! Connections to peers by their id, whatever NATs lie between: reachability (AutoNAT), relays
+//! (Circuit Relay v2), hole punching (DCUtR), and streams that survive a change of path.
 //!
 //! # Terms
 //!
-//! - *Circuit*: two ends between which a relay forwards UDP datagrams. To quinn, the other end has a
-//!   *virtual address*.
-//! - *Path*: a QUIC connection to a peer, direct or through a circuit. It carries only control messages, and shows that
-//!   packets to its address arrive.
-//! - *Application connection*: a QUIC connection for one protocol, which sends to the address of the best path and
-//!   migrates when that changes.
+//! - *Circuit*: two ends between which a relay forwards UDP datagrams. To quinn, the other end has
+//!   a *virtual address*.
+//! - *Path*: a QUIC connection to a peer, direct or through a circuit. It carries only control
+//!   messages, and shows that packets to its address arrive.
+//! - *Application connection*: a QUIC connection for one protocol, which sends to the address of
+//!   the best path and migrates when that changes.
 //! - *Session*: all paths and application connections with one peer.
-//! - *Sideband*: the datagrams on the QUIC port that are not QUIC: probes, punches, and the packets of circuits.
+//! - *Sideband*: the datagrams on the QUIC port that are not QUIC: probes, punches, and the packets
+//!   of circuits.
 //!
 //! # How A reaches B behind a NAT
 //!
-//! [`crate::nat`] describes the messages and the decisions. This list follows the connections, and names their files.
+//! [`crate::nat`] describes the messages and the decisions. This list follows the connections, and
+//! names their files.
 //!
-//! 1. B gets no probe from a host that it has not contacted, so it stays in client mode and makes reservations at
-//!    relays (`reachability/service.rs`). Its peer record lists the relays and its candidate addresses.
-//! 2. A starts a search with that record (`connect/search.rs`). It dials the addresses (`connect/direct.rs`), and at
-//!    the same time asks a relay for a circuit, which the relay announces to B (`reachability/circuits.rs`). After
-//!    500 ms, it asks a second relay.
-//! 3. A makes a QUIC handshake with B through the circuit. The result is the first path (`connect/relayed.rs`).
-//! 4. A requests the application connection on that path (`session.rs`), and B passes it to its listener.
-//! 5. Both exchange candidate addresses on the path (`connect/candidates.rs`). The relay then signals both to send
-//!    packets to each other at the same time, which opens both NATs (`connect/hole_punch.rs`). A direct handshake
-//!    yields the second path.
-//! 6. The session prefers the direct path (`session/path_selection.rs`). The application connection migrates to it
-//!    (`virtual_socket.rs`), and the relayed path is closed with its circuit.
-//! 7. If the path falls silent or is lost, A continues at step 2. Streams stall meanwhile, and lose nothing.
+//! 1. B gets no probe from a host that it has not contacted, so it stays in client mode and makes
+//!    reservations at relays (`reachability/service.rs`). Its peer record lists the relays and its
+//!    candidate addresses.
+//! 2. A starts a search with that record (`connect/search.rs`). It dials the addresses
+//!    (`connect/direct.rs`), and at the same time asks a relay for a circuit, which the relay
+//!    announces to B (`reachability/circuits.rs`). After 500 ms, it asks a second relay.
+//! 3. A makes a QUIC handshake with B through the circuit. The result is the first path
+//!    (`connect/relayed.rs`).
+//! 4. A requests the application connection on that path (`session.rs`), and B passes it to its
+//!    listener.
+//! 5. Both exchange candidate addresses on the path (`connect/candidates.rs`). The relay then
+//!    signals both to send packets to each other at the same time, which opens both NATs
+//!    (`connect/hole_punch.rs`). A direct handshake yields the second path.
+//! 6. The session prefers the direct path (`session/path_selection.rs`). The application connection
+//!    migrates to it (`virtual_socket.rs`), and the relayed path is closed with its circuit.
+//! 7. If the path falls silent or is lost, A continues at step 2. Streams stall meanwhile, and lose
+//!    nothing.
 //!
 //! ```text
 //!   connect ─► session ─┐
@@ -36,10 +42,11 @@
 //!      └─► reachability ┘
 //! ```
 //!
-//! Members of one's own network keep their paths, and send DHT requests over them too (`connect/links.rs`).
+//! Members of one's own network keep their paths, and send DHT requests over them too
+//! (`connect/links.rs`).
 //!
-//! All packets share the UDP port of the DHT transport, where `sideband` separates them. The transport knows this
-//! module only as an [`Extension`].
+//! All packets share the UDP port of the DHT transport, where `sideband` separates them. The
+//! transport knows this module only as an [`Extension`].
 
 mod congestion;
 pub(crate) mod connect;
@@ -86,7 +93,8 @@ use crate::quic::{accept, tls};
 use crate::semaphore::FairSemaphore;
 use crate::wire::Scope;
 
-/// Requests about NAT traversal that wait for the service, which answers most of them at once. Full: refused as busy.
+/// Requests about NAT traversal that wait for the service, which answers most of them at once.
+/// Full: refused as busy.
 pub(crate) const MAX_NAT_REQUESTS: usize = 256;
 
 /// What all tasks for connections by id share.
@@ -102,7 +110,8 @@ pub(crate) struct PeerNetwork {
     pub(crate) links: Option<Links>,
     /// Limits the paths that peers opened.
     inbound_paths: Arc<FairSemaphore>,
-    /// [`EndpointFactory::server`] and [`EndpointFactory::relayed`]; empty once the transport is closed.
+    /// [`EndpointFactory::server`] and [`EndpointFactory::relayed`]; empty once the transport is
+    /// closed.
     endpoints: Mutex<Vec<Endpoint>>,
 }
 
@@ -286,7 +295,8 @@ impl Extension for PeerExtension {
         is_unsolicited
     }
 
-    /// Dispatches an inbound connection: an application connection, a path, or one for DHT requests.
+    /// Dispatches an inbound connection: an application connection, a path, or one for DHT
+    /// requests.
     fn connected(&self, inbound: InboundConnection) -> Option<quinn::Connection> {
         let network = self.network()?;
         let InboundConnection {

@@ -1,4 +1,5 @@
-//! The QUIC transport: DHT requests between authenticated nodes, and connections to peers by their id.
+//! The QUIC transport: DHT requests between authenticated nodes, and connections to peers by their
+//! id.
 //!
 //! ```text
 //!  request ─► pool ─► rpc ─► quinn ─► socket ─► UDP
@@ -7,18 +8,20 @@
 //!  accept ◄── queue ◄── rpc ◄── accept ◄┘
 //! ```
 //!
-//! Each node is client and server with one Ed25519 key, and its id is a hash of that key, so that a handshake proves
-//! it. The ALPN protocol name contains the network, so that members of different networks cannot connect. Each request
-//! has a stream of its own. quinn and rustls appear in no public signature.
+//! Each node is client and server with one Ed25519 key, and its id is a hash of that key, so that a
+//! handshake proves it. The ALPN protocol name contains the network, so that members of different
+//! networks cannot connect. Each request has a stream of its own. quinn and rustls appear in no
+//! public signature.
 //!
-//! The transport knows no Kademlia message and has no request timeout. It repeats a request only if a pooled connection
-//! turns out to be dead. It uses neither 0-RTT nor resumption, as both allow replays.
+//! The transport knows no Kademlia message and has no request timeout. It repeats a request only if
+//! a pooled connection turns out to be dead. It uses neither 0-RTT nor resumption, as both allow
+//! replays.
 //!
-//! The submodules serve DHT requests only. The module `peer` adds NAT traversal and connections by id through the trait
-//! `Extension`, and [`QuicTransport`] combines both.
+//! The submodules serve DHT requests only. The module `peer` adds NAT traversal and connections by
+//! id through the trait `Extension`, and [`QuicTransport`] combines both.
 //!
-//! [`QuicLimits`] bounds all resources. A peer may also have four of the largest frames in flight on a connection, and
-//! this node keeps eight unacknowledged ones for it.
+//! [`QuicLimits`] bounds all resources. A peer may also have four of the largest frames in flight
+//! on a connection, and this node keeps eight unacknowledged ones for it.
 
 pub(crate) mod accept;
 pub(crate) mod address;
@@ -101,7 +104,8 @@ pub struct QuicConfig {
     pub keypair: Keypair,
     /// The network; members of another one cannot connect.
     pub network: NetworkId,
-    /// With a membership, only members of the same authority can connect or be dialled. Default none.
+    /// With a membership, only members of the same authority can connect or be dialled. Default
+    /// none.
     pub membership: Option<Membership>,
     /// Addresses to listen on: at most one of each address family. Port zero is any free port.
     pub listen: Vec<SocketAddr>,
@@ -162,7 +166,8 @@ pub struct QuicStats {
 }
 
 impl QuicTransport {
-    /// Opens the sockets and accepts connections. Call it within a tokio runtime with IO and time enabled.
+    /// Opens the sockets and accepts connections. Call it within a tokio runtime with IO and time
+    /// enabled.
     ///
     /// # Errors
     /// If a socket cannot be opened. Nothing stays open.
@@ -268,8 +273,9 @@ impl QuicTransport {
         self.listen_with(protocol, |_| Admission::Public)
     }
 
-    /// Like [`listen`](Self::listen), for the peers that `rule` admits. Other peers get [`ConnectError::NotAdmitted`].
-    /// The transport calls `rule` for each inbound path and request, so it must return at once.
+    /// Like [`listen`](Self::listen), for the peers that `rule` admits. Other peers get
+    /// [`ConnectError::NotAdmitted`]. The transport calls `rule` for each inbound path and request,
+    /// so it must return at once.
     ///
     /// # Errors
     /// As [`listen`](Self::listen).
@@ -283,23 +289,24 @@ impl QuicTransport {
         Ok(listener)
     }
 
-    /// The refusals of this node from now on, because another process is connected with its key. A slow receiver gets
-    /// the latest 16.
+    /// The refusals of this node from now on, because another process is connected with its key. A
+    /// slow receiver gets the latest 16.
     #[must_use]
     pub fn key_conflicts(&self) -> tokio::sync::broadcast::Receiver<KeyConflict> {
         self.state.duplicates.subscribe()
     }
 
-    /// Connects to a peer by its id, over the existing path or by its peer record. It dials the addresses in the
-    /// record, and connects through a relay at the same time. The first path is used, and better ones replace it later
-    /// ([`Connection::path`]).
+    /// Connects to a peer by its id, over the existing path or by its peer record. It dials the
+    /// addresses in the record, and connects through a relay at the same time. The first path is
+    /// used, and better ones replace it later ([`Connection::path`]).
     ///
     /// # Errors
-    /// [`ConnectError::Unreachable`] with the attempts if no path is found within about 15 seconds, or the refusal of
-    /// the peer.
+    /// [`ConnectError::Unreachable`] with the attempts if no path is found within about 15 seconds,
+    /// or the refusal of the peer.
     ///
     /// # Cancel safety
-    /// Dropping the future cancels the attempt. A path that was opened stays open for [`QuicLimits::path_linger`].
+    /// Dropping the future cancels the attempt. A path that was opened stays open for
+    /// [`QuicLimits::path_linger`].
     pub async fn connect(
         &self,
         to: NodeId,
@@ -310,8 +317,8 @@ impl QuicTransport {
             .await
     }
 
-    /// Like [`connect`](Self::connect), with addresses from third parties. These are necessary to find a peer in the
-    /// local network.
+    /// Like [`connect`](Self::connect), with addresses from third parties. These are necessary to
+    /// find a peer in the local network.
     ///
     /// # Errors
     /// As [`connect`](Self::connect).
@@ -328,8 +335,8 @@ impl QuicTransport {
         peer::connect::connect(&self.peers, to, peer_record, hints, protocol).await
     }
 
-    /// Replaces the peer record of a connected peer. Its relays change while it is offline, so read its record again
-    /// while [`Connection::path`] reports no path.
+    /// Replaces the peer record of a connected peer. Its relays change while it is offline, so read
+    /// its record again while [`Connection::path`] reports no path.
     pub fn update_peer_record(
         &self,
         peer: NodeId,
@@ -339,28 +346,29 @@ impl QuicTransport {
         peer::connect::update(&self.peers, peer, peer_record, hints);
     }
 
-    /// The path that DHT requests to a peer take, with its current round-trip time. `None` without a connection, and for
-    /// a member whose path has fallen silent. It sends nothing.
+    /// The path that DHT requests to a peer take, with its current round-trip time. `None` without
+    /// a connection, and for a member whose path has fallen silent. It sends nothing.
     #[must_use]
     pub fn path_to(&self, peer: &NodeId) -> Option<PathReport> {
         self.peers.path_to(peer)
     }
 
-    /// The peer of each new DHT connection from now on; `None` without [`NatConfig::links_members`]. A receiver that lags
-    /// by more than 64 connections misses the oldest.
+    /// The peer of each new DHT connection from now on; `None` without
+    /// [`NatConfig::links_members`]. A receiver that lags by more than 64 connections misses the
+    /// oldest.
     #[must_use]
     pub fn member_connections(&self) -> Option<broadcast::Receiver<Contact<QuicAddress>>> {
         Some(self.peers.links.as_ref()?.connected.subscribe())
     }
 
-    /// Reports a change of the local network. Existing paths may be dead, so new ones are tried and preferred until
-    /// an old one answers.
+    /// Reports a change of the local network. Existing paths may be dead, so new ones are tried and
+    /// preferred until an old one answers.
     pub fn network_changed(&self) {
         self.peers.network_changed();
     }
 
-    /// Drops all datagrams from now on, in both directions, as if the machine had lost power. For tests; it cannot be
-    /// undone.
+    /// Drops all datagrams from now on, in both directions, as if the machine had lost power. For
+    /// tests; it cannot be undone.
     pub fn blackhole(&self) {
         self.state.sockets.blackhole();
     }
@@ -377,9 +385,10 @@ impl QuicTransport {
         &self.peers.reachability
     }
 
-    /// Asks up to four connected peers to probe this node from a port to which it has sent nothing, and returns the
-    /// address at which a probe has arrived. Only public addresses of the machine, and those that its router forwards,
-    /// are tested. The result justifies [`ReachabilityHandle::assume_reachable`] in a network too small for a proof.
+    /// Asks up to four connected peers to probe this node from a port to which it has sent nothing,
+    /// and returns the address at which a probe has arrived. Only public addresses of the machine,
+    /// and those that its router forwards, are tested. The result justifies
+    /// [`ReachabilityHandle::assume_reachable`] in a network too small for a proof.
     pub async fn test_firewall(&self) -> Option<SocketAddr> {
         peer::reachability::firewall::test(&self.peers).await
     }
@@ -414,8 +423,8 @@ impl Transport for QuicTransport {
 
     /// The id and the bound addresses.
     ///
-    /// A socket on all interfaces (`0.0.0.0`, `::`) is reported as loopback, as only other nodes can observe which
-    /// address reaches this machine.
+    /// A socket on all interfaces (`0.0.0.0`, `::`) is reported as loopback, as only other nodes
+    /// can observe which address reaches this machine.
     fn local(&self) -> Contact<QuicAddress> {
         Contact::new(self.id, self.address.clone())
     }
@@ -424,8 +433,8 @@ impl Transport for QuicTransport {
         Some(self.network)
     }
 
-    /// Connects to an address within [`QuicLimits::handshake_timeout`] and returns the node there, with the socket
-    /// address that answered first.
+    /// Connects to an address within [`QuicLimits::handshake_timeout`] and returns the node there,
+    /// with the socket address that answered first.
     async fn identify(&self, address: &QuicAddress) -> Result<Contact<QuicAddress>, QuicError> {
         let pooled = dial::dial(&self.state, address, None).await?;
         let address = if pooled.dialled {
@@ -470,7 +479,8 @@ impl Transport for QuicTransport {
                     return Ok(Answer { frame, reused, rtt });
                 }
                 Err(_) if state.tasks.is_closed() => return Err(QuicError::Closed),
-                // The peer has restarted or closed the connection meanwhile. A new connection cannot be stale.
+                // The peer has restarted or closed the connection meanwhile. A new connection
+                // cannot be stale.
                 Err(e) if e.is_retryable && reused && may_retry => state.pool.remove(&pooled),
                 Err(e) => return Err(e.error),
             }
@@ -478,8 +488,8 @@ impl Transport for QuicTransport {
         }
     }
 
-    /// The addresses at which this node has reached the peer. `None` in client mode, where no contacts are passed on,
-    /// and in private networks.
+    /// The addresses at which this node has reached the peer. `None` in client mode, where no
+    /// contacts are passed on, and in private networks.
     fn confirmed_address(&self, to: &Contact<QuicAddress>) -> Option<QuicAddress> {
         let is_server = self.peers.reachability.network_report().borrow().mode == Mode::Server;
         if !is_server || self.peers.connector.scope() == Scope::Any {
@@ -495,8 +505,8 @@ impl Transport for QuicTransport {
         (address != to.address).then_some(address)
     }
 
-    /// Adds the address in the other family. In an idle network, a routing table would get it up to an hour later, and
-    /// IPv6-only nodes could not reach the contact until then.
+    /// Adds the address in the other family. In an idle network, a routing table would get it up to
+    /// an hour later, and IPv6-only nodes could not reach the contact until then.
     fn add_confirmed_addresses(&self, contact: &mut Contact<QuicAddress>) {
         if self.peers.connector.scope() == Scope::Global {
             contact.address = self
@@ -509,8 +519,8 @@ impl Transport for QuicTransport {
         self.requests.lock().await.recv().await
     }
 
-    /// Closes all connections and waits until the peers are notified and all tasks have ended, but at most two seconds.
-    /// The ports are free afterwards, unless a [`QuicReply`] is still held.
+    /// Closes all connections and waits until the peers are notified and all tasks have ended, but
+    /// at most two seconds. The ports are free afterwards, unless a [`QuicReply`] is still held.
     async fn close(&self) {
         let endpoints = self.shutdown();
         let all = async {
@@ -567,6 +577,6 @@ fn reachable(bound: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, bound.port())
 }
 
-/// Longest wait for the end of all connections. QUIC repeats CONNECTION_CLOSE for three probe timeouts, well below a
-/// second on most paths.
+/// Longest wait for the end of all connections. QUIC repeats CONNECTION_CLOSE for three probe
+/// timeouts, well below a second on most paths.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -23,8 +23,8 @@ impl FairSemaphore {
         })
     }
 
-    /// Takes a permit, which is returned when it is dropped; `None` if the host or its group has its share.
-    /// [`Source::UNKNOWN`] always gets one, which does not count.
+    /// Takes a permit, which is returned when it is dropped; `None` if the host or its group has
+    /// its share. [`Source::UNKNOWN`] always gets one, which does not count.
     pub fn take(self: &Arc<Self>, source: Source) -> Option<Permit> {
         let mut holders = self.holders.lock();
         if !source.is_unknown() {

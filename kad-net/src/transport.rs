@@ -1,8 +1,9 @@
 //! The interface between a node and the protocol that carries its messages.
 //!
-//! A transport moves opaque frames between authenticated nodes. It knows no Kademlia messages, routing or retries,
-//! and has no request timeout, as the core sets the only deadline. This crate has two implementations,
-//! [`memory`](crate::memory) and `quic`, and a [`conformance`](crate::conformance) suite for all others.
+//! A transport moves opaque frames between authenticated nodes. It knows no Kademlia messages,
+//! routing or retries, and has no request timeout, as the core sets the only deadline. This crate
+//! has two implementations, [`memory`](crate::memory) and `quic`, and a
+//! [`conformance`](crate::conformance) suite for all others.
 
 use std::fmt;
 use std::hash::Hash;
@@ -47,12 +48,13 @@ impl WireAddress for SocketAddr {
 /// # Requirements
 /// - `request` resolves to an answer only if the peer at the address proved that it is `to.id`.
 /// - [`Inbound::from`] is authenticated in the same way; its address is the observed one.
-/// - Futures are cancel-safe: dropping one never leaves a partial request that the peer could take for a complete
-///   one.
+/// - Futures are cancel-safe: dropping one never leaves a partial request that the peer could take
+///   for a complete one.
 /// - [`Answer::rtt`] starts when the connection is open, and restarts after a second dial.
-/// - A pooled connection that fails before the first byte of the answer is dialled again once. There are no other
-///   retries.
-/// - A frame has at most [`MAX_FRAME`] bytes in both directions; a larger one is refused without being read.
+/// - A pooled connection that fails before the first byte of the answer is dialled again once.
+///   There are no other retries.
+/// - A frame has at most [`MAX_FRAME`] bytes in both directions; a larger one is refused without
+///   being read.
 /// - Memory is bounded. Under load `accept` may refuse peers or let them wait.
 /// - After [`close`](Self::close) every future resolves, and all tasks of the transport have ended.
 pub trait Transport: Send + Sync + 'static {
@@ -83,7 +85,8 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends a frame and waits for the answer.
     ///
     /// # Errors
-    /// If the peer cannot be reached, is not `to.id`, or the exchange fails; see [`TransportError::failure`].
+    /// If the peer cannot be reached, is not `to.id`, or the exchange fails; see
+    /// [`TransportError::failure`].
     ///
     /// # Cancel safety
     /// Dropping the future cancels the request.
@@ -93,9 +96,10 @@ pub trait Transport: Send + Sync + 'static {
         frame: Bytes,
     ) -> impl Future<Output = Result<Answer, Self::Error>> + Send;
 
-    /// Like [`request`](Self::request), but reports progress if large frames have to wait for the uplink:
-    /// `progress(false)` before the frame waits and again while the queue advances, `progress(true)` when the peer has
-    /// acknowledged its last byte and again while a large answer arrives. The default reports nothing.
+    /// Like [`request`](Self::request), but reports progress if large frames have to wait for the
+    /// uplink: `progress(false)` before the frame waits and again while the queue advances,
+    /// `progress(true)` when the peer has acknowledged its last byte and again while a large answer
+    /// arrives. The default reports nothing.
     ///
     /// # Errors
     /// As for [`request`](Self::request).
@@ -112,15 +116,15 @@ pub trait Transport: Send + Sync + 'static {
         self.request(to, frame)
     }
 
-    /// The verified address of a peer that has just answered, if it differs from the requested one. An address may
-    /// list several hosts, of which one answered. `None` if nothing better is known.
+    /// The verified address of a peer that has just answered, if it differs from the requested one.
+    /// An address may list several hosts, of which one answered. `None` if nothing better is known.
     fn confirmed_address(&self, to: &Contact<Self::Address>) -> Option<Self::Address> {
         let _ = to;
         None
     }
 
-    /// Adds to a contact, which is about to be returned to a peer, the addresses that the transport has verified since
-    /// its last answer. The default adds none.
+    /// Adds to a contact, which is about to be returned to a peer, the addresses that the transport
+    /// has verified since its last answer. The default adds none.
     fn add_confirmed_addresses(&self, contact: &mut Contact<Self::Address>) {
         let _ = contact;
     }
@@ -145,8 +149,9 @@ pub struct Answer {
     pub frame: Bytes,
     /// Whether the connection was already open when the request was made.
     pub reused: bool,
-    /// Time from the moment at which the request could be sent on an open connection to the last byte of the answer.
-    /// It consists of a round trip and the processing time of the peer, without any dial.
+    /// Time from the moment at which the request could be sent on an open connection to the last
+    /// byte of the answer. It consists of a round trip and the processing time of the peer, without
+    /// any dial.
     pub rtt: Duration,
 }
 
@@ -166,9 +171,9 @@ pub trait Reply: Send + fmt::Debug + 'static {
     /// Sends the answer. It is not an error if the peer is gone.
     fn send(self, frame: Bytes) -> impl Future<Output = ()> + Send;
 
-    /// Announces that the answer may take up to [`MAX_WAIT`](crate::wire::watch::MAX_WAIT). The caller limits such
-    /// requests itself, so this request should no longer count towards the transport's limit on pending requests. The
-    /// default does nothing.
+    /// Announces that the answer may take up to [`MAX_WAIT`](crate::wire::watch::MAX_WAIT). The
+    /// caller limits such requests itself, so this request should no longer count towards the
+    /// transport's limit on pending requests. The default does nothing.
     fn defer(&mut self) {}
 }
 

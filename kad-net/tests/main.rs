@@ -1,4 +1,5 @@
-//! The integration tests of `kad-net`. They share one program, which is quicker to build and to run.
+//! The integration tests of `kad-net`. They share one program, which is quicker to build and to
+//! run.
 
 mod conformance;
 #[cfg(feature = "quic")]

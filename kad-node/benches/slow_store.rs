@@ -1,5 +1,6 @@
-//! How long a node takes to answer a PING while it reads from a slow database: 40 gets at once, whose reads take 5 ms
-//! each. Reads run on threads of their own, so only the processor time of the gets should delay PINGs.
+//! How long a node takes to answer a PING while it reads from a slow database: 40 gets at once,
+//! whose reads take 5 ms each. Reads run on threads of their own, so only the processor time of the
+//! gets should delay PINGs.
 //!
 //! ```text
 //! cargo bench -p kad-node --bench slow_store

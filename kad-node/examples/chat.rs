@@ -1,10 +1,12 @@
-//! A chat without a server: the latest message of each participant is a mutable record, signed with their key.
+//! A chat without a server: the latest message of each participant is a mutable record, signed with
+//! their key.
 //!
 //! `cargo run -p kad-node --example chat`
 //!
-//! Each participant knows the public keys of the others; a real application would exchange them first. A
-//! participant sends a message by writing the next version of its record under the salt "chat", and receives messages
-//! by polling the records of the others. Messages cannot be forged: holders and readers verify each signature.
+//! Each participant knows the public keys of the others; a real application would exchange them
+//! first. A participant sends a message by writing the next version of its record under the salt
+//! "chat", and receives messages by polling the records of the others. Messages cannot be forged:
+//! holders and readers verify each signature.
 
 #![allow(clippy::print_stdout)] // Examples print their results.
 

@@ -1,4 +1,5 @@
-//! Service discovery: workers announce a topic and accept connections; a client finds them and calls each by its id.
+//! Service discovery: workers announce a topic and accept connections; a client finds them and
+//! calls each by its id.
 //!
 //! `cargo run -p kad-node --example discovery`
 
@@ -13,7 +14,8 @@ use tokio::time::timeout;
 
 const TOPIC: &str = "shouting";
 
-/// A worker renews its pinned announcement while it runs. After a crash, it stays listed for at most this time.
+/// A worker renews its pinned announcement while it runs. After a crash, it stays listed for at
+/// most this time.
 const LIFETIME: Duration = Duration::from_secs(20);
 
 /// Without a deadline, a call to a worker that has crashed can wait for two minutes.

@@ -1,6 +1,7 @@
 //! A node that keeps its records in SQLite, as an example of a `Backend` for another database.
 //!
-//! `cargo run -p kad-node --example sqlite` tests the backend, and then stores a value on two nodes.
+//! `cargo run -p kad-node --example sqlite` tests the backend, and then stores a value on two
+//! nodes.
 
 #![allow(clippy::print_stdout)] // Examples print their results.
 
@@ -18,8 +19,8 @@ use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior, params};
 /// Records in an SQLite file.
 pub(crate) struct SqliteBackend {
     path: PathBuf,
-    /// Unused connections. Each call takes one or opens another, so that readers and the writer do not wait for each
-    /// other.
+    /// Unused connections. Each call takes one or opens another, so that readers and the writer do
+    /// not wait for each other.
     idle: Mutex<Vec<Connection>>,
 }
 

@@ -1,4 +1,5 @@
-//! A medium of your own: nodes that store a value and exchange a message over Unix datagram sockets, without IP.
+//! A medium of your own: nodes that store a value and exchange a message over Unix datagram
+//! sockets, without IP.
 //!
 //! The medium only moves datagrams. Identities, encryption and streams come from QUIC above it.
 #![allow(clippy::print_stdout)] // An example has output.

@@ -1,7 +1,8 @@
-//! The HTTP API of a node, its read-only gateway, and its metrics. Needs the feature `api`, and Unix.
+//! The HTTP API of a node, its read-only gateway, and its metrics. Needs the feature `api`, and
+//! Unix.
 //!
-//! Each route calls public methods of [`Node`]. [`types`] has the parameters and bodies, [`OPENAPI`] describes them, and
-//! `docs/api.md` is the guide.
+//! Each route calls public methods of [`Node`]. [`types`] has the parameters and bodies,
+//! [`OPENAPI`] describes them, and `docs/api.md` is the guide.
 //!
 //! ```no_run
 //! # async fn example(node: kad_node::Node) -> std::io::Result<()> {
@@ -66,20 +67,24 @@ use crate::{ModePolicy, Node};
 /// The OpenAPI 3.1 document of the API, in JSON. A test generates it from [`types`].
 pub const OPENAPI: &str = include_str!("../openapi.json");
 
-/// The file in the [data directory](ApiOptions::data) with the node's [`JoinFile`](crate::members::JoinFile).
+/// The file in the [data directory](ApiOptions::data) with the node's
+/// [`JoinFile`](crate::members::JoinFile).
 pub const MEMBER_FILE: &str = "member.json";
 
 /// What the API cannot learn from its [`Node`].
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct ApiOptions {
-    /// Whether the node stops after a few requests. It then pins nothing, and what it stores expires. Default false.
+    /// Whether the node stops after a few requests. It then pins nothing, and what it stores
+    /// expires. Default false.
     pub is_temporary: bool,
-    /// The key that signs records and announcements. Default: the key of the node, whose records alone are renewed.
+    /// The key that signs records and announcements. Default: the key of the node, whose records
+    /// alone are renewed.
     pub signer: Option<Keypair>,
     /// The data directory, whose free space the status reports.
     pub data: Option<PathBuf>,
-    /// Where the records are, if not in the data directory. The status shows this text, so it must contain no password.
+    /// Where the records are, if not in the data directory. The status shows this text, so it must
+    /// contain no password.
     pub external_store: Option<String>,
     /// The configured mode, which the status explains. Default automatic.
     pub mode: ModePolicy,
@@ -180,8 +185,8 @@ impl Api {
         self.finish(routes::all(self))
     }
 
-    /// The API for clients with a bearer token, and the web page at `/`. It refuses other host names and requests from
-    /// other web origins.
+    /// The API for clients with a bearer token, and the web page at `/`. It refuses other host
+    /// names and requests from other web origins.
     pub fn authenticated_router(&self, access: Access) -> Router {
         let hosts = access.hosts.clone();
         let public = routes::without_token()
@@ -198,7 +203,8 @@ impl Api {
             .layer(from_fn_with_state(hosts, access::check_host))
     }
 
-    /// `/files/KEY/path` and `/names/NAME/path` without authentication. Browsers show the content in a sandbox.
+    /// `/files/KEY/path` and `/names/NAME/path` without authentication. Browsers show the content
+    /// in a sandbox.
     pub fn gateway_router(&self, hosts: Hosts, content: GatewayContent) -> Router {
         self.finish(gateway::routes(content))
             .layer(from_fn_with_state(hosts, access::check_host))
@@ -209,7 +215,8 @@ impl Api {
         self.finish(routes::monitoring())
     }
 
-    /// Waits until a request has made the node [leave](Node::leave). The owner of the node then shuts it down.
+    /// Waits until a request has made the node [leave](Node::leave). The owner of the node then
+    /// shuts it down.
     pub async fn left(&self) {
         // This value has the sender.
         let _ = self
@@ -220,8 +227,8 @@ impl Api {
             .await;
     }
 
-    /// Waits until a request has created or joined a network of members. The owner of the node then starts it again, with the
-    /// [`MEMBER_FILE`] as its membership.
+    /// Waits until a request has created or joined a network of members. The owner of the node then
+    /// starts it again, with the [`MEMBER_FILE`] as its membership.
     pub async fn membership_saved(&self) {
         // This value has the sender.
         let _ = self

@@ -1,5 +1,5 @@
-//! Replaces files atomically and durably: after a crash or a power failure, a name has its old content or all of the
-//! new one.
+//! Replaces files atomically and durably: after a crash or a power failure, a name has its old
+//! content or all of the new one.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -18,7 +18,8 @@ pub enum Existing {
     Keep,
 }
 
-/// Flushes the file at `temporary`, and renames it to `target`, which is on the same file system. Blocks on the disk.
+/// Flushes the file at `temporary`, and renames it to `target`, which is on the same file system.
+/// Blocks on the disk.
 ///
 /// # Errors
 /// If the file system fails or is full. The target then has its old content, or all of the new one.
@@ -44,21 +45,23 @@ pub fn commit(temporary: &Path, target: &Path, existing: Existing) -> io::Result
     }
     match File::open(directory_of(target)) {
         Ok(directory) => directory.sync_all(),
-        // A directory may allow writing without reading. Windows refuses to open any directory in this way.
+        // A directory may allow writing without reading. Windows refuses to open any directory in
+        // this way.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// Writes a whole file with mode 0600. Blocks on the disk. Only one process at a time may replace a target.
+/// Writes a whole file with mode 0600. Blocks on the disk. Only one process at a time may replace a
+/// target.
 ///
 /// # Errors
 /// As for [`commit`].
 pub fn write(target: &Path, bytes: &[u8], existing: Existing) -> io::Result<()> {
     let mut temporary = target.as_os_str().to_owned();
     temporary.push(match existing {
-        // Processes may race to create a file. Replacing happens under the lock of a data directory, where one name
-        // keeps crashes from leaving more and more files.
+        // Processes may race to create a file. Replacing happens under the lock of a data
+        // directory, where one name keeps crashes from leaving more and more files.
         Existing::Keep => format!(".{}.new", std::process::id()),
         Existing::Replace | Existing::ReplaceContent => ".new".to_owned(),
     });

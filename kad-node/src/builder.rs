@@ -100,7 +100,8 @@ pub struct Builder {
     port_mapping: bool,
     mdns: Mdns,
     mainline: MainlineSettings,
-    /// How long a node waits for the check of its reachability before it joins; only tests change it.
+    /// How long a node waits for the check of its reachability before it joins; only tests change
+    /// it.
     pub(crate) reachability_timeout: Duration,
 }
 
@@ -146,7 +147,8 @@ impl Default for Builder {
 }
 
 impl Node {
-    /// A builder with the defaults: a memory store, any free port on all interfaces, the network "nautilus".
+    /// A builder with the defaults: a memory store, any free port on all interfaces, the network
+    /// "nautilus".
     #[must_use]
     pub fn builder() -> Builder {
         Builder::default()
@@ -154,8 +156,8 @@ impl Node {
 }
 
 impl Builder {
-    /// The identity. Default: the one in the data directory, which is created if necessary; without a data directory, a
-    /// new one.
+    /// The identity. Default: the one in the data directory, which is created if necessary; without
+    /// a data directory, a new one.
     #[must_use]
     pub fn keypair(mut self, keypair: Keypair) -> Self {
         self.keypair = Some(keypair);
@@ -169,86 +171,93 @@ impl Builder {
         self
     }
 
-    /// Whether the peers are one's own machines, which may use the whole store, or strangers, which get shares. A data
-    /// directory records the kind at the first start, and only this setting changes it.
+    /// Whether the peers are one's own machines, which may use the whole store, or strangers, which
+    /// get shares. A data directory records the kind at the first start, and only this setting
+    /// changes it.
     ///
-    /// Default: [`NetworkKind::Own`] with a [membership](Self::membership), or if the network has a name, a bootstrap
-    /// node or a listening address, and all its addresses are private. A wildcard address counts as the addresses of
-    /// the machine. Otherwise, and with [`spawn_with`](Self::spawn_with), [`NetworkKind::Open`].
+    /// Default: [`NetworkKind::Own`] with a [membership](Self::membership), or if the network has a
+    /// name, a bootstrap node or a listening address, and all its addresses are private. A wildcard
+    /// address counts as the addresses of the machine. Otherwise, and with
+    /// [`spawn_with`](Self::spawn_with), [`NetworkKind::Open`].
     #[must_use]
     pub fn network_kind(mut self, kind: NetworkKind) -> Self {
         self.network_kind = Some(kind);
         self
     }
 
-    /// Makes the node standalone, unless a setting or the data directory selects a network. A standalone node listens on
-    /// loopback, uses no mDNS, and accepts only nodes that [join it](Self::join_standalone) with this key. It trusts them
-    /// with its whole store, and records no kind of network. Default: such a node is in the open network [`DEFAULT_NETWORK`].
+    /// Makes the node standalone, unless a setting or the data directory selects a network. A
+    /// standalone node listens on loopback, uses no mDNS, and accepts only nodes that
+    /// [join it](Self::join_standalone) with this key. It trusts them with its whole store, and
+    /// records no kind of network. Default: such a node is in the open network [`DEFAULT_NETWORK`].
     #[must_use]
     pub fn standalone_by_default(mut self, key: Keypair) -> Self {
         self.standalone_key = Some(key);
         self
     }
 
-    /// Connects only to the [standalone](Self::standalone_by_default) node with this key, as another process on its machine.
+    /// Connects only to the [standalone](Self::standalone_by_default) node with this key, as
+    /// another process on its machine.
     #[must_use]
     pub fn join_standalone(mut self, key: Keypair) -> Self {
         self.local_authority = Some(key);
         self
     }
 
-    /// The parameters on which all members of the network agree. Other parameters make another network, even under the
-    /// same name.
+    /// The parameters on which all members of the network agree. Other parameters make another
+    /// network, even under the same name.
     #[must_use]
     pub fn parameters(mut self, parameters: Parameters) -> Self {
         self.parameters = parameters;
         self
     }
 
-    /// The copies of each chunk of a file, from 1 to k. Default: a quarter of k, so 5. Give all nodes of a network the
-    /// same number. Keys do not depend on it: after an increase, repair makes the missing copies, and after a decrease,
-    /// the surplus copies expire.
+    /// The copies of each chunk of a file, from 1 to k. Default: a quarter of k, so 5. Give all
+    /// nodes of a network the same number. Keys do not depend on it: after an increase, repair
+    /// makes the missing copies, and after a decrease, the surplus copies expire.
     #[must_use]
     pub fn copies(mut self, copies: usize) -> Self {
         self.copies = Some(copies);
         self
     }
 
-    /// The parity of the files that this node stores. Default 20+5. Give all nodes of a network the same parity, so
-    /// that a file has one key. Any node reads files with any parity.
+    /// The parity of the files that this node stores. Default 20+5. Give all nodes of a network the
+    /// same parity, so that a file has one key. Any node reads files with any parity.
     #[must_use]
     pub fn parity(mut self, parity: impl Into<Parity>) -> Self {
         self.parity = Some(parity.into());
         self
     }
 
-    /// Adds a UDP address to listen at, at most one for each address family. Default `0.0.0.0:0` and `[::]:0`: a free
-    /// port of each family that the machine supports.
+    /// Adds a UDP address to listen at, at most one for each address family. Default `0.0.0.0:0`
+    /// and `[::]:0`: a free port of each family that the machine supports.
     #[must_use]
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.listen.push(address);
         self
     }
 
-    /// The UDP port of a node without a [listening address](Self::listen). Unlike an address, it selects no network. If
-    /// the port is in use, the node logs a warning and takes a free port. Default 0: any free port.
+    /// The UDP port of a node without a [listening address](Self::listen). Unlike an address, it
+    /// selects no network. If the port is in use, the node logs a warning and takes a free port.
+    /// Default 0: any free port.
     #[must_use]
     pub fn default_port(mut self, port: u16) -> Self {
         self.default_port = port;
         self
     }
 
-    /// The address at which peers reach this node, if a router or a container host forwards it to the listening
-    /// address. Peers list the node there, [`ModePolicy::Auto`] becomes server mode, and no port mapping is requested.
-    /// Default: peers list the source address of the node's packets.
+    /// The address at which peers reach this node, if a router or a container host forwards it to
+    /// the listening address. Peers list the node there, [`ModePolicy::Auto`] becomes server mode,
+    /// and no port mapping is requested. Default: peers list the source address of the node's
+    /// packets.
     #[must_use]
     pub fn external_address(mut self, address: SocketAddr) -> Self {
         self.external_address = Some(address);
         self
     }
 
-    /// Runs QUIC over this socket in place of UDP; `examples/unix_datagrams.rs` has one. The addresses of
-    /// [`listen`](Self::listen), mDNS, port mapping and the Mainline DHT then have no effect. Default: none.
+    /// Runs QUIC over this socket in place of UDP; `examples/unix_datagrams.rs` has one. The
+    /// addresses of [`listen`](Self::listen), mDNS, port mapping and the Mainline DHT then have no
+    /// effect. Default: none.
     #[must_use]
     pub fn socket(mut self, socket: impl DatagramSocket) -> Self {
         self.socket = Some(Arc::new(socket));
@@ -262,51 +271,54 @@ impl Builder {
         self
     }
 
-    /// A directory for the identity, the records (redb) and the contacts, which is created if necessary. Default: all
-    /// of them are in memory.
+    /// A directory for the identity, the records (redb) and the contacts, which is created if
+    /// necessary. Default: all of them are in memory.
     #[must_use]
     pub fn data(mut self, directory: impl Into<PathBuf>) -> Self {
         self.data = Some(directory.into());
         self
     }
 
-    /// Server or client mode. A client is in no routing table, and stores nothing for others. Default
+    /// Server or client mode. A client is in no routing table, and stores nothing for others.
+    /// Default
     /// [`ModePolicy::Auto`]: the node is a server while nodes that it has never contacted can reach it, or while it has
-    /// a public address that no firewall filters. In private networks it is a server until it dials a public address,
-    /// and with a transport that does not detect reachability always.
+    /// a public address that no firewall filters. In private networks it is a server until it dials
+    /// a public address, and with a transport that does not detect reachability always.
     #[must_use]
     pub fn mode(mut self, choice: ModePolicy) -> Self {
         self.mode = choice;
         self
     }
 
-    /// Whether the node publishes a peer record with its addresses and relays. Default true. Without it, other nodes do
-    /// not find a client.
+    /// Whether the node publishes a peer record with its addresses and relays. Default true.
+    /// Without it, other nodes do not find a client.
     #[must_use]
     pub fn peer_record(mut self, peer_record: bool) -> Self {
         self.peer_record = peer_record;
         self
     }
 
-    /// Whether the node detects how others can reach it, reserves slots at relays while they cannot dial it, and relays
-    /// for others in server mode. Default true. Short-lived clients can turn it off; they then publish no peer record.
+    /// Whether the node detects how others can reach it, reserves slots at relays while they cannot
+    /// dial it, and relays for others in server mode. Default true. Short-lived clients can turn it
+    /// off; they then publish no peer record.
     #[must_use]
     pub fn nat(mut self, nat: bool) -> Self {
         self.nat = nat;
         self
     }
 
-    /// Whether the node relays for others in server mode: peers that cannot be dialled reserve slots at it, and their
-    /// connections pass through it until they are direct. Default true. `RelayConfig` has the limits.
+    /// Whether the node relays for others in server mode: peers that cannot be dialled reserve
+    /// slots at it, and their connections pass through it until they are direct. Default true.
+    /// `RelayConfig` has the limits.
     #[must_use]
     pub fn relay(mut self, relay: bool) -> Self {
         self.relay = relay;
         self
     }
 
-    /// Whether the node stores records for others, if `stores` of [`config`](Self::config) is set too. Default true.
-    /// Otherwise it still routes, and stores its own records. A network of such nodes stores nothing
-    /// (`docs/security.md`).
+    /// Whether the node stores records for others, if `stores` of [`config`](Self::config) is set
+    /// too. Default true. Otherwise it still routes, and stores its own records. A network of such
+    /// nodes stores nothing (`docs/security.md`).
     #[must_use]
     pub fn stores(mut self, stores: bool) -> Self {
         self.stores = stores;
@@ -320,16 +332,17 @@ impl Builder {
         self
     }
 
-    /// Keys and publishers whose records this node refuses; stored ones are removed before it starts. Default none.
-    /// [`Node::set_deny_list`] replaces the list.
+    /// Keys and publishers whose records this node refuses; stored ones are removed before it
+    /// starts. Default none. [`Node::set_deny_list`] replaces the list.
     #[must_use]
     pub fn deny_list(mut self, list: DenyList) -> Self {
         self.deny_list = Some(list);
         self
     }
 
-    /// The addresses that this node accepts from all peers. Default: [`Scope::Any`] from a peer at a private address,
-    /// and [`Scope::Global`] from a peer at a public address. [`Node::ignored_addresses`] lists what is refused.
+    /// The addresses that this node accepts from all peers. Default: [`Scope::Any`] from a peer at
+    /// a private address, and [`Scope::Global`] from a peer at a public address.
+    /// [`Node::ignored_addresses`] lists what is refused.
     #[must_use]
     pub fn scope(mut self, scope: Scope) -> Self {
         self.scope = Some(scope);
@@ -343,30 +356,33 @@ impl Builder {
         self
     }
 
-    /// Sets [`max_storage`](Self::max_storage) and [`max_providers_per_key`](Self::max_providers_per_key). The store has
-    /// shares exactly if the [kind of network](Self::network_kind) is open.
+    /// Sets [`max_storage`](Self::max_storage) and
+    /// [`max_providers_per_key`](Self::max_providers_per_key). The store has shares exactly if the
+    /// [kind of network](Self::network_kind) is open.
     #[must_use]
     pub fn limits(self, limits: Limits) -> Self {
         self.max_storage(limits.max_bytes)
             .max_providers_per_key(limits.max_providers_per_key)
     }
 
-    /// The space for all records, pinned ones included, in bytes. The default is recorded when the data directory is
-    /// created: half of the free disk, and at most 5 GB in an open network. Without a data directory, or with another
-    /// [`store`](Self::store), it is 1 GB.
+    /// The space for all records, pinned ones included, in bytes. The default is recorded when the
+    /// data directory is created: half of the free disk, and at most 5 GB in an open network.
+    /// Without a data directory, or with another [`store`](Self::store), it is 1 GB.
     #[must_use]
     pub fn max_storage(mut self, bytes: u64) -> Self {
         self.max_storage = Some(bytes);
         self
     }
 
-    /// The database for the records. It also keeps the pins, the contacts and the kind of network, so a node with a
-    /// [`keypair`](Self::keypair) needs no data directory. The start fails if the store belongs to another node or network.
+    /// The database for the records. It also keeps the pins, the contacts and the kind of network,
+    /// so a node with a [`keypair`](Self::keypair) needs no data directory. The start fails if the
+    /// store belongs to another node or network.
     ///
-    /// Unless the backend is [exclusive](Backend::is_exclusive), its calls have [time limits](Backend#time-limits), and
-    /// the node claims it with a commit each second:
+    /// Unless the backend is [exclusive](Backend::is_exclusive), its calls have
+    /// [time limits](Backend#time-limits), and the node claims it with a commit each second:
     ///
-    /// - The start fails while another node uses the store. If that node was killed, the start takes 15 s.
+    /// - The start fails while another node uses the store. If that node was killed, the start
+    ///   takes 15 s.
     /// - A node whose commits have failed for 10 s answers no peer until a commit succeeds.
     /// - A node [stops](Node::stopped) when it finds that another node has taken over its store.
     #[must_use]
@@ -375,17 +391,19 @@ impl Builder {
         self
     }
 
-    /// Whether to accept a store of another node or network, and to record this node and network in it: after the loss of
-    /// a key, or to move to another network. Pinned files stay. Signed records of the old key are no longer renewed, and
-    /// signed records of the old network are invalid. The store of a member always needs a
-    /// [membership](Self::membership), and brings its pins and names into that network. Default false.
+    /// Whether to accept a store of another node or network, and to record this node and network in
+    /// it: after the loss of a key, or to move to another network. Pinned files stay. Signed
+    /// records of the old key are no longer renewed, and signed records of the old network are
+    /// invalid. The store of a member always needs a [membership](Self::membership), and brings its
+    /// pins and names into that network. Default false.
     #[must_use]
     pub fn reassign_store(mut self, reassign: bool) -> Self {
         self.reassign_store = reassign;
         self
     }
 
-    /// Another rule for which records the store accepts, for tests with nodes that violate the protocol.
+    /// Another rule for which records the store accepts, for tests with nodes that violate the
+    /// protocol.
     #[doc(hidden)]
     #[must_use]
     pub fn put_rule(mut self, rule: PutRule) -> Self {
@@ -393,8 +411,8 @@ impl Builder {
         self
     }
 
-    /// The limits of the QUIC transport for this machine: [`QuicLimits::for_memory`] with the memory of the machine or
-    /// container on Linux, and [`QuicLimits::default`] elsewhere.
+    /// The limits of the QUIC transport for this machine: [`QuicLimits::for_memory`] with the
+    /// memory of the machine or container on Linux, and [`QuicLimits::default`] elsewhere.
     #[must_use]
     pub fn default_quic_limits() -> QuicLimits {
         memory::limit()
@@ -402,16 +420,17 @@ impl Builder {
             .unwrap_or_default()
     }
 
-    /// The limits of the QUIC transport. Default [`default_quic_limits`](Self::default_quic_limits); many nodes in one
-    /// process should use [`QuicLimits::default`].
+    /// The limits of the QUIC transport. Default
+    /// [`default_quic_limits`](Self::default_quic_limits); many nodes in one process should use
+    /// [`QuicLimits::default`].
     #[must_use]
     pub fn quic_limits(mut self, limits: QuicLimits) -> Self {
         self.quic = limits;
         self
     }
 
-    /// The configuration of the state machine; start from [`Config::for_network`] with the same parameters. Its
-    /// `client_mode` is replaced by [`mode`](Self::mode), and its `network_kind` by
+    /// The configuration of the state machine; start from [`Config::for_network`] with the same
+    /// parameters. Its `client_mode` is replaced by [`mode`](Self::mode), and its `network_kind` by
     /// [`network_kind`](Self::network_kind).
     #[must_use]
     pub fn config(mut self, config: Config) -> Self {
@@ -419,26 +438,27 @@ impl Builder {
         self
     }
 
-    /// Whether to request a port mapping from the router, so that others can reach a node behind a NAT. Default true.
-    /// It applies only to nodes with public peers that listen at a private address or at all addresses, and needs
-    /// the feature `port-mapping`.
+    /// Whether to request a port mapping from the router, so that others can reach a node behind a
+    /// NAT. Default true. It applies only to nodes with public peers that listen at a private
+    /// address or at all addresses, and needs the feature `port-mapping`.
     #[must_use]
     pub fn port_mapping(mut self, port_mapping: bool) -> Self {
         self.port_mapping = port_mapping;
         self
     }
 
-    /// Whether to announce the node in the local network, and to join through nodes found there. Default
-    /// [`Mdns::Auto`]. Needs the feature `mdns`.
+    /// Whether to announce the node in the local network, and to join through nodes found there.
+    /// Default [`Mdns::Auto`]. Needs the feature `mdns`.
     #[must_use]
     pub fn mdns(mut self, mdns: Mdns) -> Self {
         self.mdns = mdns;
         self
     }
 
-    /// Whether to find members through BitTorrent's Mainline DHT when no known node answers, and to announce this node
-    /// there. Default false: firewalls of offices take this traffic for file sharing, and anyone who knows the name of
-    /// a network without certificates learns the addresses of its nodes. `docs/mainline.md` has the details.
+    /// Whether to find members through BitTorrent's Mainline DHT when no known node answers, and to
+    /// announce this node there. Default false: firewalls of offices take this traffic for file
+    /// sharing, and anyone who knows the name of a network without certificates learns the
+    /// addresses of its nodes. `docs/mainline.md` has the details.
     #[cfg(feature = "mainline")]
     #[must_use]
     pub fn mainline(mut self, mainline: bool) -> Self {
@@ -446,8 +466,8 @@ impl Builder {
         self
     }
 
-    /// Adds a bootstrap node by its public key: a server with [`mainline`](Self::mainline) on, whose signed peer record
-    /// is read from the Mainline DHT. This alone announces nothing there.
+    /// Adds a bootstrap node by its public key: a server with [`mainline`](Self::mainline) on,
+    /// whose signed peer record is read from the Mainline DHT. This alone announces nothing there.
     #[cfg(feature = "mainline")]
     #[must_use]
     pub fn mainline_bootstrap(mut self, key: kad_core::PublicKey) -> Self {
@@ -455,7 +475,8 @@ impl Builder {
         self
     }
 
-    /// Adds a node of the Mainline DHT to ask first, in place of the public entry points such as `dht.libtorrent.org`.
+    /// Adds a node of the Mainline DHT to ask first, in place of the public entry points such as
+    /// `dht.libtorrent.org`.
     #[cfg(feature = "mainline")]
     #[must_use]
     pub fn mainline_entry(mut self, entry_point: impl Into<Peer>) -> Self {
@@ -463,8 +484,8 @@ impl Builder {
         self
     }
 
-    /// Starts a node with the QUIC transport, and returns while it joins the network. Queries wait for the first
-    /// contact, and [`Node::joined`] until the closest nodes know this one.
+    /// Starts a node with the QUIC transport, and returns while it joins the network. Queries wait
+    /// for the first contact, and [`Node::joined`] until the closest nodes know this one.
     ///
     /// # Errors
     /// [`SpawnError`]; no file was overwritten.
@@ -475,7 +496,8 @@ impl Builder {
         self.spawn_boxed().await
     }
 
-    /// The body of an `async fn` is compiled in each crate that awaits it. Boxed, the whole node is compiled here once.
+    /// The body of an `async fn` is compiled in each crate that awaits it. Boxed, the whole node is
+    /// compiled here once.
     #[inline(never)]
     fn spawn_boxed(self) -> BoxFuture<'static, Result<Node, SpawnError>> {
         Box::pin(self.spawn_quic())
@@ -578,8 +600,8 @@ impl Builder {
         .await
     }
 
-    /// Sets the kind of network, and makes the node standalone if it has no network. Returns the kind if it is final: a
-    /// bootstrap name without an address may still turn out to be public.
+    /// Sets the kind of network, and makes the node standalone if it has no network. Returns the
+    /// kind if it is final: a bootstrap name without an address may still turn out to be public.
     fn choose_network_kind(
         &mut self,
         recorded: Recorded,
@@ -609,13 +631,13 @@ impl Builder {
         is_final.then_some(kind)
     }
 
-    /// Starts a node with another transport, which must belong to `keypair` and to the network of this builder. The
-    /// listening addresses, the data directory and everything else that concerns QUIC and the local network have no
-    /// effect.
+    /// Starts a node with another transport, which must belong to `keypair` and to the network of
+    /// this builder. The listening addresses, the data directory and everything else that concerns
+    /// QUIC and the local network have no effect.
     ///
     /// # Errors
-    /// [`SpawnError::OtherIdentity`] and [`SpawnError::OtherNetwork`] if it does not, [`SpawnError::Store`] if the
-    /// store cannot be read, [`SpawnError::System`].
+    /// [`SpawnError::OtherIdentity`] and [`SpawnError::OtherNetwork`] if it does not,
+    /// [`SpawnError::Store`] if the store cannot be read, [`SpawnError::System`].
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -654,7 +676,8 @@ impl Builder {
         }
     }
 
-    /// The reachability settings of the QUIC transport. `has_contacts` says whether the last run has saved any.
+    /// The reachability settings of the QUIC transport. `has_contacts` says whether the last run
+    /// has saved any.
     fn nat_config(&self, scope: Scope, has_contacts: bool) -> NatConfig {
         let mut reachability = ReachabilityConfig::default();
         reachability.mode = self.mode;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use kad_core::{Now, UnixTime};
 use tokio::time::Instant;
 
-/// The monotonic clock and the wall clock. The monotonic one is tokio's, so that tests can run whole nodes in virtual
-/// time.
+/// The monotonic clock and the wall clock. The monotonic one is tokio's, so that tests can run
+/// whole nodes in virtual time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
     origin: Instant,

@@ -1,13 +1,15 @@
 //! Crawls of the whole network: its nodes, their latency, and the contents of their routing tables.
 //!
-//! A crawl begins at the contacts of a node, and asks each node that it learns of for its contacts, bucket by bucket
-//! (`table_dump.rs`). `crawler.rs` chooses the next request without sending it, `bucket_counts.rs` counts the contents
-//! of the routing tables, and `report.rs` computes the result.
+//! A crawl begins at the contacts of a node, and asks each node that it learns of for its contacts,
+//! bucket by bucket (`table_dump.rs`). `crawler.rs` chooses the next request without sending it,
+//! `bucket_counts.rs` counts the contents of the routing tables, and `report.rs` computes the
+//! result.
 //!
-//! Each request is a [`Command::QueryPeer`](kad_core::raw::Command::QueryPeer) and subject to the dial limits of lookups. In
-//! global scope, only a few unverified nodes of an address group are dialled at a time, so a crawl of many nodes at one
-//! address is slow. If many contacts that only one node has named do not answer, its other contacts are not asked, as
-//! it may direct crawlers at a victim. Nodes that were not asked are counted as [`unknown`](CrawlReport::unknown).
+//! Each request is a [`Command::QueryPeer`](kad_core::raw::Command::QueryPeer) and subject to the
+//! dial limits of lookups. In global scope, only a few unverified nodes of an address group are
+//! dialled at a time, so a crawl of many nodes at one address is slow. If many contacts that only
+//! one node has named do not answer, its other contacts are not asked, as it may direct crawlers at
+//! a victim. Nodes that were not asked are counted as [`unknown`](CrawlReport::unknown).
 
 mod bucket_counts;
 mod crawler;
@@ -27,10 +29,12 @@ pub use self::report::{
 };
 use crate::{Node, NodeError};
 
-/// The default of [`CrawlOptions::max_nodes`]: more nodes than any public network has, which take about 200 MB.
+/// The default of [`CrawlOptions::max_nodes`]: more nodes than any public network has, which take
+/// about 200 MB.
 pub const DEFAULT_MAX_NODES: usize = 1_000_000;
 
-/// The default of [`CrawlOptions::parallel`]: a quarter of the connections that the QUIC transport keeps.
+/// The default of [`CrawlOptions::parallel`]: a quarter of the connections that the QUIC transport
+/// keeps.
 pub const DEFAULT_PARALLEL: usize = 32;
 
 /// The most parallel requests: half of the queries that a node allows its application.
@@ -40,10 +44,11 @@ pub const MAX_PARALLEL: usize = 128;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CrawlOptions {
-    /// Parallel requests, 1 to [`MAX_PARALLEL`]; other numbers are clamped. Default [`DEFAULT_PARALLEL`].
+    /// Parallel requests, 1 to [`MAX_PARALLEL`]; other numbers are clamped. Default
+    /// [`DEFAULT_PARALLEL`].
     pub parallel: usize,
-    /// Nodes that are tracked. Further ones are not asked, but counted in [`CrawlReport::skipped`]. Default
-    /// [`DEFAULT_MAX_NODES`].
+    /// Nodes that are tracked. Further ones are not asked, but counted in [`CrawlReport::skipped`].
+    /// Default [`DEFAULT_MAX_NODES`].
     pub max_nodes: usize,
 }
 
@@ -85,11 +90,12 @@ pub struct CrawlProgress {
 impl<A: kad_net::WireAddress> Node<A> {
     /// Crawls the whole network, beginning with the contacts of this node.
     ///
-    /// Each node gets about log2(nodes / k) + 2 requests. The answers are not verified. Nodes that do not answer two
-    /// requests in a row are considered dead; a refusal counts as an answer.
+    /// Each node gets about log2(nodes / k) + 2 requests. The answers are not verified. Nodes that
+    /// do not answer two requests in a row are considered dead; a refusal counts as an answer.
     ///
     /// # Errors
-    /// [`NodeError::Query`] with [`QueryError::NoContacts`] if this node has no contacts, [`NodeError::Stopped`].
+    /// [`NodeError::Query`] with [`QueryError::NoContacts`] if this node has no contacts,
+    /// [`NodeError::Stopped`].
     ///
     /// # Cancel safety
     /// Dropping the future cancels the requests in flight, and discards the result.
@@ -98,8 +104,8 @@ impl<A: kad_net::WireAddress> Node<A> {
             .await
     }
 
-    /// Like [`crawl`](Self::crawl), but returns a partial result as soon as `stop` completes. `progress` is called
-    /// after each request.
+    /// Like [`crawl`](Self::crawl), but returns a partial result as soon as `stop` completes.
+    /// `progress` is called after each request.
     ///
     /// # Errors
     /// As for [`crawl`](Self::crawl).
@@ -130,8 +136,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(crawler.report(!self.is_client(), stopped, started.elapsed()))
     }
 
-    /// Sends the requests of a crawl, `parallel` at a time, until it is complete. If the future is dropped, `crawler`
-    /// has the partial result.
+    /// Sends the requests of a crawl, `parallel` at a time, until it is complete. If the future is
+    /// dropped, `crawler` has the partial result.
     async fn run_crawler(
         &self,
         crawler: &mut Crawler<A>,

@@ -1,13 +1,15 @@
 //! Directories: a tree of files, stored as one ZIP file.
 //!
-//! [`Archive`] packs a tree. [`Directory`] lists and extracts an archive, which it reads in ranges from a [`Source`].
-//! An archive is an ordinary file, so encryption, parity, repair and pins need no knowledge of directories.
+//! [`Archive`] packs a tree. [`Directory`] lists and extracts an archive, which it reads in ranges
+//! from a [`Source`]. An archive is an ordinary file, so encryption, parity, repair and pins need
+//! no knowledge of directories.
 //!
-//! An archive keeps names, contents, modes, modification times and symbolic links. It does not keep owners, extended
-//! attributes, holes or the identity of hard links. Packing and extraction are only available on Unix.
+//! An archive keeps names, contents, modes, modification times and symbolic links. It does not keep
+//! owners, extended attributes, holes or the identity of hard links. Packing and extraction are
+//! only available on Unix.
 //!
-//! Archives of other programs are readable if their entries are stored or deflated. Every archive is treated as hostile;
-//! [`Defect`] lists what is refused.
+//! Archives of other programs are readable if their entries are stored or deflated. Every archive
+//! is treated as hostile; [`Defect`] lists what is refused.
 
 #[cfg(unix)]
 mod alignment;
@@ -38,8 +40,9 @@ use self::listing::Listing;
 pub use self::pack::{Archive, PackOptions};
 pub use self::source::Source;
 
-/// The largest list of entries in bytes, 128 MiB. Each entry counts as 64 bytes plus the length of its path, so a million
-/// entries with paths of 70 bytes fit. Packing and reading both refuse a larger tree.
+/// The largest list of entries in bytes, 128 MiB. Each entry counts as 64 bytes plus the length of
+/// its path, so a million entries with paths of 70 bytes fit. Packing and reading both refuse a
+/// larger tree.
 pub const MAX_LISTING: usize = 128 << 20;
 
 /// The longest path or link target in bytes, as on Linux.
@@ -47,7 +50,8 @@ pub const MAX_PATH: usize = 4095;
 
 /// The validated list of the entries of an archive. Clones share their memory.
 ///
-/// Paths are bytes, with `/` between their components and at neither end. The root has the empty path.
+/// Paths are bytes, with `/` between their components and at neither end. The root has the empty
+/// path.
 #[derive(Debug, Clone)]
 pub struct Directory {
     listing: Arc<Listing>,
@@ -57,7 +61,8 @@ impl Directory {
     /// Reads the list of entries from the end of an archive, with at most two reads of the source.
     ///
     /// # Errors
-    /// [`DirectoryError::NotADirectory`] if the source is not a ZIP file. A single invalid entry fails the whole archive.
+    /// [`DirectoryError::NotADirectory`] if the source is not a ZIP file. A single invalid entry
+    /// fails the whole archive.
     ///
     /// # Cancel safety
     /// Cancel safe: the call changes nothing.
@@ -71,8 +76,8 @@ impl Directory {
         self.listing.memory()
     }
 
-    /// The entry at a path. The root and all parents of an entry exist, even if the archive omits them. Links are not
-    /// followed.
+    /// The entry at a path. The root and all parents of an entry exist, even if the archive omits
+    /// them. Links are not followed.
     pub fn entry(&self, path: &[u8]) -> Option<Entry> {
         self.listing
             .subtree(path)
@@ -80,7 +85,8 @@ impl Directory {
             .map(|row| self.listing.entry(row))
     }
 
-    /// The direct children of a directory in the byte order of their names; none if `path` is not a directory.
+    /// The direct children of a directory in the byte order of their names; none if `path` is not a
+    /// directory.
     ///
     /// With `after`, only greater names are returned. Each child costs one binary search.
     pub fn children<'a>(

@@ -12,8 +12,8 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// The space of the file system that contains `path`. Returns `None` if the query fails, or if the file system
-    /// reports no size, as virtual file systems and some FUSE mounts do.
+    /// The space of the file system that contains `path`. Returns `None` if the query fails, or if
+    /// the file system reports no size, as virtual file systems and some FUSE mounts do.
     #[must_use]
     pub fn of(path: &Path) -> Option<Self> {
         let stats = fs4::statvfs(path).ok()?;

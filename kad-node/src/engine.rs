@@ -1,4 +1,5 @@
-//! The engine of a node: the task that drives the state machine of `kad-core`, and the handle for its other tasks.
+//! The engine of a node: the task that drives the state machine of `kad-core`, and the handle for
+//! its other tasks.
 
 pub(crate) mod address_filter;
 pub(crate) mod claims;

@@ -1,4 +1,5 @@
-//! Errors of a node, one enum for each kind of operation. Their messages are sentences for the user.
+//! Errors of a node, one enum for each kind of operation. Their messages are sentences for the
+//! user.
 
 use std::path::PathBuf;
 
@@ -45,7 +46,8 @@ pub enum SpawnError {
     Key(#[from] crate::identity::KeyFileError),
     /// The transport belongs to another key pair than the node.
     #[error(
-        "the transport belongs to node {transport}, but the key pair to {keypair}; use one key pair for both"
+        "the transport belongs to node {transport}, but the key pair to {keypair}; use one key \
+         pair for both"
     )]
     OtherIdentity {
         /// The id of the transport.
@@ -55,7 +57,8 @@ pub enum SpawnError {
     },
     /// The transport belongs to another network than the node.
     #[error(
-        "the transport belongs to another network; open it with the name and the parameters of the builder"
+        "the transport belongs to another network; open it with the name and the parameters of the \
+         builder"
     )]
     OtherNetwork,
     /// The store belongs to a member with another name or network.
@@ -64,8 +67,9 @@ pub enum SpawnError {
         /// The name of that member, and the id of its network.
         recorded: String,
     },
-    /// The store belongs to a member, and the node has no membership. Such a store has only a share of each pinned file, and
-    /// would show the members, pins and services of its network to any peer.
+    /// The store belongs to a member, and the node has no membership. Such a store has only a share
+    /// of each pinned file, and would show the members, pins and services of its network to any
+    /// peer.
     #[error("the store belongs to the member {recorded}, and cannot be used without a join file")]
     NeedsMembership {
         /// The name of that member, and the id of its network.
@@ -103,25 +107,28 @@ pub enum NodeError {
     )]
     NotPinned,
     /// The lifetime of a pinned record is too short to renew it in time. No node has stored it.
-    #[error("a pinned record must live for at least {} s to be renewed in time; give a longer ttl", .min.as_secs())]
+    #[error("a pinned record must live for at least {} s to be renewed in time; give a longer \
+             ttl", .min.as_secs())]
     LifetimeTooShort {
         /// The shortest lifetime that can be renewed.
         min: std::time::Duration,
     },
-    /// This node could not pin the record, because its store has reached `Limits::max_bytes`, or its disk is nearly
-    /// full. Other nodes may have stored it.
+    /// This node could not pin the record, because its store has reached `Limits::max_bytes`, or
+    /// its disk is nearly full. Other nodes may have stored it.
     #[error("the local store is full")]
     StoreFull,
-    /// Holders have a newer version, or another one than expected. Usually another writer was faster.
+    /// Holders have a newer version, or another one than expected. Usually another writer was
+    /// faster.
     #[error("the record has version {current}, which conflicts with this write; read it again")]
     Conflict {
         /// The newest version that a holder reported; 0 if there is none.
         current: u64,
     },
-    /// At least as many nodes refused the version as stored it, because the record changes too fast.
+    /// At least as many nodes refused the version as stored it, because the record changes too
+    /// fast.
     #[error(
-        "{refused} nodes refused it and {acknowledged} stored it, because the record is rewritten too often; wait some \
-         seconds and write it again"
+        "{refused} nodes refused it and {acknowledged} stored it, because the record is rewritten \
+         too often; wait some seconds and write it again"
     )]
     RateLimited {
         /// Number of acknowledgements.
@@ -129,7 +136,8 @@ pub enum NodeError {
         /// Number of refusals.
         refused: usize,
     },
-    /// The deny list or the validator of this node refuses the record or its key. No request was sent.
+    /// The deny list or the validator of this node refuses the record or its key. No request was
+    /// sent.
     #[error("this node refuses it: {0}")]
     Denied(#[from] Refusal),
     /// The store could not be read or written.
@@ -153,10 +161,11 @@ pub enum JoinError {
     /// No known node could be used; one sentence for each.
     #[error("{}", group_by_reason(.0))]
     Unreachable(Vec<String>),
-    /// No node of the Mainline DHT has answered; with the entry points, or why their names cannot be resolved.
+    /// No node of the Mainline DHT has answered; with the entry points, or why their names cannot
+    /// be resolved.
     #[error(
-        "the Mainline DHT does not answer ({0}); check that this network allows outgoing UDP and that its DNS is not \
-         filtered"
+        "the Mainline DHT does not answer ({0}); check that this network allows outgoing UDP and \
+         that its DNS is not filtered"
     )]
     MainlineUnreachable(String),
     /// The Mainline DHT has answered, but no member was reached within 30 seconds.

@@ -1,12 +1,13 @@
 //! Files of any size, stored as values of at most 256 KiB.
 //!
-//! A file is stored as a tree of content-addressed chunks; [`tree`] describes the layout. The key of the file is the
-//! hash of its root, so readers verify every byte, whichever node sends it. A file that fits into one chunk is a plain
-//! value, and any immutable value can be fetched as a file.
+//! A file is stored as a tree of content-addressed chunks; [`tree`] describes the layout. The key
+//! of the file is the hash of its root, so readers verify every byte, whichever node sends it. A
+//! file that fits into one chunk is a plain value, and any immutable value can be fetched as a
+//! file.
 //!
-//! Files are stored and fetched as streams, several chunks at a time. Memory holds [`PutFileOptions::parallel`] chunks,
-//! one index node per level and a few stripes of an erasure-coded file, whatever the size of the file. Pipes work as
-//! well as files.
+//! Files are stored and fetched as streams, several chunks at a time. Memory holds
+//! [`PutFileOptions::parallel`] chunks, one index node per level and a few stripes of an
+//! erasure-coded file, whatever the size of the file. Pipes work as well as files.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -31,10 +32,10 @@
 //! # }
 //! ```
 //!
-//! Any node with the key can read a file, and holders can read their chunks, unless the file is encrypted
-//! ([`PutFileOptions::encrypt`]). Then readers also need the secret, which is part of the file's [`Reference`] and
-//! never enters the network. An erasure-coded file ([`PutFileOptions::parity`]) survives the loss of chunks. Both can be
-//! combined:
+//! Any node with the key can read a file, and holders can read their chunks, unless the file is
+//! encrypted ([`PutFileOptions::encrypt`]). Then readers also need the secret, which is part of the
+//! file's [`Reference`] and never enters the network. An erasure-coded file
+//! ([`PutFileOptions::parity`]) survives the loss of chunks. Both can be combined:
 //!
 //! ```no_run
 //! # async fn example(node: kad_node::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -51,9 +52,10 @@
 //! # }
 //! ```
 //!
-//! Chunks expire after their time to live like all records, unless a node republishes them: the one that stored them
-//! ([`PutFileOptions::pin`]), or any other that pins the file ([`pins`](crate::pins)).
-//! [`GetFileOptions::repair`] and [`Files::repair`] restore missing replicas on request.
+//! Chunks expire after their time to live like all records, unless a node republishes them: the one
+//! that stored them ([`PutFileOptions::pin`]), or any other that pins the file
+//! ([`pins`](crate::pins)). [`GetFileOptions::repair`] and [`Files::repair`] restore missing
+//! replicas on request.
 
 mod chunk_store;
 pub(crate) mod code;
@@ -95,18 +97,20 @@ pub use self::partial_file::ResumableFile;
 pub use self::reference::{Reference, ReferenceError};
 use crate::node::{CopyCount, Node, Value};
 
-/// The default limit on chunks in flight: 12 MiB, and three quarters of the requests that one peer accepts at a time. A
-/// transfer starts with 4 chunks, and adds more while each takes less than a second.
+/// The default limit on chunks in flight: 12 MiB, and three quarters of the requests that one peer
+/// accepts at a time. A transfer starts with 4 chunks, and adds more while each takes less than a
+/// second.
 pub const DEFAULT_PARALLEL: usize = 48;
 
-/// The greatest limit on chunks in flight: a quarter of the queries that a node allows its application, 16 MiB of memory.
+/// The greatest limit on chunks in flight: a quarter of the queries that a node allows its
+/// application, 16 MiB of memory.
 pub const MAX_PARALLEL: usize = 64;
 
 /// Attempts for one chunk before the whole file fails, so that short outages do no harm.
 pub const CHUNK_ATTEMPTS: u32 = 3;
 
-/// The delay before the second attempt; it doubles for each further one. A lookup that failed because of dead contacts
-/// has replaced them after about this time.
+/// The delay before the second attempt; it doubles for each further one. A lookup that failed
+/// because of dead contacts has replaced them after about this time.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The files of a node, as returned by [`Node::files`].
@@ -150,8 +154,8 @@ pub struct Progress {
     pub chunks: u64,
     /// Requests sent to other nodes.
     pub requests: u64,
-    /// Size of the whole file in bytes, known only while it is fetched. For an encrypted file this is an upper bound
-    /// until the last chunk is decrypted.
+    /// Size of the whole file in bytes, known only while it is fetched. For an encrypted file this
+    /// is an upper bound until the last chunk is decrypted.
     pub total: Option<u64>,
 }
 
@@ -171,13 +175,15 @@ pub struct StoredFile<A> {
     pub parity: u64,
     /// Number of index nodes; 0 if there is a single chunk, unless it is encrypted.
     pub indexes: u64,
-    /// The copies of its weakest record: a record that lacks copies if there is one, and the one with the fewest.
+    /// The copies of its weakest record: a record that lacks copies if there is one, and the one
+    /// with the fewest.
     pub copies: CopyCount,
     /// Fewest acknowledged replicas of a record.
     pub min_replicas: usize,
     /// Mean number of acknowledged replicas of a record.
     pub mean_replicas: f64,
-    /// Bytes of all its records. This node uploads each about once, whatever the number of replicas.
+    /// Bytes of all its records. This node uploads each about once, whatever the number of
+    /// replicas.
     pub record_bytes: u64,
     /// Bytes stored across the network: those of each record at each node that acknowledged it.
     pub stored_bytes: u64,
@@ -269,7 +275,8 @@ pub struct RepairStats {
     pub(crate) pinned: u64,
     /// Records whose replicas could not be counted, or that could not be stored, in any attempt.
     pub failed: u64,
-    /// Failed records that this node could not pin because its own records had reached their limits.
+    /// Failed records that this node could not pin because its own records had reached their
+    /// limits.
     pub(crate) over_limit: u64,
 }
 

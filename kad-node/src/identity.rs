@@ -23,15 +23,16 @@ pub enum KeyFileError {
         source: io::Error,
     },
     /// Its content is not a key.
-    #[error("{path} is not a key file (64 hexadecimal digits were expected); it was left as it is", path = .path.display())]
+    #[error("{path} is not a key file (64 hexadecimal digits were expected); it was left as it \
+             is", path = .path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
     },
     /// It is empty.
     #[error(
-        "the key file {path} is empty, as a power failure may leave it; restore it from a backup, or delete the \
-         file to get a new key", path = .path.display()
+        "the key file {path} is empty, as a power failure may leave it; restore it from a backup, \
+         or delete the file to get a new key", path = .path.display()
     )]
     Empty {
         /// The file.
@@ -72,8 +73,8 @@ pub fn generate() -> Result<Keypair, KeyFileError> {
 pub fn exposure(path: &Path) -> Option<String> {
     let path = private::is_exposed(path).then(|| path.display())?;
     Some(format!(
-        "other users of this machine can read the key file {path}, and use its identity; run 'chmod 600 {path}', and make \
-         a new key if they may have read it"
+        "other users of this machine can read the key file {path}, and use its identity; run \
+         'chmod 600 {path}', and make a new key if they may have read it"
     ))
 }
 

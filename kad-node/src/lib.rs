@@ -1,16 +1,18 @@
 //! A complete Kademlia node: a library to embed, and the `kad-node` command.
 //!
-//! [`Node::builder`] configures a node and starts it; a [`Node`] is the handle that an application uses. By default it
-//! uses QUIC, and stores its records in redb, or in memory if it has no data directory. Another database
-//! ([`Builder::store`]) or another transport ([`Builder::spawn_with`]) can replace them.
+//! [`Node::builder`] configures a node and starts it; a [`Node`] is the handle that an application
+//! uses. By default it uses QUIC, and stores its records in redb, or in memory if it has no data
+//! directory. Another database ([`Builder::store`]) or another transport ([`Builder::spawn_with`])
+//! can replace them.
 //!
-//! Applications depend on this crate alone, which re-exports the types of the others that its functions use, and
-//! those crates as a whole: a [`Backend`] is written with [`kad_store`], and a [`Transport`] with [`kad_net`]. Without
-//! the default features the library has about half of the dependencies: `cli` builds the command, `api` the HTTP API,
-//! `mdns` finds nodes in
-//! the local network, and `port-mapping` asks the router for a port.
+//! Applications depend on this crate alone, which re-exports the types of the others that its
+//! functions use, and those crates as a whole: a [`Backend`] is written with [`kad_store`], and a
+//! [`Transport`] with [`kad_net`]. Without the default features the library has about half of the
+//! dependencies: `cli` builds the command, `api` the HTTP API, `mdns` finds nodes in the local
+//! network, and `port-mapping` asks the router for a port.
 //!
-//! Paths such as `docs/security.md` name documents in the source repository of Nautilus KAD, the project of this crate.
+//! Paths such as `docs/security.md` name documents in the source repository of Nautilus KAD, the
+//! project of this crate.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -66,7 +68,8 @@
 //! | [`atomic_file`] | replaces files atomically and durably |
 //! | `storage` | the thread that writes records, the [`Validator`], the [`DenyList`], the data directory |
 //!
-//! `docs/architecture.md` describes the design, and `docs/bounds.md` lists the limits that users can run into.
+//! `docs/architecture.md` describes the design, and `docs/bounds.md` lists the limits that users
+//! can run into.
 //!
 //! # Guarantees
 //! - The protocol is decided by `kad-core`: which peers to ask, how long to wait, what to store.
@@ -125,7 +128,8 @@ pub use self::storage::StorageStats;
 pub use self::storage::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED};
 pub use self::storage::policy::{Refusal, Validator};
 
-// The crates whose types appear in signatures, so that an application needs no matching versions of them.
+// The crates whose types appear in signatures, so that an application needs no matching versions of
+// them.
 #[cfg(feature = "api")]
 pub use axum;
 pub use {futures, kad_core, kad_net, kad_store};

@@ -1,4 +1,5 @@
-//! Networks of members: an authority gives each node a name, and can revoke it. `docs/members.md` is the guide.
+//! Networks of members: an authority gives each node a name, and can revoke it. `docs/members.md`
+//! is the guide.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -39,7 +40,8 @@ pub use self::reference::{NameOrId, ParseNameOrIdError, ResolveError};
 pub use self::status::MemberStatus;
 use crate::{Node, QuicAddress};
 
-/// The members of a node's network; see [`Node::members`]. Methods that are not `async` answer from memory.
+/// The members of a node's network; see [`Node::members`]. Methods that are not `async` answer from
+/// memory.
 pub struct Members<'a, A = QuicAddress> {
     node: &'a Node<A>,
 }
@@ -63,8 +65,8 @@ impl<A: WireAddress> Members<'_, A> {
         self.node.inner.membership.as_ref()
     }
 
-    /// Whether this member has not reached any other member lately. Its pins, names and services may then be outdated, and its
-    /// changes spread later. False for the only member of a network.
+    /// Whether this member has not reached any other member lately. Its pins, names and services
+    /// may then be outdated, and its changes spread later. False for the only member of a network.
     #[must_use]
     pub fn is_isolated(&self) -> bool {
         self.node.is_member() && !self.node.shared().is_current()
@@ -87,13 +89,15 @@ impl<A: WireAddress> Members<'_, A> {
         all
     }
 
-    /// The id of the member that has this name now. [`resolve`](Self::resolve) says why there is none.
+    /// The id of the member that has this name now. [`resolve`](Self::resolve) says why there is
+    /// none.
     #[must_use]
     pub fn id_of(&self, name: &MemberName) -> Option<NodeId> {
         self.resolve(&name.clone().into()).ok()
     }
 
-    /// The name in the certificate of a node. If the node is revoked, another member may have that name now.
+    /// The name in the certificate of a node. If the node is revoked, another member may have that
+    /// name now.
     #[must_use]
     pub fn name_of(&self, id: NodeId) -> Option<MemberName> {
         Some(self.membership()?.get(id)?.name().clone())

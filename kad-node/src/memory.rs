@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-/// The memory of the machine in bytes, or the lowest limit of this process's control groups if that is less. `None`
-/// on other systems than Linux.
+/// The memory of the machine in bytes, or the lowest limit of this process's control groups if that
+/// is less. `None` on other systems than Linux.
 pub(crate) fn limit() -> Option<u64> {
     limit_below(Path::new("/"))
 }

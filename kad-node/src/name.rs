@@ -9,10 +9,11 @@ use kad_core::{Key, NodeId};
 /// The longest name without its owner. A key has 64 digits, so no key is a name.
 const MAX_LENGTH: usize = 63;
 
-/// The name of a signed record: `docs` for a record of this node, `docs@OWNER_ID` for a record of any node.
+/// The name of a signed record: `docs` for a record of this node, `docs@OWNER_ID` for a record of
+/// any node.
 ///
-/// The part before the `@` is the salt of the record. It has 1 to 63 ASCII letters, digits, `.`, `_` and `-`, and begins
-/// with a letter or a digit.
+/// The part before the `@` is the salt of the record. It has 1 to 63 ASCII letters, digits, `.`,
+/// `_` and `-`, and begins with a letter or a digit.
 ///
 /// ```
 /// let name: kad_node::Name = format!("docs@{}", "0a".repeat(32)).parse()?;
@@ -32,12 +33,14 @@ pub struct Name {
 pub enum ParseNameError {
     /// The part before the `@` is malformed.
     #[error(
-        "a name has 1 to {MAX_LENGTH} letters, digits, '.', '_' or '-', and begins with a letter or a digit"
+        "a name has 1 to {MAX_LENGTH} letters, digits, '.', '_' or '-', and begins with a letter \
+         or a digit"
     )]
     Salt,
     /// The part after the `@` is malformed.
     #[error(
-        "the owner after the @ is a node id of 64 hexadecimal digits; among members, a stored name needs no @"
+        "the owner after the @ is a node id of 64 hexadecimal digits; among members, a stored name \
+         needs no @"
     )]
     Owner,
 }

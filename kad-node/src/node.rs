@@ -72,12 +72,12 @@ use crate::storage::deny::DenyList;
 use crate::storage::policy::Policy;
 use crate::storage::{self, Storage, StorageStats};
 
-/// A handle to a running node. Clones share the node, which stops with [`shutdown`](Self::shutdown) or when the last
-/// clone is dropped.
+/// A handle to a running node. Clones share the node, which stops with [`shutdown`](Self::shutdown)
+/// or when the last clone is dropped.
 ///
 /// # Cancel safety
-/// All methods are cancel-safe: dropping the future cancels the query and its requests in flight. A cancelled put may
-/// have stored some replicas.
+/// All methods are cancel-safe: dropping the future cancels the query and its requests in flight. A
+/// cancelled put may have stored some replicas.
 pub struct Node<A = QuicAddress> {
     pub(crate) inner: Arc<Inner<A>>,
     /// The task that works with a handle of its own. It ends with the application's last handle.
@@ -105,7 +105,8 @@ pub(crate) struct Inner<A> {
     pub(crate) mode: Receiver<Mode>,
     /// `None` if the transport does not detect how the node can be reached.
     pub(crate) reachability: Option<Receiver<Reachability<A>>>,
-    /// Whether the peer record was published. This and `withdraw_record` are `None` if the node publishes none.
+    /// Whether the peer record was published. This and `withdraw_record` are `None` if the node
+    /// publishes none.
     pub(crate) published: Option<Receiver<bool>>,
     pub(crate) withdraw_record: Option<WithdrawRecord>,
     /// The newest versions of mutable records that this node has read or written.
@@ -152,7 +153,8 @@ pub(crate) type ShutdownFn = Box<dyn FnOnce() -> BoxFuture<'static, ShutdownRepo
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShutdownReport {
-    /// Contacts in the routing table, which are saved if the node has a data directory or its own backend.
+    /// Contacts in the routing table, which are saved if the node has a data directory or its own
+    /// backend.
     pub contacts: usize,
     /// Records in the store.
     pub records: u64,
@@ -162,7 +164,8 @@ pub struct ShutdownReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeStats {
-    /// Counters of the state machine; [`Stats::isolated`] says whether the node has lost all contacts.
+    /// Counters of the state machine; [`Stats::isolated`] says whether the node has lost all
+    /// contacts.
     pub core: Stats,
     /// Counters of the transport.
     pub transport: TransportStats,
@@ -190,7 +193,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
     }
 
-    /// A handle for a task that ends with the background task, and so must not keep that task running.
+    /// A handle for a task that ends with the background task, and so must not keep that task
+    /// running.
     pub(crate) fn for_background(&self) -> Self {
         Self {
             inner: self.inner.clone(),
@@ -214,13 +218,15 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.inner.local.id
     }
 
-    /// The id and the listening address of this node. Of a wildcard address such as `0.0.0.0`, only the port is useful.
+    /// The id and the listening address of this node. Of a wildcard address such as `0.0.0.0`, only
+    /// the port is useful.
     #[must_use]
     pub fn local(&self) -> &Contact<A> {
         &self.inner.local
     }
 
-    /// Whether the node is in client mode: other nodes do not route through it, and it stores nothing for them.
+    /// Whether the node is in client mode: other nodes do not route through it, and it stores
+    /// nothing for them.
     #[must_use]
     pub fn is_client(&self) -> bool {
         *self.inner.mode.borrow() == Mode::Client
@@ -233,8 +239,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.inner.mode.clone()
     }
 
-    /// The addresses at which peers reach this node, its relays and the class of its NAT, as detected so far. `None`
-    /// with a transport that does not detect them.
+    /// The addresses at which peers reach this node, its relays and the class of its NAT, as
+    /// detected so far. `None` with a transport that does not detect them.
     #[must_use]
     pub fn reachability(&self) -> Option<PeerRecord<A>> {
         let reachability = self.inner.reachability.as_ref()?;
@@ -247,16 +253,18 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.inner.config.stores && !self.is_client()
     }
 
-    /// Replaces the deny list, and returns the number of stored records that were removed because of it.
+    /// Replaces the deny list, and returns the number of stored records that were removed because
+    /// of it.
     ///
-    /// The chunks of a denied file are removed too, unless another file in this store has them. They are not refused, so
-    /// they return from nodes that do not deny the file.
+    /// The chunks of a denied file are removed too, unless another file in this store has them.
+    /// They are not refused, so they return from nodes that do not deny the file.
     ///
-    /// The new list applies at once. Removing records reads the whole store; it continues if this future is dropped.
+    /// The new list applies at once. Removing records reads the whole store; it continues if this
+    /// future is dropped.
     ///
     /// # Errors
-    /// [`NodeError::Store`] if the store could not be read or written: the list applies, but some records were not
-    /// removed.
+    /// [`NodeError::Store`] if the store could not be read or written: the list applies, but some
+    /// records were not removed.
     pub async fn set_deny_list(&self, list: DenyList) -> Result<u64, NodeError> {
         self.inner.policy.set_deny_list(list);
         let node = &self.inner;
@@ -273,26 +281,30 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.inner.network
     }
 
-    /// Whether the peers are one's own machines or strangers; see [`Builder::network_kind`](crate::Builder::network_kind).
+    /// Whether the peers are one's own machines or strangers; see
+    /// [`Builder::network_kind`](crate::Builder::network_kind).
     #[must_use]
     pub fn network_kind(&self) -> NetworkKind {
         self.inner.network_kind
     }
 
-    /// Whether the node belongs to no network; see [`Builder::standalone_by_default`](crate::Builder::standalone_by_default).
+    /// Whether the node belongs to no network; see
+    /// [`Builder::standalone_by_default`](crate::Builder::standalone_by_default).
     #[must_use]
     pub fn is_standalone(&self) -> bool {
         self.inner.is_standalone
     }
 
-    /// The addresses that this node accepts in peer records and provider records: the scope that was
-    /// [chosen](crate::Builder::scope), or else [`Scope::Global`] from the first message of a peer at a public address on.
+    /// The addresses that this node accepts in peer records and provider records: the scope that
+    /// was [chosen](crate::Builder::scope), or else [`Scope::Global`] from the first message of a
+    /// peer at a public address on.
     #[must_use]
     pub fn scope(&self) -> Scope {
         self.inner.addresses.record_scope()
     }
 
-    /// The latest addresses that peers have returned and this node does not use: at most 8, of the last two hours.
+    /// The latest addresses that peers have returned and this node does not use: at most 8, of the
+    /// last two hours.
     #[must_use]
     pub fn ignored_addresses(&self) -> Vec<IgnoredAddress> {
         self.inner.addresses.ignored()
@@ -319,8 +331,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Waits until the node has joined.
     ///
     /// # Errors
-    /// If an attempt failed, with the error of each bootstrap node, or if no node is known. The node retries by itself,
-    /// so a caller can wait again.
+    /// If an attempt failed, with the error of each bootstrap node, or if no node is known. The
+    /// node retries by itself, so a caller can wait again.
     pub async fn joined(&self) -> Result<(), JoinError> {
         let mut join = self.inner.join.clone();
         match join
@@ -335,24 +347,27 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
     }
 
-    /// Waits until this node's peer record was published for the first time: from then on, peers find a client by its
-    /// id. Use a timeout, as a server that is in the routing tables of others may publish none. Returns at once with
-    /// [`Builder::peer_record`](crate::Builder::peer_record) off.
+    /// Waits until this node's peer record was published for the first time: from then on, peers
+    /// find a client by its id. Use a timeout, as a server that is in the routing tables of others
+    /// may publish none. Returns at once with [`Builder::peer_record`](crate::Builder::peer_record)
+    /// off.
     pub async fn published(&self) {
         if let Some(published) = &self.inner.published {
             let _ = published.clone().wait_for(|published| *published).await;
         }
     }
 
-    /// Waits until the node has stopped: by [`shutdown`](Self::shutdown), after an internal failure, which the log
-    /// explains, or because another node has taken over its [store](crate::Builder::store), which
-    /// [`store_error`](Self::store_error) then reports. A long-running program should then start another node, or exit.
+    /// Waits until the node has stopped: by [`shutdown`](Self::shutdown), after an internal
+    /// failure, which the log explains, or because another node has taken over its
+    /// [store](crate::Builder::store), which [`store_error`](Self::store_error) then reports. A
+    /// long-running program should then start another node, or exit.
     pub async fn stopped(&self) {
         self.inner.engine.stopped().await;
     }
 
-    /// Waits until this node is refused, within 30 s of its start, because another running process has its key. The
-    /// program should then [shut it down](Self::shutdown). In an open network, only the refusals of bootstrap nodes count.
+    /// Waits until this node is refused, within 30 s of its start, because another running process
+    /// has its key. The program should then [shut it down](Self::shutdown). In an open network,
+    /// only the refusals of bootstrap nodes count.
     pub async fn refused_as_duplicate(&self) {
         let mut conflict = self.inner.key_conflict.clone();
         if conflict
@@ -364,22 +379,24 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
     }
 
-    /// Whether this node has met another process with its key, or was refused for that reason, since its start.
+    /// Whether this node has met another process with its key, or was refused for that reason,
+    /// since its start.
     #[must_use]
     pub fn has_duplicate_key(&self) -> bool {
         *self.inner.key_conflict.borrow() != Conflict::None
             || self.inner.transport.transport_stats().has_duplicate_key
     }
 
-    /// The reason why the store accepts no records now, for instance a full disk or a hanging database; `None`
-    /// while it works.
+    /// The reason why the store accepts no records now, for instance a full disk or a hanging
+    /// database; `None` while it works.
     #[must_use]
     pub fn store_error(&self) -> Option<String> {
         self.inner.storage.error()
     }
 
-    /// Joins again through the known contacts and these peers: looks up the node's own id, and one contact for each empty
-    /// bucket. Returns the number of contacts. The buckets are then filled in the background.
+    /// Joins again through the known contacts and these peers: looks up the node's own id, and one
+    /// contact for each empty bucket. Returns the number of contacts. The buckets are then filled
+    /// in the background.
     ///
     /// # Errors
     /// [`NodeError::Peer`] if a peer cannot be used, [`NodeError::Query`] if no peer answers.
@@ -392,8 +409,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Finds the contact at an address.
     ///
     /// # Errors
-    /// [`NodeError::Peer`] if no node answers there, or if it has another id than `peer` names, or belongs to another
-    /// network.
+    /// [`NodeError::Peer`] if no node answers there, or if it has another id than `peer` names, or
+    /// belongs to another network.
     pub async fn identify(&self, peer: &Peer) -> Result<Contact<A>, NodeError> {
         self.inner
             .transport
@@ -412,7 +429,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(Closest { contacts, stats })
     }
 
-    /// Like [`closest`](Self::closest), with each request of the lookup. If no node answers, the trace shows why.
+    /// Like [`closest`](Self::closest), with each request of the lookup. If no node answers, the
+    /// trace shows why.
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known.
@@ -428,12 +446,13 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(self.inner.engine.ask(Command::Ping { contact }).await?.0)
     }
 
-    /// Asks one node for the contacts that it knows closest to `target`. The answer is not verified and may name dead
-    /// nodes.
+    /// Asks one node for the contacts that it knows closest to `target`. The answer is not verified
+    /// and may name dead nodes.
     ///
     /// # Errors
     /// [`NodeError::Query`]: with [`QueryError::Unanswered`](kad_core::QueryError) if it does not answer, with
-    /// `Refused` if it refuses, with `NotAsked` if the dial limit of its address group prevented the request.
+    /// `Refused` if it refuses, with `NotAsked` if the dial limit of its address group prevented
+    /// the request.
     pub async fn ask_closest(
         &self,
         contact: Contact<A>,
@@ -447,8 +466,9 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(PeerContacts::of(answer))
     }
 
-    /// Calls `observer` with the kind (`lookup`, `read` or `write`) and the cost of each such query of the application,
-    /// for example for a histogram. It must not block. A node has one observer; later calls have no effect.
+    /// Calls `observer` with the kind (`lookup`, `read` or `write`) and the cost of each such query
+    /// of the application, for example for a histogram. It must not block. A node has one observer;
+    /// later calls have no effect.
     pub fn observe_queries(
         &self,
         observer: impl Fn(&'static str, QueryStats) + Send + Sync + 'static,
@@ -459,15 +479,15 @@ impl<A: kad_net::WireAddress> Node<A> {
             .get_or_init(|| Box::new(observer));
     }
 
-    /// Events from now on. A receiver that falls more than 1024 events behind misses the oldest ones, and gets their
-    /// number.
+    /// Events from now on. A receiver that falls more than 1024 events behind misses the oldest
+    /// ones, and gets their number.
     #[must_use]
     pub fn events(&self) -> broadcast::Receiver<Event<A>> {
         self.inner.events.subscribe()
     }
 
-    /// The contacts of the routing table, each with its bucket: the length in bits of the prefix shared with this
-    /// node's id.
+    /// The contacts of the routing table, each with its bucket: the length in bits of the prefix
+    /// shared with this node's id.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
@@ -521,9 +541,10 @@ impl<A: kad_net::WireAddress> Node<A> {
         })
     }
 
-    /// Stops the node: withdraws its peer record, which takes a second at most, refuses new work, cancels queries,
-    /// flushes the store, saves the contacts, and closes the connections. It hands no records over; a node that will
-    /// not return should [`leave`](Self::leave) first. It waits at most 5 s for the store.
+    /// Stops the node: withdraws its peer record, which takes a second at most, refuses new work,
+    /// cancels queries, flushes the store, saves the contacts, and closes the connections. It hands
+    /// no records over; a node that will not return should [`leave`](Self::leave) first. It waits
+    /// at most 5 s for the store.
     ///
     /// # Errors
     /// [`NodeError::Stopped`] if it was called before.
@@ -534,8 +555,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         {
             withdraw().await;
         }
-        // A shutdown that is cancelled before the driver gets the command can be repeated. A driver that has already
-        // stopped is no error.
+        // A shutdown that is cancelled before the driver gets the command can be repeated. A driver
+        // that has already stopped is no error.
         let _ = self.inner.engine.send(DriverCommand::Shutdown).await;
         let stop = self
             .inner
@@ -546,8 +567,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(stop.ok_or(NodeError::Stopped)?().await)
     }
 
-    /// Drops all packets from now on, in both directions, as if the machine had been unplugged. Returns false if the
-    /// transport cannot do that. For tests.
+    /// Drops all packets from now on, in both directions, as if the machine had been unplugged.
+    /// Returns false if the transport cannot do that. For tests.
     #[must_use]
     pub fn blackhole(&self) -> bool {
         self.inner

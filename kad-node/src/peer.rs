@@ -21,7 +21,8 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(6);
 /// Returns the addresses that mDNS has found for a node; none if it is unknown.
 pub(crate) type MdnsAddresses = Box<dyn Fn(&NodeId) -> Vec<SocketAddr> + Send + Sync>;
 
-/// A bootstrap node, by host name or address. If the id is given, another node at this address is rejected.
+/// A bootstrap node, by host name or address. If the id is given, another node at this address is
+/// rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     /// The expected node id, if known.
@@ -101,7 +102,8 @@ impl FromStr for Peer {
         let host = bare.unwrap_or(host).to_owned();
         if host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
             return Err(invalid(
-                "a wildcard address cannot be dialled; give an address of the machine, or 127.0.0.1 for this machine",
+                "a wildcard address cannot be dialled; give an address of the machine, or \
+                 127.0.0.1 for this machine",
             ));
         }
         Ok(Self { id, host, port })

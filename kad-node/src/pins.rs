@@ -1,12 +1,14 @@
 //! Pins: what this node keeps in the network until the pin is removed.
 //!
-//! The node has a full copy of each pinned file. It renews the copies at other nodes, restores lost copies, and fetches
-//! again what its own disk has lost. Pins are in the store, so they outlast a restart, and only space limits their
-//! number. A file has one pin for each of its labels and [names](Names), and stays until its last pin is removed.
+//! The node has a full copy of each pinned file. It renews the copies at other nodes, restores lost
+//! copies, and fetches again what its own disk has lost. Pins are in the store, so they outlast a
+//! restart, and only space limits their number. A file has one pin for each of its labels and
+//! [names](Names), and stays until its last pin is removed.
 //!
-//! In a network of [members](crate::members), the pins of files belong to the network. Any member lists, adds and removes
-//! them, also while it reaches no other member, and a concurrent addition wins over a removal. The chunks of a pinned file
-//! never expire on the members that hold them, and only a member that [asks for it](Pins::local) has a full copy.
+//! In a network of [members](crate::members), the pins of files belong to the network. Any member
+//! lists, adds and removes them, also while it reaches no other member, and a concurrent addition
+//! wins over a removal. The chunks of a pinned file never expire on the members that hold them, and
+//! only a member that [asks for it](Pins::local) has a full copy.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -25,8 +27,8 @@
 //! # }
 //! ```
 //!
-//! Values, mutable records and announcements that were written with [`PutOptions::pin`](crate::PutOptions::pin) are pins
-//! too.
+//! Values, mutable records and announcements that were written with
+//! [`PutOptions::pin`](crate::PutOptions::pin) are pins too.
 
 mod error;
 mod list;
@@ -70,11 +72,12 @@ impl<A: Clone> Copy for Pins<'_, A> {}
 pub struct Unpinned {
     /// The number of removed pins.
     pub pins: u64,
-    /// The bytes that this node has freed at once. Chunks of other pinned files stay, and chunks that the node holds for
-    /// the network stay until they expire.
+    /// The bytes that this node has freed at once. Chunks of other pinned files stay, and chunks
+    /// that the node holds for the network stay until they expire.
     pub freed_bytes: u64,
-    /// Among members, when the chunks without another pin expire: after 24 h. Until then, [`Pins::add`] and
-    /// [`Pins::restore`] undo the removal. A member that is off now keeps its chunks for 24 h after its return.
+    /// Among members, when the chunks without another pin expire: after 24 h. Until then,
+    /// [`Pins::add`] and [`Pins::restore`] undo the removal. A member that is off now keeps its
+    /// chunks for 24 h after its return.
     pub expires: Option<UnixTime>,
 }
 
@@ -90,17 +93,19 @@ impl<A: WireAddress> Node<A> {
 }
 
 impl<A: WireAddress> Pins<'_, A> {
-    /// Whether a member keeps a full copy of the files that this handle pins, until their last pin is removed. Default false.
-    /// A node that is not a member always keeps one.
+    /// Whether a member keeps a full copy of the files that this handle pins, until their last pin
+    /// is removed. Default false. A node that is not a member always keeps one.
     #[must_use]
     pub const fn local(self, is_local: bool) -> Self {
         Self { is_local, ..self }
     }
 
-    /// Stores a file as [`Files::put`](crate::files::Files::put) does, and pins it with a label, which may be empty.
+    /// Stores a file as [`Files::put`](crate::files::Files::put) does, and pins it with a label,
+    /// which may be empty.
     ///
     /// # Errors
-    /// [`PinError::LabelTooLong`] or [`PinError::Put`]. No pin is added. Among members also [`PinError::NotShared`].
+    /// [`PinError::LabelTooLong`] or [`PinError::Put`]. No pin is added. Among members also
+    /// [`PinError::NotShared`].
     ///
     /// # Cancel safety
     /// After dropping the future, or after a crash, either the whole file is pinned or none of it.
@@ -127,14 +132,17 @@ impl<A: WireAddress> Pins<'_, A> {
             .await?)
     }
 
-    /// Pins a stored file or value, and waits until this node has all of it. Missing copies are restored meanwhile. An
-    /// encrypted file needs no secret. Without a label, a file that has a labelled pin gets no further pin.
+    /// Pins a stored file or value, and waits until this node has all of it. Missing copies are
+    /// restored meanwhile. An encrypted file needs no secret. Without a label, a file that has a
+    /// labelled pin gets no further pin.
     ///
-    /// A member waits until it has found each chunk at a member, and keeps the pin after any error once it has found the root.
+    /// A member waits until it has found each chunk at a member, and keeps the pin after any error
+    /// once it has found the root.
     ///
     /// # Errors
-    /// [`PinError`]. If only parts of the file are unavailable, the error is [`PinError::Incomplete`]: the pin stays,
-    /// and the node keeps trying. After other errors, a pin that this call has added is removed.
+    /// [`PinError`]. If only parts of the file are unavailable, the error is
+    /// [`PinError::Incomplete`]: the pin stays, and the node keeps trying. After other errors, a
+    /// pin that this call has added is removed.
     ///
     /// # Cancel safety
     /// If the future is dropped after the pin was added, the download continues in the background.
@@ -164,8 +172,8 @@ impl<A: WireAddress> Pins<'_, A> {
         self.get(key, &reason).await
     }
 
-    /// Like [`add`](Self::add), but returns once the pin is on disk. The node downloads the file, and retries after any
-    /// failure. Until then, its [health](Node::health) is degraded.
+    /// Like [`add`](Self::add), but returns once the pin is on disk. The node downloads the file,
+    /// and retries after any failure. Until then, its [health](Node::health) is degraded.
     ///
     /// # Errors
     /// [`PinError::LabelTooLong`], or [`PinError::Node`] if the store fails.
@@ -180,14 +188,17 @@ impl<A: WireAddress> Pins<'_, A> {
         self.get(key, &reason).await
     }
 
-    /// Removes the pin of a file with this label, or all pins of a key. Removing the last pin ends a download, and
-    /// lets the copies at other nodes expire. Works on a full disk, and reads no chunk.
+    /// Removes the pin of a file with this label, or all pins of a key. Removing the last pin ends
+    /// a download, and lets the copies at other nodes expire. Works on a full disk, and reads no
+    /// chunk.
     ///
     /// # Errors
-    /// [`PinError::NotPinned`], [`PinError::CurrentVersion`], or [`PinError::Node`] if the store fails.
+    /// [`PinError::NotPinned`], [`PinError::CurrentVersion`], or [`PinError::Node`] if the store
+    /// fails.
     ///
     /// # Cancel safety
-    /// If the future is dropped after the pins were removed, the node frees their space in the background.
+    /// If the future is dropped after the pins were removed, the node frees their space in the
+    /// background.
     pub async fn remove(self, key: Key, label: Option<&str>) -> Result<Unpinned, PinError> {
         let only = label.map(labelled).transpose()?;
         let local = self.node.id();
@@ -214,14 +225,15 @@ impl<A: WireAddress> Pins<'_, A> {
         }
     }
 
-    /// The keys of files and names whose pins change from now on. A receiver that falls more than 256 changes behind
-    /// misses the oldest changes, and gets their number.
+    /// The keys of files and names whose pins change from now on. A receiver that falls more than
+    /// 256 changes behind misses the oldest changes, and gets their number.
     #[must_use]
     pub fn changes(self) -> broadcast::Receiver<Key> {
         self.node.inner.transfers.changed_pins.subscribe()
     }
 
-    /// Stops renewing a mutable record, which stays until it expires. A new version alone does not end a pin.
+    /// Stops renewing a mutable record, which stays until it expires. A new version alone does not
+    /// end a pin.
     ///
     /// # Errors
     /// [`NodeError::Store`].
@@ -264,7 +276,8 @@ impl<A: WireAddress> Pins<'_, A> {
         Ok(inserted.await?)
     }
 
-    /// Downloads what a pinned file lacks. If another task is doing that, this one continues in its place.
+    /// Downloads what a pinned file lacks. If another task is doing that, this one continues in its
+    /// place.
     async fn complete(
         self,
         key: Key,
@@ -272,7 +285,8 @@ impl<A: WireAddress> Pins<'_, A> {
     ) -> Result<(), PinError> {
         let mut takes_over = true;
         while let Some(id) = self.lease_of(key).await? {
-            // Only the first attempt cancels another task, or two callers would cancel each other forever.
+            // Only the first attempt cancels another task, or two callers would cancel each other
+            // forever.
             let lease = Lease::lock(self.node, id, std::mem::take(&mut takes_over)).await;
             if let Some(result) = self.download(key, lease, Some(&mut progress)).await? {
                 return result;
@@ -281,8 +295,8 @@ impl<A: WireAddress> Pins<'_, A> {
         Err(PinError::NotPinned)
     }
 
-    /// Makes one attempt to complete a file, and records its result. `None` if it was cancelled. Background work has
-    /// no `progress`.
+    /// Makes one attempt to complete a file, and records its result. `None` if it was cancelled.
+    /// Background work has no `progress`.
     async fn download(
         self,
         key: Key,
@@ -378,7 +392,8 @@ fn labelled(label: &str) -> Result<Reason, PinError> {
         .ok_or(PinError::LabelTooLong)
 }
 
-/// Removes a page of the pins of a key, and returns an item for each pin. Refuses with a name that needs the file.
+/// Removes a page of the pins of a key, and returns an item for each pin. Refuses with a name that
+/// needs the file.
 fn remove_page(
     store: &mut Store,
     key: Key,

@@ -47,8 +47,8 @@ pub(crate) fn is_listable(_: &Path) -> bool {
     false
 }
 
-/// Creates a directory with mode 0700, and its parents with the default mode. An existing directory keeps its mode, as
-/// it may be shared on purpose.
+/// Creates a directory with mode 0700, and its parents with the default mode. An existing directory
+/// keeps its mode, as it may be shared on purpose.
 pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     if let Some(parent) = path
         .parent()

@@ -1,4 +1,5 @@
-//! Services: ports that peers reach by name, through tunnels between nodes. `docs/services.md` is the guide.
+//! Services: ports that peers reach by name, through tunnels between nodes. `docs/services.md` is
+//! the guide.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -85,7 +86,8 @@ pub struct Services<'a> {
 pub struct Added {
     /// Whether the target accepts connections now.
     pub is_up: bool,
-    /// Whether no other member has answered, so that the name may be taken without this node knowing.
+    /// Whether no other member has answered, so that the name may be taken without this node
+    /// knowing.
     pub is_unchecked: bool,
 }
 
@@ -110,13 +112,14 @@ impl Node {
 }
 
 impl<'a> Services<'a> {
-    /// Offers a service until it is removed, also after a restart. It replaces this node's service of that name, whose
-    /// tunnels stay open if their peers are still admitted.
+    /// Offers a service until it is removed, also after a restart. It replaces this node's service
+    /// of that name, whose tunnels stay open if their peers are still admitted.
     ///
     /// # Errors
-    /// [`ServiceError::Taken`] if the name belongs to another member, [`ServiceError::NoneAllowed`] without admitted
-    /// peers outside a network of members, [`ServiceError::Member`] for an unknown member, and
-    /// [`ServiceError::Limit`]; nothing has changed then. After [`ServiceError::Node`], the name may be claimed.
+    /// [`ServiceError::Taken`] if the name belongs to another member, [`ServiceError::NoneAllowed`]
+    /// without admitted peers outside a network of members, [`ServiceError::Member`] for an unknown
+    /// member, and [`ServiceError::Limit`]; nothing has changed then. After [`ServiceError::Node`],
+    /// the name may be claimed.
     pub async fn add(self, service: Service) -> Result<Added, ServiceError> {
         service.check(self.node)?;
         let node = self.node.clone();
@@ -127,8 +130,8 @@ impl<'a> Services<'a> {
     /// Removes a service of this node, ends its tunnels, and frees its name.
     ///
     /// # Errors
-    /// [`ServiceError::Taken`] if only other members provide it, [`ServiceError::Unknown`], or [`ServiceError::Node`] if
-    /// the store fails.
+    /// [`ServiceError::Taken`] if only other members provide it, [`ServiceError::Unknown`], or
+    /// [`ServiceError::Node`] if the store fails.
     pub async fn remove(self, name: &ServiceName) -> Result<(), ServiceError> {
         let node = self.node.clone();
         let name = name.clone();
@@ -237,7 +240,8 @@ impl<'a> Services<'a> {
                 .iter()
                 .any(|claim| claim.owner == self.node.id());
             if self.node.is_member() && !is_claimed {
-                // A new member that has reached no other member does not know which names are taken.
+                // A new member that has reached no other member does not know which names are
+                // taken.
                 let is_informed = self.node.shared().synchronize().await?
                     || self.node.join_state() == crate::JoinState::Alone;
                 if !is_informed || self.claim(&name, Some(naming)).await.is_err() {
@@ -300,7 +304,8 @@ pub(crate) fn run<A: WireAddress>(node: &Node<A>) -> impl Future<Output = ()> + 
     }
 }
 
-/// Ends the tasks of the services when it is dropped. They refer to the node, and would keep it running.
+/// Ends the tasks of the services when it is dropped. They refer to the node, and would keep it
+/// running.
 struct StopServices(Node);
 
 impl Drop for StopServices {

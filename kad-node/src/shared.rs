@@ -1,7 +1,8 @@
 //! The shared set: the certificates, revocations, services and pins of a network of members.
 //!
-//! It is a grow-only set (Shapiro et al. 2011, section 3.3.1) of immutable entries that never expire, and each member has all
-//! of them. A write goes to the storing members like any value. Anti-entropy takes it to the remaining members (`gossip.rs`).
+//! It is a grow-only set (Shapiro et al. 2011, section 3.3.1) of immutable entries that never
+//! expire, and each member has all of them. A write goes to the storing members like any value.
+//! Anti-entropy takes it to the remaining members (`gossip.rs`).
 
 pub(crate) mod gossip;
 
@@ -22,13 +23,15 @@ use crate::storage::shared;
 pub(crate) use crate::storage::shared::Collection;
 use crate::{JoinState, Node, NodeError, PutOptions};
 
-/// The longest wait for a member if this node has compared the set before, so that a failed member delays little.
+/// The longest wait for a member if this node has compared the set before, so that a failed member
+/// delays little.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest wait for joining and for the first comparison, which may fetch the whole set.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The longest wait for a member to fetch the entries that it lacks, and the interval at which that is checked.
+/// The longest wait for a member to fetch the entries that it lacks, and the interval at which that
+/// is checked.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 const AGREEMENT_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -47,8 +50,8 @@ impl<A: WireAddress> Node<A> {
 }
 
 impl<A: WireAddress> SharedSet<'_, A> {
-    /// Adds an entry, also while no other member answers. Returns the number of members that are known to have it, with
-    /// this node.
+    /// Adds an entry, also while no other member answers. Returns the number of members that are
+    /// known to have it, with this node.
     pub(crate) async fn insert(
         self,
         collection: Collection,
@@ -70,7 +73,8 @@ impl<A: WireAddress> SharedSet<'_, A> {
         }
     }
 
-    /// Adds an entry, and returns once it is durable on this node. The other members fetch it in the background.
+    /// Adds an entry, and returns once it is durable on this node. The other members fetch it in
+    /// the background.
     pub(crate) async fn insert_locally(
         self,
         collection: Collection,
@@ -89,8 +93,8 @@ impl<A: WireAddress> SharedSet<'_, A> {
         Ok(entry)
     }
 
-    /// Sends an entry to the storing members, and returns the number of other members that have acknowledged it. It succeeds
-    /// by the same rule as the write of a chunk.
+    /// Sends an entry to the storing members, and returns the number of other members that have
+    /// acknowledged it. It succeeds by the same rule as the write of a chunk.
     pub(crate) async fn send(
         self,
         entry: Record,
@@ -103,12 +107,14 @@ impl<A: WireAddress> SharedSet<'_, A> {
         Ok(self.node.store(entry, options).await?.holders.len())
     }
 
-    /// The lifetime with which retained values are sent, and which they get when their retention ends.
+    /// The lifetime with which retained values are sent, and which they get when their retention
+    /// ends.
     pub(crate) fn lifetime(self) -> Duration {
         RETAINED_LIFETIME.min(self.node.rules().max_lifetime)
     }
 
-    /// The payloads of a collection other than [`Collection::Pins`]. Any member may have written them.
+    /// The payloads of a collection other than [`Collection::Pins`]. Any member may have written
+    /// them.
     pub(crate) async fn list(self, collection: Collection) -> Result<Vec<Bytes>, NodeError> {
         self.node
             .read_meta(move |meta| shared::list(meta, collection))
@@ -120,7 +126,8 @@ impl<A: WireAddress> SharedSet<'_, A> {
         self.node.inner.storage.shared.changes[collection as usize].subscribe()
     }
 
-    /// Whether the node has compared the set with another member since it last had no contact, or is the only member.
+    /// Whether the node has compared the set with another member since it last had no contact, or
+    /// is the only member.
     pub(crate) fn is_current(self) -> bool {
         self.node
             .inner
@@ -151,8 +158,8 @@ impl<A: WireAddress> SharedSet<'_, A> {
                 || self.node.join_state() == JoinState::Alone && !self.expects_members())
     }
 
-    /// Fetches the new entries of the members that answer, which takes one round trip if there are none. Returns whether
-    /// any comparison was completed.
+    /// Fetches the new entries of the members that answer, which takes one round trip if there are
+    /// none. Returns whether any comparison was completed.
     pub(crate) async fn synchronize(self) -> Result<bool, NodeError> {
         let deadline = Instant::now()
             + if self.is_current() {
@@ -169,8 +176,8 @@ impl<A: WireAddress> SharedSet<'_, A> {
         Ok(has_compared)
     }
 
-    /// Fails if the network has other members, and this node has reached none since its store was empty. It would take itself for
-    /// the only storing node.
+    /// Fails if the network has other members, and this node has reached none since its store was
+    /// empty. It would take itself for the only storing node.
     pub(crate) async fn check_has_met_members(self) -> Result<(), NodeError> {
         let inner = &self.node.inner;
         let is_new = || {
@@ -187,7 +194,8 @@ impl<A: WireAddress> SharedSet<'_, A> {
         }
     }
 
-    /// Whether another member has the same entries as this node, or gets them within [`AGREEMENT_TIMEOUT`].
+    /// Whether another member has the same entries as this node, or gets them within
+    /// [`AGREEMENT_TIMEOUT`].
     pub(crate) async fn is_replicated(self) -> Result<bool, NodeError> {
         let agree = |contact: Contact<A>| {
             Box::pin(async move {

@@ -1,7 +1,9 @@
-//! The thread that writes to the store. It applies waiting writes as a batch, flushes once, and answers them.
+//! The thread that writes to the store. It applies waiting writes as a batch, flushes once, and
+//! answers them.
 //!
-//! An acknowledged record is durable, and a flush takes as long for one record as for a hundred, so the records of a
-//! batch share one (group commit). Reads do not pass through this thread; they see the state of the last flush.
+//! An acknowledged record is durable, and a flush takes as long for one record as for a hundred, so
+//! the records of a batch share one (group commit). Reads do not pass through this thread; they see
+//! the state of the last flush.
 
 pub(crate) mod adoption;
 pub(crate) mod change_log;
@@ -38,8 +40,8 @@ use self::shared::SharedState;
 use self::writer::{Callback, Change, Write, Writer};
 use crate::error::NodeError;
 
-/// Writes that can wait for the store's thread. Further ones are answered with [`StoreReply::Failed`], which peers see
-/// as a refusal.
+/// Writes that can wait for the store's thread. Further ones are answered with
+/// [`StoreReply::Failed`], which peers see as a refusal.
 const MAX_WAITING: usize = 1024;
 
 /// Bytes of the records that can wait for their flush: 64 MiB. Further records are refused too.
@@ -56,7 +58,8 @@ type StoreChange<T> = Box<dyn FnOnce(&mut Writer) -> Result<T, StoreError> + Sen
 /// Handle of the thread that writes to the store.
 pub(crate) struct Storage {
     writes: Mutex<Option<SyncSender<Write>>>,
-    /// Disconnected when the thread ends. Unlike a `JoinHandle`, it allows a wait with a time limit.
+    /// Disconnected when the thread ends. Unlike a `JoinHandle`, it allows a wait with a time
+    /// limit.
     thread: Mutex<Option<Receiver<()>>>,
     /// A permit for each of [`MAX_WAITING_BYTES`].
     waiting_bytes: Arc<Semaphore>,
@@ -101,8 +104,8 @@ impl Storage {
         })
     }
 
-    /// Waits until the store's thread has ended, which happens before [`close`](Self::close) only if it panics,
-    /// or if another node has taken over the store.
+    /// Waits until the store's thread has ended, which happens before [`close`](Self::close) only
+    /// if it panics, or if another node has taken over the store.
     pub(crate) async fn ended(&self) {
         let _ = self.running.clone().changed().await;
     }
@@ -119,12 +122,14 @@ impl Storage {
         self.health.error()
     }
 
-    /// Whether a call of the backend is overdue, or has timed out and the store has not recovered since.
+    /// Whether a call of the backend is overdue, or has timed out and the store has not recovered
+    /// since.
     pub(crate) fn is_unresponsive(&self) -> bool {
         self.health.is_unresponsive()
     }
 
-    /// Whether the store has failed to renew its claim for so long that another node may run with this node's id.
+    /// Whether the store has failed to renew its claim for so long that another node may run with
+    /// this node's id.
     pub(crate) fn may_be_taken_over(&self) -> bool {
         self.health.may_be_taken_over()
     }
@@ -138,8 +143,8 @@ impl Storage {
         self.health.stats()
     }
 
-    /// Stores records. `done` is called on the store's thread once they are durable or refused. Returns false and drops
-    /// `done` if the queue is full.
+    /// Stores records. `done` is called on the store's thread once they are durable or refused.
+    /// Returns false and drops `done` if the queue is full.
     #[must_use]
     pub(crate) fn put(
         &self,
@@ -197,7 +202,8 @@ impl Storage {
         ))
     }
 
-    /// Calls `done` with the space for new data of an address group, once all earlier writes are applied.
+    /// Calls `done` with the space for new data of an address group, once all earlier writes are
+    /// applied.
     #[must_use]
     pub(crate) fn space(
         &self,
@@ -294,7 +300,8 @@ impl Storage {
         }
     }
 
-    /// Waits until a change is queued, so that later writes follow it. The returned future waits until it is durable.
+    /// Waits until a change is queued, so that later writes follow it. The returned future waits
+    /// until it is durable.
     pub(crate) async fn enqueue<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut Store) -> Result<T, StoreError> + Send + 'static,
@@ -339,8 +346,8 @@ impl Storage {
         })
     }
 
-    /// Accepts no further writes, and blocks until the waiting writes are flushed and the store is released, at most
-    /// for [`CLOSE_TIMEOUT`]. Idempotent.
+    /// Accepts no further writes, and blocks until the waiting writes are flushed and the store is
+    /// released, at most for [`CLOSE_TIMEOUT`]. Idempotent.
     pub(crate) fn close(&self) {
         drop(self.writes.lock().ok().and_then(|mut writes| writes.take()));
         let thread = self.thread.lock().ok().and_then(|mut thread| thread.take());
@@ -367,7 +374,8 @@ impl Storage {
     }
 }
 
-/// Runs an operation on the store on a thread that may block. It continues if the future is dropped.
+/// Runs an operation on the store on a thread that may block. It continues if the future is
+/// dropped.
 pub(crate) async fn blocking<T: Send + 'static>(
     operation: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, NodeError> {

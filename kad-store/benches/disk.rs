@@ -1,8 +1,9 @@
-//! What the embedded backend costs on a disk: bytes written, space, processor time and memory, while a store is filled
-//! with chunks, renewed, read and emptied. Needs Linux.
+//! What the embedded backend costs on a disk: bytes written, space, processor time and memory,
+//! while a store is filled with chunks, renewed, read and emptied. Needs Linux.
 //!
-//! `cargo bench -p kad-store --bench disk -- [MEGABYTES [CHUNK_BYTES [CHUNKS_PER_FLUSH]]]`; the defaults are 1,000 MB, the
-//! largest value, and 1 MiB per flush. The store lies where temporary files do: set `TMPDIR` to measure another disk.
+//! `cargo bench -p kad-store --bench disk -- [MEGABYTES [CHUNK_BYTES [CHUNKS_PER_FLUSH]]]`; the
+//! defaults are 1,000 MB, the largest value, and 1 MiB per flush. The store lies where temporary
+//! files do: set `TMPDIR` to measure another disk.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::path::Path;
@@ -74,7 +75,8 @@ fn main() {
     store.set_time(NOW);
 
     println!(
-        "{count} chunks of {chunk} bytes, {per_flush} per flush; the last three columns are per stored byte"
+        "{count} chunks of {chunk} bytes, {per_flush} per flush; the last three columns are per \
+         stored byte"
     );
     println!("phase           seconds  CPU-s per GB  written     read  on disk");
     phase("verify, store", bytes, &mut store, |store| {

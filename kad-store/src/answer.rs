@@ -1,8 +1,9 @@
-//! Answers the operations of the core ([`StoreOp`]), for any driver: [`execute`] carries out all of them.
+//! Answers the operations of the core ([`StoreOp`]), for any driver: [`execute`] carries out all of
+//! them.
 //!
-//! Each record is verified again, because disks fail. Answers leave out expired and damaged records; the callback
-//! `damaged` receives the latter. [Remove](crate::Store::remove_damaged) the [unreadable](Damage::Unreadable) ones, so
-//! that the node fetches them from others.
+//! Each record is verified again, because disks fail. Answers leave out expired and damaged
+//! records; the callback `damaged` receives the latter. [Remove](crate::Store::remove_damaged) the
+//! [unreadable](Damage::Unreadable) ones, so that the node fetches them from others.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +21,13 @@ use crate::{
     Entry, MAX_PAGE_BYTES, Page, Prefetch, Put, Reader, Scan, Store, StoreError, StoredRecord,
 };
 
-/// The most pages that are read for one answer with due records, in case that most records of the store are damaged.
+/// The most pages that are read for one answer with due records, in case that most records of the
+/// store are damaged.
 const MAX_DUE_PAGES: usize = 1024;
 
-/// Carries out any operation of the core, on the calling thread. Writes are durable when it returns, and unreadable
-/// records are removed. Pinned signed records are not renewed, as that takes their key: see [`read`].
+/// Carries out any operation of the core, on the calling thread. Writes are durable when it
+/// returns, and unreadable records are removed. Pinned signed records are not renewed, as that
+/// takes their key: see [`read`].
 ///
 /// # Errors
 /// Errors of the backend. Pass [`StoreReply::Failed`] to the core then.
@@ -37,8 +40,9 @@ pub fn execute(
     execute_as(store, op, None, rules, now)
 }
 
-/// Carries out operations like [`execute`], and renews the pinned records of the node's key. [`Store::maintain`] runs with
-/// each expiry. An error of the backend becomes [`StoreReply::Failed`]; call [`Store::check`] to test the backend.
+/// Carries out operations like [`execute`], and renews the pinned records of the node's key.
+/// [`Store::maintain`] runs with each expiry. An error of the backend becomes
+/// [`StoreReply::Failed`]; call [`Store::check`] to test the backend.
 ///
 /// Set [`Limits::has_shares`](crate::Limits::has_shares) if strangers can reach the node.
 impl RecordStore for Store {
@@ -123,11 +127,12 @@ fn execute_as(
     Ok(reply)
 }
 
-/// Answers an operation that only reads, for drivers that write on another thread. The reply to a write and to
-/// [`StoreOp::Space`] is [`StoreReply::Failed`]. Pinned immutable values that are due get the lifetime that they were
-/// published with.
+/// Answers an operation that only reads, for drivers that write on another thread. The reply to a
+/// write and to [`StoreOp::Space`] is [`StoreReply::Failed`]. Pinned immutable values that are due
+/// get the lifetime that they were published with.
 ///
-/// Pinned records that `owner` has signed are [signed again](renew) if they are due or have expired.
+/// Pinned records that `owner` has signed are [signed again](renew) if they are due or have
+/// expired.
 ///
 /// # Errors
 /// Errors of the reader.
@@ -219,12 +224,14 @@ impl Verifier<'_> {
         Ok(record.filter(|record| record.seq() >= query.min_seq))
     }
 
-    /// Reads and verifies the record of an entry. Returns a pinned signed record also after its expiry.
+    /// Reads and verifies the record of an entry. Returns a pinned signed record also after its
+    /// expiry.
     fn load(&mut self, slot: Slot, entry: Entry) -> Result<Option<Record>, StoreError> {
         if entry.has_expired(self.now) {
             return Ok(None);
         }
-        // The key of an immutable value is its hash, so a second hash for the mark is needed only to explain a failure.
+        // The key of an immutable value is its hash, so a second hash for the mark is needed only
+        // to explain a failure.
         if slot.kind == Kind::Immutable
             && let Some(stored) = self.reader.get_unchecked(slot, entry)?
             && let raw = stored.with_valid_expiry(self.rules.max_lifetime, self.now)
@@ -242,7 +249,8 @@ impl Verifier<'_> {
         }
     }
 
-    /// A page of providers within [`MAX_RECORD_BYTES`], and the one after which the next page starts.
+    /// A page of providers within [`MAX_RECORD_BYTES`], and the one after which the next page
+    /// starts.
     fn providers(
         &mut self,
         query: &FindValue,
@@ -278,8 +286,8 @@ impl Verifier<'_> {
         };
         let mut due = Vec::new();
         let mut bytes = 0;
-        // Records that no longer verify stay due until they are removed. Read further pages, so that they do not hide
-        // others.
+        // Records that no longer verify stay due until they are removed. Read further pages, so
+        // that they do not hide others.
         for _ in 0..MAX_DUE_PAGES {
             let (entries, next) = self.reader.entries(&scan)?;
             for (slot, entry) in entries {
@@ -305,7 +313,8 @@ impl Verifier<'_> {
         Ok(StoreReply::Due(due))
     }
 
-    /// A due record with its renewed expiry. Reads an immutable value only if the core requires that.
+    /// A due record with its renewed expiry. Reads an immutable value only if the core requires
+    /// that.
     fn pinned(&mut self, slot: Slot, entry: Entry) -> Result<Option<Pinned>, StoreError> {
         let max_lifetime = self.rules.max_lifetime;
         let renewed = self.now + entry.own.unwrap_or_default().min(max_lifetime);
@@ -331,8 +340,8 @@ impl Verifier<'_> {
         }))
     }
 
-    /// Considers only the first [`MAX_LISTED`] records of the segment, as [`compare`] lists no others, so that peers
-    /// cannot make the node read its whole store.
+    /// Considers only the first [`MAX_LISTED`] records of the segment, as [`compare`] lists no
+    /// others, so that peers cannot make the node read its whole store.
     fn fetch(&mut self, segment: Segment, marks: &[u128]) -> Result<StoreReply, StoreError> {
         let mut wanted = self.reader.list(segment, false, MAX_LISTED)?;
         wanted.retain(|held| find_record(marks, held.mark()).is_some());
@@ -390,7 +399,8 @@ impl Verifier<'_> {
         self.renew_if_expired(record)
     }
 
-    /// A pin has expired if this node was off, or has had no peer to which it could republish the pin.
+    /// A pin has expired if this node was off, or has had no peer to which it could republish the
+    /// pin.
     fn renew_if_expired(&self, record: Record) -> Option<Record> {
         if record.expiry() <= self.now {
             self.renew(&record)
@@ -424,7 +434,8 @@ impl Verifier<'_> {
     }
 }
 
-/// At most [`MAX_RECORDS`] providers after `query.after`, continued from the smallest id, and whether there are more.
+/// At most [`MAX_RECORDS`] providers after `query.after`, continued from the smallest id, and
+/// whether there are more.
 fn provider_page(
     reader: &Reader,
     query: &FindValue,
@@ -449,8 +460,8 @@ fn provider_page(
     Ok((page, rest.next.is_some()))
 }
 
-/// For each segment whose fingerprint differs, the reply has the marks of its records, or the fingerprints of its
-/// sixteen parts if the marks do not fit.
+/// For each segment whose fingerprint differs, the reply has the marks of its records, or the
+/// fingerprints of its sixteen parts if the marks do not fit.
 fn compare(reader: &Reader, parts: &[(Segment, Fingerprint)]) -> Result<StoreReply, StoreError> {
     let mut remaining = MAX_MARKS;
     let mut differences = Vec::with_capacity(parts.len().min(MAX_COMPARED));

@@ -1,8 +1,8 @@
 //! The interface between a store and its database.
 //!
-//! Implement [`Backend`] to keep records in another database, or [`AsyncBackend`] if its client is asynchronous, and
-//! test it with [`conformance::run`](crate::conformance::run). Versions, limits and expiry are the same for
-//! every backend: [`Store`](crate::Store) implements them.
+//! Implement [`Backend`] to keep records in another database, or [`AsyncBackend`] if its client is
+//! asynchronous, and test it with [`conformance::run`](crate::conformance::run). Versions, limits
+//! and expiry are the same for every backend: [`Store`](crate::Store) implements them.
 
 pub(crate) mod time_limit;
 
@@ -13,18 +13,21 @@ use bytes::Bytes;
 
 use crate::StoreError;
 
-/// An ordered map from bytes to bytes in each of five [tables](Table), and a [version](Self::version).
+/// An ordered map from bytes to bytes in each of five [tables](Table), and a
+/// [version](Self::version).
 ///
-/// Any number of threads read, and see each commit completely or not at all. A database belongs to one node: nodes that
-/// share a server need separate tables. A backend needs no lock for that, but of concurrent commits that expect the same
-/// version, only one may succeed. Such commits come from a second node, or follow a commit that has timed out.
+/// Any number of threads read, and see each commit completely or not at all. A database belongs to
+/// one node: nodes that share a server need separate tables. A backend needs no lock for that, but
+/// of concurrent commits that expect the same version, only one may succeed. Such commits come from
+/// a second node, or follow a commit that has timed out.
 ///
-/// All methods may block: a node calls them on threads outside of its async runtime. After a lost connection, a later
-/// call must connect again.
+/// All methods may block: a node calls them on threads outside of its async runtime. After a lost
+/// connection, a later call must connect again.
 ///
 /// # Time limits
-/// A node [gives up](crate::Deadlines) a call after these times, unless the backend is [exclusive](Self::is_exclusive).
-/// A blocking call keeps its thread until it returns, so set the timeouts of your client too.
+/// A node [gives up](crate::Deadlines) a call after these times, unless the backend is
+/// [exclusive](Self::is_exclusive). A blocking call keeps its thread until it returns, so set the
+/// timeouts of your client too.
 ///
 /// | call | limit |
 /// |---|---|
@@ -36,14 +39,15 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the values of up to 65,536 keys, in the order of the keys; `None` for a missing key.
     ///
     /// # Errors
-    /// [`StoreError::backend`] wraps any error of a database. After [`StoreError::Corrupt`] the store reads each key
-    /// separately, so that one damaged value does not hide the others.
+    /// [`StoreError::backend`] wraps any error of a database. After [`StoreError::Corrupt`] the
+    /// store reads each key separately, so that one damaged value does not hide the others.
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError>;
 
-    /// Returns the first `limit` keys and values, in ascending order, from `range.start` (included) to `range.end`
-    /// (excluded). Keys are compared byte by byte, like slices in Rust and blobs in SQL. The start is never after the
-    /// end. `limit` is 1 to 1,025. The store takes fewer pairs than `limit` for the end of the range, so a backend whose
-    /// database returns smaller pages must join them.
+    /// Returns the first `limit` keys and values, in ascending order, from `range.start` (included)
+    /// to `range.end` (excluded). Keys are compared byte by byte, like slices in Rust and blobs in
+    /// SQL. The start is never after the end. `limit` is 1 to 1,025. The store takes fewer pairs
+    /// than `limit` for the end of the range, so a backend whose database returns smaller pages
+    /// must join them.
     ///
     /// # Errors
     /// As for [`get`](Self::get).
@@ -60,17 +64,19 @@ pub trait Backend: Send + Sync + 'static {
     /// As for [`get`](Self::get).
     fn version(&self) -> Result<u64, StoreError>;
 
-    /// If the version is [`Commit::expected`], applies the changes and sets the version to [`Commit::next`], all in one
-    /// transaction. Returns once that is durable.
+    /// If the version is [`Commit::expected`], applies the changes and sets the version to
+    /// [`Commit::next`], all in one transaction. Returns once that is durable.
     ///
     /// # Errors
-    /// [`StoreError::Conflict`] if the database has another version; nothing has changed then. Any other error if the
-    /// changes were not applied, or if that is unknown, as after a lost connection. The store then reads the version and
-    /// the records again. If the commit takes effect even later, the next commit has a conflict.
+    /// [`StoreError::Conflict`] if the database has another version; nothing has changed then. Any
+    /// other error if the changes were not applied, or if that is unknown, as after a lost
+    /// connection. The store then reads the version and the records again. If the commit takes
+    /// effect even later, the next commit has a conflict.
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError>;
 
-    /// Does a bounded amount of background work, such as returning the space of removed values. No value changes, nor
-    /// does the version. The writing thread calls it about once a second. The default does nothing.
+    /// Does a bounded amount of background work, such as returning the space of removed values. No
+    /// value changes, nor does the version. The writing thread calls it about once a second. The
+    /// default does nothing.
     ///
     /// # Errors
     /// As for [`get`](Self::get). The node logs the error, and calls again later.
@@ -78,21 +84,23 @@ pub trait Backend: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Whether the database is on this machine, and has a lock that excludes other writers and ends with the process.
-    /// A node then writes no heartbeats, starts at once after a crash, and waits for slow calls. A wrapper that adds
-    /// calls over a network needs its own timeouts if it returns true. Must not block. The default is false.
+    /// Whether the database is on this machine, and has a lock that excludes other writers and ends
+    /// with the process. A node then writes no heartbeats, starts at once after a crash, and waits
+    /// for slow calls. A wrapper that adds calls over a network needs its own timeouts if it
+    /// returns true. Must not block. The default is false.
     fn is_exclusive(&self) -> bool {
         false
     }
 
-    /// Returns the keys of [`Table::Bodies`] whose values the backend found missing when it was opened, and forgets them.
-    /// The [scrub](crate::Store::scrub) checks those records first. The default is none.
+    /// Returns the keys of [`Table::Bodies`] whose values the backend found missing when it was
+    /// opened, and forgets them. The [scrub](crate::Store::scrub) checks those records first. The
+    /// default is none.
     fn take_lost_bodies(&self) -> Vec<Bytes> {
         Vec::new()
     }
 
-    /// The bytes that the database takes on a disk of this machine. The writing thread calls it after each commit, without
-    /// a time limit. The default is 0.
+    /// The bytes that the database takes on a disk of this machine. The writing thread calls it
+    /// after each commit, without a time limit. The default is 0.
     fn disk_bytes(&self) -> u64 {
         0
     }
@@ -100,33 +108,38 @@ pub trait Backend: Send + Sync + 'static {
 
 /// Changes that a [`Backend`] applies atomically.
 ///
-/// The versions keep a second writer, a late commit and lost commits from going unnoticed. A backend only compares
-/// versions for equality. They are below 2^63, so they fit into a signed column.
+/// The versions keep a second writer, a late commit and lost commits from going unnoticed. A
+/// backend only compares versions for equality. They are below 2^63, so they fit into a signed
+/// column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Commit<'a> {
     /// The version that the database must have.
     pub expected: u64,
     /// The version after the commit. It may equal `expected`.
     pub next: u64,
-    /// The changes; maybe none. No key occurs twice in a table. A full batch of new records has 262,144 changes, or
-    /// 64 MiB of values. Renewals and pins add further rows, so a backend must not limit the size of a commit.
+    /// The changes; maybe none. No key occurs twice in a table. A full batch of new records has
+    /// 262,144 changes, or 64 MiB of values. Renewals and pins add further rows, so a backend must
+    /// not limit the size of a commit.
     pub changes: &'a [Change],
 }
 
 /// A table of a [`Backend`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Table {
-    /// The metadata of each record, 49 bytes. [`Store::open`](crate::Store::open) reads the whole table.
+    /// The metadata of each record, 49 bytes. [`Store::open`](crate::Store::open) reads the whole
+    /// table.
     Entries,
-    /// The records, up to [`MAX_RECORD`](kad_core::raw::MAX_RECORD) bytes or a megabyte each, whichever is more. The store
-    /// reads them only by key, so a backend may keep large values outside of its database.
+    /// The records, up to [`MAX_RECORD`](kad_core::raw::MAX_RECORD) bytes or a megabyte each,
+    /// whichever is more. The store reads them only by key, so a backend may keep large values
+    /// outside of its database.
     Bodies,
     /// An index of the records by expiry. All values are empty.
     ByExpiry,
-    /// An index of the pinned records by the time at which they are due for republishing. All values are empty.
+    /// An index of the pinned records by the time at which they are due for republishing. All
+    /// values are empty.
     ByDue,
-    /// The state of the node that is not a record, such as the position of the [scrub](crate::Store::scrub). Each key
-    /// begins with a name for its purpose.
+    /// The state of the node that is not a record, such as the position of the
+    /// [scrub](crate::Store::scrub). Each key begins with a name for its purpose.
     Meta,
 }
 
@@ -153,8 +166,8 @@ impl Table {
     }
 }
 
-/// The row of [`Table::Meta`] that marks a database whose large bodies are in a bucket. `ObjectBackend` hides the row.
-/// Without the bucket, a store would discard all records as damaged.
+/// The row of [`Table::Meta`] that marks a database whose large bodies are in a bucket.
+/// `ObjectBackend` hides the row. Without the bucket, a store would discard all records as damaged.
 pub(crate) const OBJECT_STORE_KEY: &str = "objects/store";
 
 /// A key and its value.
@@ -171,7 +184,8 @@ pub struct Change {
     pub value: Option<Bytes>,
 }
 
-/// Length of the bytes that identify a record. The keys of all tables but [`Table::Meta`] end in them.
+/// Length of the bytes that identify a record. The keys of all tables but [`Table::Meta`] end in
+/// them.
 pub const SLOT_BYTES: usize = 65;
 
 impl<B: Backend + ?Sized> Backend for Arc<B> {
@@ -216,8 +230,9 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
 /// A [`Backend`] with an asynchronous client. `Blocking` turns it into a [`Backend`].
 ///
 /// # Cancel safety
-/// A future is dropped at its [time limit](Backend#time-limits). A dropped commit must take effect completely or not at
-/// all. Its connection may hang or be within a transaction, so later calls should not reuse that connection.
+/// A future is dropped at its [time limit](Backend#time-limits). A dropped commit must take effect
+/// completely or not at all. Its connection may hang or be within a transaction, so later calls
+/// should not reuse that connection.
 pub trait AsyncBackend: Send + Sync + 'static {
     /// As [`Backend::get`].
     ///
@@ -263,8 +278,8 @@ pub trait AsyncBackend: Send + Sync + 'static {
 
 /// A [`Backend`] that runs an [`AsyncBackend`] in a tokio runtime while the calling thread waits.
 ///
-/// A call is cancelled at its [time limit](Backend#time-limits), and fails with [`StoreError::Timeout`]. The runtime
-/// must have its timers enabled.
+/// A call is cancelled at its [time limit](Backend#time-limits), and fails with
+/// [`StoreError::Timeout`]. The runtime must have its timers enabled.
 #[cfg(feature = "tokio")]
 #[derive(Debug, Clone)]
 pub struct Blocking<B> {

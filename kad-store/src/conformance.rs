@@ -8,11 +8,12 @@
 //! assert_eq!(rules.len(), 14);
 //! ```
 //!
-//! [`run`] tests each rule on a database of its own, with calls as large as those of a store. It writes about 100 MB, and
-//! takes seconds. For a persistent backend, also call [`crash::run`], which kills a writing process.
+//! [`run`] tests each rule on a database of its own, with calls as large as those of a store. It
+//! writes about 100 MB, and takes seconds. For a persistent backend, also call [`crash::run`],
+//! which kills a writing process.
 //!
-//! No test shows whether a commit has reached the disk, or only a cache of the operating system, when it returns. The
-//! tests of concurrent calls find a race only if it occurs.
+//! No test shows whether a commit has reached the disk, or only a cache of the operating system,
+//! when it returns. The tests of concurrent calls find a race only if it occurs.
 
 mod concurrency;
 pub mod crash;
@@ -38,11 +39,12 @@ pub enum Durability {
 
 /// Tests the rules, and returns them.
 ///
-/// `open` opens the database with a name. For a new name it creates an empty database. For a known one it opens the
-/// same database again, whose previous backend was dropped. Names consist of lowercase letters and underscores, so they
-/// are valid for files and tables.
+/// `open` opens the database with a name. For a new name it creates an empty database. For a known
+/// one it opens the same database again, whose previous backend was dropped. Names consist of
+/// lowercase letters and underscores, so they are valid for files and tables.
 ///
-/// This function blocks. With `Blocking`, call it in `tokio::task::spawn_blocking`, and connect with `Handle::block_on`.
+/// This function blocks. With `Blocking`, call it in `tokio::task::spawn_blocking`, and connect
+/// with `Handle::block_on`.
 ///
 /// # Panics
 /// If the backend breaks a rule or returns an error. The message has the rule.
@@ -129,7 +131,8 @@ fn check<T: PartialEq<U> + Debug, U: Debug>(found: T, expected: U, rule: &str) {
     assert_eq!(found, expected, "{rule}");
 }
 
-/// The rows of each table that [`Tested::stamp`] writes: in all, more than the 1,000 at which clients often split a batch.
+/// The rows of each table that [`Tested::stamp`] writes: in all, more than the 1,000 at which
+/// clients often split a batch.
 const STAMPED_ROWS: u64 = 250;
 
 /// A backend whose errors are panics.
@@ -176,7 +179,8 @@ impl Tested {
         self.commit(&Vec::from_iter(rows));
     }
 
-    /// Reads the version, and then the first and the last stamped row of each table, one after the other.
+    /// Reads the version, and then the first and the last stamped row of each table, one after the
+    /// other.
     fn stamps(&self) -> Vec<u64> {
         let read = |table, row| {
             let value = self

@@ -30,18 +30,22 @@ pub struct Copied {
     pub verified_bytes: u64,
 }
 
-/// Copies the records, the pins and the identity of a store into an empty database, and verifies the copy by reading it
-/// back. No row of the source changes. Blocks, and calls `progress` after each page of at most 1,024 rows.
+/// Copies the records, the pins and the identity of a store into an empty database, and verifies
+/// the copy by reading it back. No row of the source changes. Blocks, and calls `progress` after
+/// each page of at most 1,024 rows.
 ///
-/// Both databases are [claimed](crate::Store::claim) meanwhile, so the copy waits for [`TAKEOVER_DELAY`] if the node of
-/// the source was killed. Each call of a backend has a [deadline](Deadlines).
+/// Both databases are [claimed](crate::Store::claim) meanwhile, so the copy waits for
+/// [`TAKEOVER_DELAY`] if the node of the source was killed. Each call of a backend has a
+/// [deadline](Deadlines).
 ///
 /// # Errors
-/// Before any row is written: [`StoreError::InUse`] if a node uses either database, [`StoreError::NotEmpty`] if the
-/// target has rows, and the errors of [`Store::open`](crate::Store::open) for the source.
+/// Before any row is written: [`StoreError::InUse`] if a node uses either database,
+/// [`StoreError::NotEmpty`] if the target has rows, and the errors of
+/// [`Store::open`](crate::Store::open) for the source.
 ///
-/// Later: [`StoreError::Corrupt`] if the target returns other data than it was given, and errors of either backend. After
-/// such an error or a crash, the target cannot be opened ([`StoreError::IncompleteCopy`]): empty it, and copy again.
+/// Later: [`StoreError::Corrupt`] if the target returns other data than it was given, and errors of
+/// either backend. After such an error or a crash, the target cannot be opened
+/// ([`StoreError::IncompleteCopy`]): empty it, and copy again.
 pub fn copy(
     from: impl Backend,
     to: impl Backend,

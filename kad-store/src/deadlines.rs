@@ -12,28 +12,32 @@ use bytes::Bytes;
 use crate::backend::time_limit;
 use crate::{Backend, Commit, Pair, StoreError, Table};
 
-/// Calls of one kind that may still run after their deadline. Each has a thread, so further calls fail at once.
+/// Calls of one kind that may still run after their deadline. Each has a thread, so further calls
+/// fail at once.
 const MAX_ABANDONED: usize = 64;
 
-/// A backend whose calls fail with [`StoreError::Timeout`] after their [time limits](Backend#time-limits). A node
-/// wraps its backend in this type by itself.
+/// A backend whose calls fail with [`StoreError::Timeout`] after their
+/// [time limits](Backend#time-limits). A node wraps its backend in this type by itself.
 ///
-/// Each call runs on a thread of its own, which is abandoned at the deadline. While 64 abandoned reads still run,
-/// further reads fail at once, and likewise for writes.
+/// Each call runs on a thread of its own, which is abandoned at the deadline. While 64 abandoned
+/// reads still run, further reads fail at once, and likewise for writes.
 ///
-/// The calls of an [exclusive](Backend::is_exclusive) backend run on the calling thread, and are only
-/// [watched](CallMonitor::is_overdue): a slow disk is not a failure, and a second attempt would wait for the same disk.
+/// The calls of an [exclusive](Backend::is_exclusive) backend run on the calling thread, and are
+/// only [watched](CallMonitor::is_overdue): a slow disk is not a failure, and a second attempt
+/// would wait for the same disk.
 pub struct Deadlines {
     backend: Arc<dyn Backend>,
     monitor: CallMonitor,
     abandoned_reads: Threads,
-    /// Separate from the reads, so that reads which never end do not keep the writer from trying again.
+    /// Separate from the reads, so that reads which never end do not keep the writer from trying
+    /// again.
     abandoned_writes: Threads,
 }
 
 type Threads = Mutex<Vec<JoinHandle<()>>>;
 
-/// Shows whether the calls of a [`Deadlines`] make progress. Cheap to clone; it does not keep the backend open.
+/// Shows whether the calls of a [`Deadlines`] make progress. Cheap to clone; it does not keep the
+/// backend open.
 #[derive(Debug, Clone, Default)]
 pub struct CallMonitor(Arc<Mutex<Calls>>);
 
@@ -45,16 +49,16 @@ struct Calls {
 }
 
 impl CallMonitor {
-    /// Whether a running call has used 30 % of its time limit, and at least 3 s. An exclusive backend gets ten times
-    /// as long.
+    /// Whether a running call has used 30 % of its time limit, and at least 3 s. An exclusive
+    /// backend gets ten times as long.
     #[must_use]
     pub fn is_overdue(&self) -> bool {
         let now = Instant::now();
         lock(&self.0).overdue_at.iter().any(|at| *at <= now)
     }
 
-    /// The time since a commit has last renewed the [claim](crate::Store::claim); `None` before the first commit,
-    /// and for an exclusive backend.
+    /// The time since a commit has last renewed the [claim](crate::Store::claim); `None` before the
+    /// first commit, and for an exclusive backend.
     #[must_use]
     pub fn claim_age(&self) -> Option<Duration> {
         lock(&self.0).last_commit.map(|at| at.elapsed())

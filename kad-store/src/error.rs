@@ -25,7 +25,8 @@ pub enum StoreError {
     ObsoleteFormat,
     /// A later release has written or migrated the store. It was not changed.
     #[error(
-        "the store was written by a newer version: it has format {found}, and this version reads format {supported}"
+        "the store was written by a newer version: it has format {found}, and this version reads \
+         format {supported}"
     )]
     NewerFormat {
         /// The format of the store.
@@ -39,23 +40,25 @@ pub enum StoreError {
         /// What is wrong.
         what: String,
     },
-    /// [`MAX_BATCH_SLOTS`](crate::MAX_BATCH_SLOTS) or [`MAX_BATCH_BYTES`](crate::MAX_BATCH_BYTES) is reached. The
-    /// operation changed nothing: flush, then repeat it.
+    /// [`MAX_BATCH_SLOTS`](crate::MAX_BATCH_SLOTS) or [`MAX_BATCH_BYTES`](crate::MAX_BATCH_BYTES)
+    /// is reached. The operation changed nothing: flush, then repeat it.
     #[error("the store must be flushed before further writes")]
     BatchFull,
-    /// The database has another [version](crate::Backend::version) than the commit expects; nothing has changed. From a
-    /// [`Store`](crate::Store), it means that commits were lost or applied late: the first operation after the failed
-    /// flush [rebuilds](crate::Store::rebuilds) the index.
+    /// The database has another [version](crate::Backend::version) than the commit expects; nothing
+    /// has changed. From a [`Store`](crate::Store), it means that commits were lost or applied
+    /// late: the first operation after the failed flush [rebuilds](crate::Store::rebuilds) the
+    /// index.
     #[error("the database has lost commits, or has applied an unexpected commit")]
     Conflict,
-    /// Another writer has committed, or the database was reset to a time before the first commit of this store. The store
-    /// never writes again.
+    /// Another writer has committed, or the database was reset to a time before the first commit of
+    /// this store. The store never writes again.
     #[error("another node has taken over the store, or its database was replaced")]
     Fenced,
     /// A running node has [claimed](crate::Store::claim) the database. It was not changed.
     #[error("the store is in use by another node; stop that node, or use another database")]
     InUse,
-    /// A call has exceeded its [time limit](crate::Backend#time-limits). A commit may still take effect.
+    /// A call has exceeded its [time limit](crate::Backend#time-limits). A commit may still take
+    /// effect.
     #[error("the database does not answer in time")]
     Timeout,
     /// The store belongs to another node. It was not changed.
@@ -68,7 +71,8 @@ pub enum StoreError {
     },
     /// The store belongs to another network. It was not changed.
     #[error(
-        "the store belongs to another network, {recorded}; use the name and parameters of that network, or another store"
+        "the store belongs to another network, {recorded}; use the name and parameters of that \
+         network, or another store"
     )]
     OtherNetwork {
         /// The id of that network.
@@ -77,7 +81,8 @@ pub enum StoreError {
     /// The target of a [`copy`](crate::copy()) has rows. No row was changed.
     #[error("the target is not empty; copy into a new store")]
     NotEmpty,
-    /// The database is the target of a [`copy`](crate::copy()) that has not ended. No row was changed.
+    /// The database is the target of a [`copy`](crate::copy()) that has not ended. No row was
+    /// changed.
     #[error("the store is an incomplete copy; delete it, and copy again")]
     IncompleteCopy,
     /// The [`Store`](crate::Store) of this reader was dropped.

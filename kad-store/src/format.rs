@@ -1,8 +1,9 @@
 //! The format of the rows of a store, and the migration from older formats.
 //!
-//! A migration is a series of ordinary commits, so it works on every backend. Each commit has a page of converted rows,
-//! the new format, and the position of the next page. So the previous release refuses the store from the first commit on,
-//! and a start after a crash converts no row twice.
+//! A migration is a series of ordinary commits, so it works on every backend. Each commit has a
+//! page of converted rows, the new format, and the position of the next page. So the previous
+//! release refuses the store from the first commit on, and a start after a crash converts no row
+//! twice.
 
 use bytes::Bytes;
 
@@ -21,17 +22,20 @@ pub(crate) const FORMAT: u64 = OLDEST_FORMAT + MIGRATIONS.len() as u64;
 /// The row with the format, as a decimal number.
 pub(crate) const FORMAT_KEY: &str = "identity/format";
 
-/// The row with the position of the next page, while the migration to the recorded format is incomplete.
+/// The row with the position of the next page, while the migration to the recorded format is
+/// incomplete.
 const POSITION_KEY: &str = "identity/migration";
 
-/// Converts the page of rows at a position, which is empty for the first page. Returns the changes, and the position of
-/// the next page if there is one.
+/// Converts the page of rows at a position, which is empty for the first page. Returns the changes,
+/// and the position of the next page if there is one.
 ///
-/// A page must take far less than [`TAKEOVER_DELAY`](crate::TAKEOVER_DELAY), as only commits renew the claim. Rows under
-/// `identity/` and `state/` must not change, as a node reads them before it claims the store.
+/// A page must take far less than [`TAKEOVER_DELAY`](crate::TAKEOVER_DELAY), as only commits renew
+/// the claim. Rows under `identity/` and `state/` must not change, as a node reads them before it
+/// claims the store.
 type Migration = fn(&dyn Backend, &[u8]) -> Result<(Vec<Change>, Option<Bytes>), StoreError>;
 
-/// Parses the row with the format. Fails unless it is `newest`, or an older format that can be migrated.
+/// Parses the row with the format. Fails unless it is `newest`, or an older format that can be
+/// migrated.
 pub(crate) fn parse(row: Option<&[u8]>, newest: u64) -> Result<u64, StoreError> {
     let number = row.map_or(Ok(OLDEST_FORMAT), |row| {
         String::from_utf8_lossy(row).parse()
@@ -99,7 +103,8 @@ mod tests {
 
     thread_local!(static PAGES_BEFORE_CRASH: Cell<u8> = const { Cell::new(0) });
 
-    /// Appends a byte to the rows `a` to `c`, one row a page. A repeated page would show in the result.
+    /// Appends a byte to the rows `a` to `c`, one row a page. A repeated page would show in the
+    /// result.
     fn append<const BYTE: u8>(
         backend: &dyn Backend,
         position: &[u8],

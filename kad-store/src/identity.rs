@@ -1,4 +1,5 @@
-//! The rows that say which format a store has, and to which node and network it belongs. Their values are text.
+//! The rows that say which format a store has, and to which node and network it belongs. Their
+//! values are text.
 
 use kad_core::{NetworkId, NodeId};
 
@@ -15,16 +16,20 @@ pub(crate) const INCOMPLETE_KEY: &str = "identity/incomplete";
 /// The node and the network to which a store belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// The node; `None` for a node whose key ends with its process. Any node may use its store later.
+    /// The node; `None` for a node whose key ends with its process. Any node may use its store
+    /// later.
     pub node: Option<NodeId>,
-    /// The network; `None` for a node that has not chosen a network. Its store may join any network later.
+    /// The network; `None` for a node that has not chosen a network. Its store may join any network
+    /// later.
     pub network: Option<NetworkId>,
 }
 
 impl Identity {
-    /// Checks that a database has a usable format, and has recorded no other node or network. Writes nothing.
+    /// Checks that a database has a usable format, and has recorded no other node or network.
+    /// Writes nothing.
     ///
-    /// `node: None` matches no recorded node. `network: None` matches any network, as such a node has no peers.
+    /// `node: None` matches no recorded node. `network: None` matches any network, as such a node
+    /// has no peers.
     ///
     /// # Errors
     /// [`StoreError::ObsoleteFormat`], [`StoreError::NewerFormat`],
@@ -56,8 +61,8 @@ impl Identity {
         Ok(row.and_then(|row| str::from_utf8(&row).ok()?.parse().ok()))
     }
 
-    /// Records the format, and the fields that are not `None`; for [`Store::update_meta`](crate::Store::update_meta).
-    /// Only rows that differ are written.
+    /// Records the format, and the fields that are not `None`; for
+    /// [`Store::update_meta`](crate::Store::update_meta). Only rows that differ are written.
     ///
     /// # Errors
     /// Errors of the backend.
@@ -80,7 +85,8 @@ impl Identity {
     }
 }
 
-/// Fails if a database has a format that cannot be migrated, lacks its bucket, or is an incomplete copy.
+/// Fails if a database has a format that cannot be migrated, lacks its bucket, or is an incomplete
+/// copy.
 pub(crate) fn check_format(backend: &dyn Backend) -> Result<(), StoreError> {
     format::parse(
         read(backend, FORMAT_KEY)?.as_deref().map(str::as_bytes),

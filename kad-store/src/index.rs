@@ -1,7 +1,8 @@
 //! An index in memory of the marks of all records, as they are listed to peers at the current time.
 //!
-//! How a record is listed depends on its expiry ([`Clock::listing`]). When the time changes, in either direction, only the
-//! records whose expiry lies between the old and the new boundaries move. Each record takes about 90 bytes.
+//! How a record is listed depends on its expiry ([`Clock::listing`]). When the time changes, in
+//! either direction, only the records whose expiry lies between the old and the new boundaries
+//! move. Each record takes about 90 bytes.
 
 mod tree;
 
@@ -75,9 +76,10 @@ impl Clock {
         [self.now, self.expiring_until, self.valid_until]
     }
 
-    /// Whether a record is listed as expiring; `None` if it is not listed. This follows the expiry with which it is served
-    /// ([`StoredRecord::with_valid_expiry`](crate::StoredRecord::with_valid_expiry)). No peer accepts an expired signed
-    /// record, so that is not listed even if it is pinned.
+    /// Whether a record is listed as expiring; `None` if it is not listed. This follows the expiry
+    /// with which it is served
+    /// ([`StoredRecord::with_valid_expiry`](crate::StoredRecord::with_valid_expiry)). No peer
+    /// accepts an expired signed record, so that is not listed even if it is pinned.
     fn listing(self, record: &Indexed) -> Option<bool> {
         if record.is_retained {
             return Some(false);
@@ -111,7 +113,8 @@ impl Indexed {
 }
 
 impl Trees {
-    /// Applies [`Node::insert`] or [`Node::remove`] to the trees in which a record belongs at this time.
+    /// Applies [`Node::insert`] or [`Node::remove`] to the trees in which a record belongs at this
+    /// time.
     fn apply(&mut self, record: &Indexed, clock: Clock, change: fn(&mut Node, Position) -> bool) {
         let Some(is_expiring) = clock.listing(record) else {
             change(&mut self.expired, record.position(false));
@@ -187,7 +190,8 @@ impl Index {
         trees[segment.replicas as usize].list(segment.prefix, limit)
     }
 
-    /// The marks that no record of a segment covers. The memory needed is that of `marks`, however large the segment is.
+    /// The marks that no record of a segment covers. The memory needed is that of `marks`, however
+    /// large the segment is.
     pub(crate) fn missing(
         &self,
         Segment { replicas, prefix }: Segment,

@@ -1,4 +1,5 @@
-//! The encoding of keys and values. Integers are big-endian, so that encoded keys sort like slots and times.
+//! The encoding of keys and values. Integers are big-endian, so that encoded keys sort like slots
+//! and times.
 
 use bytes::{BufMut as _, Bytes};
 use kad_core::raw::{ReplicaClass, Slot, Source};

@@ -1,9 +1,10 @@
 //! The records that a Kademlia node holds for itself and for others.
 //!
-//! A store maps a [`Slot`](kad_core::raw::Slot) (key, kind and provider) to one [`StoredRecord`]: the bytes of the record,
-//! its expiry, when it is due for republishing, and whether this node publishes it. Of two records for a slot,
-//! [`kad_core::record::put_status`] chooses the one to keep, so all nodes agree whatever their database.
-//! [`kad_core`](kad_core#terms) defines the terms *verdict*, *own*, *due*, *source* and *mark*.
+//! A store maps a [`Slot`](kad_core::raw::Slot) (key, kind and provider) to one [`StoredRecord`]:
+//! the bytes of the record, its expiry, when it is due for republishing, and whether this node
+//! publishes it. Of two records for a slot, [`kad_core::record::put_status`] chooses the one to
+//! keep, so all nodes agree whatever their database. [`kad_core`](kad_core#terms) defines the terms
+//! *verdict*, *own*, *due*, *source* and *mark*.
 //!
 //! ```text
 //! put, remove, expire ──► Store: versions, limits, expiry ────flush──► Backend::commit
@@ -11,18 +12,21 @@
 //!                                                                      MemoryBackend, RedbBackend, yours
 //! ```
 //!
-//! - [`Store`] is the only writer. A [`Reader`] is cheap to clone and reads the last flush from any thread.
+//! - [`Store`] is the only writer. A [`Reader`] is cheap to clone and reads the last flush from any
+//!   thread.
 //! - A [`Backend`] is a database: four methods on ordered bytes, without any knowledge of records.
 //! - [`conformance`] tests a backend, also after unclean stops.
-//! - [`Store::claim`], [`Deadlines`] and [`Identity`] protect a store from a second node, a hanging database and the
-//!   tables of another node. [`copy()`] moves a store to another backend.
+//! - [`Store::claim`], [`Deadlines`] and [`Identity`] protect a store from a second node, a hanging
+//!   database and the tables of another node. [`copy()`] moves a store to another backend.
 //!
-//! The store has no wall clock and no background tasks: the caller passes the time with [`Store::set_time`], and calls
-//! [`Store::expire`] to delete expired records, [`Store::scrub`] to find damaged records, and [`Store::maintain`] for the
-//! background work of the backend. A store never deletes a record before it expires.
+//! The store has no wall clock and no background tasks: the caller passes the time with
+//! [`Store::set_time`], and calls [`Store::expire`] to delete expired records, [`Store::scrub`] to
+//! find damaged records, and [`Store::maintain`] for the background work of the backend. A store
+//! never deletes a record before it expires.
 //!
-//! The store does not verify signatures: a put takes a verified [`Record`](kad_core::Record), and a read
-//! returns a [`RawRecord`](kad_core::raw::RawRecord) that the caller verifies again, because disks fail.
+//! The store does not verify signatures: a put takes a verified [`Record`](kad_core::Record), and a
+//! read returns a [`RawRecord`](kad_core::raw::RawRecord) that the caller verifies again, because
+//! disks fail.
 //!
 //! # Example
 //! ```
@@ -51,13 +55,15 @@
 //! ```
 //!
 //! # Bounds
-//! [`Limits`] bounds the records of a store, and [`Store::put`] says what happens at each limit. [`MAX_BATCH_SLOTS`]
-//! and [`MAX_BATCH_BYTES`] bound the changes between two flushes, [`MAX_PAGE_RECORDS`] and [`MAX_PAGE_BYTES`] the page
-//! of a scan, and `RedbConfig::cache_bytes` the page cache of redb.
+//! [`Limits`] bounds the records of a store, and [`Store::put`] says what happens at each limit.
+//! [`MAX_BATCH_SLOTS`] and [`MAX_BATCH_BYTES`] bound the changes between two flushes,
+//! [`MAX_PAGE_RECORDS`] and [`MAX_PAGE_BYTES`] the page of a scan, and `RedbConfig::cache_bytes`
+//! the page cache of redb.
 //!
 //! # Features
-//! `redb` (default): the embedded database, `RedbBackend`. `tokio`: `Blocking`, which runs an [`AsyncBackend`].
-//! `postgres`: the module `postgres`. `s3`: the module `objects`, which keeps large records in object storage.
+//! `redb` (default): the embedded database, `RedbBackend`. `tokio`: `Blocking`, which runs an
+//! [`AsyncBackend`]. `postgres`: the module `postgres`. `s3`: the module `objects`, which keeps
+//! large records in object storage.
 #![forbid(unsafe_code)]
 
 // The test backends in tests/backends import this crate by its name.

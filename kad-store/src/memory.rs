@@ -21,14 +21,15 @@ struct Database {
     version: u64,
 }
 
-/// A key that is stored inline in the nodes of the tree, so that a comparison follows no pointer. Its bytes are padded
-/// with zeros and followed by their number, so keys sort like the original bytes.
+/// A key that is stored inline in the nodes of the tree, so that a comparison follows no pointer.
+/// Its bytes are padded with zeros and followed by their number, so keys sort like the original
+/// bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Key([u8; TIMED_KEY_BYTES], u8);
 
 impl Key {
-    /// The bound of a range may be longer than any stored key. It sorts directly after its first [`TIMED_KEY_BYTES`]
-    /// bytes.
+    /// The bound of a range may be longer than any stored key. It sorts directly after its first
+    /// [`TIMED_KEY_BYTES`] bytes.
     fn new(key: &[u8]) -> Self {
         let mut bytes = [0; TIMED_KEY_BYTES];
         let length = key.len().min(TIMED_KEY_BYTES);

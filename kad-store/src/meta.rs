@@ -17,11 +17,13 @@ const MAX_KEY_BYTES: usize = 73;
 /// Changed rows; `None` removes a row.
 pub(crate) type MetaChanges = BTreeMap<Bytes, Option<Bytes>>;
 
-/// An ordered map beside the records of a store; see [`Store::update_meta`](crate::Store::update_meta) and
+/// An ordered map beside the records of a store; see
+/// [`Store::update_meta`](crate::Store::update_meta) and
 /// [`Reader::read_meta`](crate::Reader::read_meta).
 ///
-/// Each key begins with a name for its purpose; the store itself uses `scrub` and `identity/`. Rows neither expire nor
-/// count towards the [`Limits`](crate::Limits), so peers must not be able to add rows.
+/// Each key begins with a name for its purpose; the store itself uses `scrub` and `identity/`. Rows
+/// neither expire nor count towards the [`Limits`](crate::Limits), so peers must not be able to add
+/// rows.
 pub struct Meta<'a> {
     pub(crate) tables: &'a Tables,
     /// The changes of earlier updates since the last flush.
@@ -54,8 +56,8 @@ impl Meta<'_> {
         Ok(value)
     }
 
-    /// Whether the key of any row begins with `prefix`. If the store has recently used such a row, an update gets the answer
-    /// from memory.
+    /// Whether the key of any row begins with `prefix`. If the store has recently used such a row,
+    /// an update gets the answer from memory.
     ///
     /// # Errors
     /// Errors of the backend.
@@ -74,8 +76,8 @@ impl Meta<'_> {
         Ok(first.is_some())
     }
 
-    /// The first `limit` rows whose keys begin with `prefix`, in ascending order. The returned keys and `start_after`
-    /// are without the prefix.
+    /// The first `limit` rows whose keys begin with `prefix`, in ascending order. The returned keys
+    /// and `start_after` are without the prefix.
     ///
     /// # Errors
     /// Errors of the backend.
@@ -109,8 +111,8 @@ impl Meta<'_> {
             .collect())
     }
 
-    /// [`Store::rebuilds`](crate::Store::rebuilds) in an update; 0 for a reader. If the number has changed since an earlier
-    /// update, the database may have lost that update.
+    /// [`Store::rebuilds`](crate::Store::rebuilds) in an update; 0 for a reader. If the number has
+    /// changed since an earlier update, the database may have lost that update.
     #[must_use]
     pub const fn rebuilds(&self) -> u64 {
         self.rebuilds

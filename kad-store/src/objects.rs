@@ -1,13 +1,15 @@
 //! Keeps large records in object storage, and everything else in another backend.
 //!
-//! Each body of more than [`MAX_INLINE_BYTES`] is one object, `STORE/NAME`. `STORE` is a random id that the database
-//! records, so a new database never touches the objects of an earlier database. `NAME` is random and never reused, so a
-//! late or repeated request cannot damage a newer record. Only the database decides which commits take effect: the
-//! object storage needs no conditional writes, but an object must be readable once it is written.
+//! Each body of more than [`MAX_INLINE_BYTES`] is one object, `STORE/NAME`. `STORE` is a random id
+//! that the database records, so a new database never touches the objects of an earlier database.
+//! `NAME` is random and never reused, so a late or repeated request cannot damage a newer record.
+//! Only the database decides which commits take effect: the object storage needs no conditional
+//! writes, but an object must be readable once it is written.
 //!
-//! An object is written before its row. The commit that removes the row adds the object to a deletion queue, and
-//! [`maintain`](AsyncBackend::maintain) deletes it after the [retention](ObjectBackend::retention). A failed commit or a
-//! restored database leaves *orphans*, objects without a row, which only [`ObjectBackend::sweep`] deletes.
+//! An object is written before its row. The commit that removes the row adds the object to a
+//! deletion queue, and [`maintain`](AsyncBackend::maintain) deletes it after the
+//! [retention](ObjectBackend::retention). A failed commit or a restored database leaves *orphans*,
+//! objects without a row, which only [`ObjectBackend::sweep`] deletes.
 //!
 //! ```no_run
 //! use kad_store::objects::{Bucket, ObjectBackend};
@@ -36,21 +38,22 @@ use self::rows::{Body, Id, RESERVED, queue_key};
 use crate::backend::OBJECT_STORE_KEY;
 use crate::{AsyncBackend, Change, Commit, Pair, StoreError, Table};
 
-/// The largest body that stays in the database, in bytes. For smaller bodies, a request costs more than their space.
+/// The largest body that stays in the database, in bytes. For smaller bodies, a request costs more
+/// than their space.
 pub const MAX_INLINE_BYTES: usize = 4096;
 
 /// The default of [`ObjectBackend::retention`]: one day.
 pub const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
-/// Versions are counted modulo 2^63. The version of the database is one ahead of the version of the backend, because
-/// the first commit records the id of the store.
+/// Versions are counted modulo 2^63. The version of the database is one ahead of the version of the
+/// backend, because the first commit records the id of the store.
 const VERSION_MASK: u64 = u64::MAX >> 1;
 
 /// A backend whose large bodies are in a [`Bucket`].
 ///
-/// It reserves the keys of [`Table::Meta`] that begin with `objects/`, and hides their rows. A missing object is reported
-/// as [`StoreError::Corrupt`], so that the node fetches the record from its peers. Such an object is never
-/// queued for deletion.
+/// It reserves the keys of [`Table::Meta`] that begin with `objects/`, and hides their rows. A
+/// missing object is reported as [`StoreError::Corrupt`], so that the node fetches the record from
+/// its peers. Such an object is never queued for deletion.
 #[derive(Debug)]
 pub struct ObjectBackend<B> {
     database: B,
@@ -60,11 +63,13 @@ pub struct ObjectBackend<B> {
 }
 
 impl<B: AsyncBackend> ObjectBackend<B> {
-    /// Opens a store. A new database gets an id, and the bucket gets the small object `STORE/marker`. Deletes nothing.
+    /// Opens a store. A new database gets an id, and the bucket gets the small object
+    /// `STORE/marker`. Deletes nothing.
     ///
     /// # Errors
-    /// [`StoreError::Backend`] if the database was used without object storage, if the bucket lacks the marker of the
-    /// database, or if either fails. [`StoreError::Conflict`] if another process creates the store at the same time.
+    /// [`StoreError::Backend`] if the database was used without object storage, if the bucket lacks
+    /// the marker of the database, or if either fails. [`StoreError::Conflict`] if another process
+    /// creates the store at the same time.
     pub async fn open(database: B, bucket: Bucket) -> Result<Self, StoreError> {
         if database.version().await? == 0 {
             let id = Id::random()?;
@@ -89,7 +94,8 @@ impl<B: AsyncBackend> ObjectBackend<B> {
             .flatten()
         else {
             return Err(StoreError::backend(
-                "the store was created without object storage; copy it into a new store to add a bucket",
+                "the store was created without object storage; copy it into a new store to add a \
+                 bucket",
             ));
         };
         let bucket = bucket.of_store(Id::from_bytes(&id)?);
@@ -101,8 +107,9 @@ impl<B: AsyncBackend> ObjectBackend<B> {
         })
     }
 
-    /// How long an object outlasts its row, in whole seconds. A backup of the database finds all of its objects for this
-    /// long. It must exceed the duration of a read. Default [`DEFAULT_RETENTION`].
+    /// How long an object outlasts its row, in whole seconds. A backup of the database finds all of
+    /// its objects for this long. It must exceed the duration of a read. Default
+    /// [`DEFAULT_RETENTION`].
     #[must_use]
     pub fn retention(mut self, retention: Duration) -> Self {
         self.retention = retention;
@@ -128,7 +135,8 @@ impl<B: AsyncBackend> ObjectBackend<B> {
         for keys in keys.chunks(rows::PAGE_ROWS) {
             let rows = self.database.get(Table::Bodies, keys).await?;
             let names = rows.iter().flatten().filter_map(Body::object_of);
-            // A missing object may return while its bucket is restored. It is then an orphan that a backup can use.
+            // A missing object may return while its bucket is restored. It is then an orphan that a
+            // backup can use.
             let names = names.filter(|name| !self.bucket.take_missing(*name));
             queued.extend(names.map(|name| Change {
                 table: Table::Meta,

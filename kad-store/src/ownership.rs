@@ -1,7 +1,9 @@
-//! The versions of a database, by which its writer notices a second writer, a late commit and lost commits.
+//! The versions of a database, by which its writer notices a second writer, a late commit and lost
+//! commits.
 //!
-//! A version is `is_claimed:1 writer:30 sequence:32`. Each writer has a random id, and uses each sequence number once.
-//! So a version names the commit that has set it, even if two writers start from the same backup.
+//! A version is `is_claimed:1 writer:30 sequence:32`. Each writer has a random id, and uses each
+//! sequence number once. So a version names the commit that has set it, even if two writers start
+//! from the same backup.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -103,8 +105,9 @@ impl Ownership {
         Ok(())
     }
 
-    /// Reads the version after a failed commit. Returns whether the database has diverged: it has lost commits of this
-    /// writer, or has applied a commit that was given up before the latest commit.
+    /// Reads the version after a failed commit. Returns whether the database has diverged: it has
+    /// lost commits of this writer, or has applied a commit that was given up before the latest
+    /// commit.
     pub(crate) fn resolve(&mut self) -> Result<bool, StoreError> {
         let found = match self.state {
             State::Current => return Ok(false),

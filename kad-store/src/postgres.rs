@@ -31,9 +31,10 @@ const READ_CONNECTIONS: usize = 7;
 
 /// The tables of one node in PostgreSQL.
 ///
-/// The backend opens up to 8 connections on demand, and replaces broken connections. Each call is one SQL statement, so a
-/// paused node keeps no transaction open. Calls have no deadline of their own: [`Blocking`](crate::Blocking) adds it. A
-/// cancelled call closes its connection; a cancelled commit may still take effect.
+/// The backend opens up to 8 connections on demand, and replaces broken connections. Each call is
+/// one SQL statement, so a paused node keeps no transaction open. Calls have no deadline of their
+/// own: [`Blocking`](crate::Blocking) adds it. A cancelled call closes its connection; a cancelled
+/// commit may still take effect.
 pub struct PostgresBackend {
     /// The name of the schema, quoted for SQL.
     schema: String,
@@ -43,12 +44,12 @@ pub struct PostgresBackend {
 }
 
 impl PostgresBackend {
-    /// Connects, and creates the schema and its tables if they are missing. Wrap the call in a timeout: it waits as long
-    /// as a server that has accepted the connection does not answer.
+    /// Connects, and creates the schema and its tables if they are missing. Wrap the call in a
+    /// timeout: it waits as long as a server that has accepted the connection does not answer.
     ///
     /// # Errors
-    /// [`StoreError::Backend`] if no host is a reachable primary, its certificate is invalid, the password is wrong, or
-    /// the user may not create the tables.
+    /// [`StoreError::Backend`] if no host is a reachable primary, its certificate is invalid, the
+    /// password is wrong, or the user may not create the tables.
     pub async fn open(config: PostgresConfig) -> Result<Self, StoreError> {
         let backend = Self {
             schema: format!("\"{}\"", config.schema),
@@ -83,7 +84,8 @@ impl PostgresBackend {
                 self.name(table)
             )
         });
-        // CREATE SCHEMA IF NOT EXISTS needs a privilege even if the schema exists. EXTERNAL turns compression off.
+        // CREATE SCHEMA IF NOT EXISTS needs a privilege even if the schema exists. EXTERNAL turns
+        // compression off.
         let statement = format!(
             "DO $$ BEGIN
                 IF to_regnamespace('{schema}') IS NULL THEN CREATE SCHEMA {schema}; END IF;
@@ -154,7 +156,8 @@ impl AsyncBackend for PostgresBackend {
         let expected = commit.expected.cast_signed();
         let next = commit.next.cast_signed();
         let tables = Table::ALL.map(|table| (table, Columns::of(table, commit.changes)));
-        // The update locks the row of the version. A concurrent commit waits, and then compares with the new version.
+        // The update locks the row of the version. A concurrent commit waits, and then compares
+        // with the new version.
         let mut statement = format!(
             "WITH matched AS (UPDATE {}.version SET version = $2 WHERE version = $1 RETURNING 1)",
             self.schema

@@ -12,12 +12,13 @@ use crate::meta::{Meta, MetaChanges};
 use crate::tables::{SlotContent, Tables};
 use crate::{Entry, MAX_PAGE_BYTES, Page, Scan, StoreError, StoredRecord, Table};
 
-/// Reads a [`Store`](crate::Store) as of its last flush. Cheap to clone. After the store was dropped, all methods fail
-/// with [`StoreError::Closed`].
+/// Reads a [`Store`](crate::Store) as of its last flush. Cheap to clone. After the store was
+/// dropped, all methods fail with [`StoreError::Closed`].
 #[derive(Clone)]
 pub struct Reader(pub(crate) Arc<Shared>);
 
-/// A page of slots with the metadata of their records, and the position of the next page, like [`Page::next`].
+/// A page of slots with the metadata of their records, and the position of the next page, like
+/// [`Page::next`].
 pub type EntryPage = (Vec<(Slot, Entry)>, Option<Slot>);
 
 /// The state that a store shares with its readers.
@@ -58,7 +59,8 @@ impl Reader {
             .transpose()
     }
 
-    /// Reads the record of an entry without comparing it with its mark; `None` if it is absent or cannot be parsed.
+    /// Reads the record of an entry without comparing it with its mark; `None` if it is absent or
+    /// cannot be parsed.
     pub(crate) fn get_unchecked(
         &self,
         slot: Slot,
@@ -69,7 +71,8 @@ impl Reader {
         Ok(SlotContent { raw, entry }.into_stored(slot))
     }
 
-    /// Returns the metadata of the record in a slot, even if it has expired. Does not read the record.
+    /// Returns the metadata of the record in a slot, even if it has expired. Does not read the
+    /// record.
     ///
     /// # Errors
     /// Errors of the backend.
@@ -82,12 +85,13 @@ impl Reader {
         }
     }
 
-    /// Returns a page of the records that match the scan, in the order of their slots. The page lists the slots of
-    /// damaged records separately.
+    /// Returns a page of the records that match the scan, in the order of their slots. The page
+    /// lists the slots of damaged records separately.
     ///
-    /// Records may change between pages: the pages contain a record once if it matches throughout, and at most once if
-    /// it is added, removed or changed meanwhile. The cost of a scan by due time depends on the number of due records,
-    /// not on that of all records. It may miss a record whose due time changes during the call; the next scan finds it.
+    /// Records may change between pages: the pages contain a record once if it matches throughout,
+    /// and at most once if it is added, removed or changed meanwhile. The cost of a scan by due
+    /// time depends on the number of due records, not on that of all records. It may miss a record
+    /// whose due time changes during the call; the next scan finds it.
     ///
     /// # Errors
     /// Errors of the backend.
@@ -176,8 +180,9 @@ impl Reader {
         self.0.may_hold(key)
     }
 
-    /// Sets the time for the fingerprints and lists of all readers: expired records are left out, and expiring records get
-    /// their [listed mark](kad_core::summary::listed_mark). The time may go back. `max_lifetime` is that of the network.
+    /// Sets the time for the fingerprints and lists of all readers: expired records are left out,
+    /// and expiring records get their [listed mark](kad_core::summary::listed_mark). The time may
+    /// go back. `max_lifetime` is that of the network.
     pub fn set_time(&self, now: UnixTime, max_lifetime: Duration) {
         let clock = Clock::new(now, max_lifetime);
         if self.0.index().clock() != clock {
@@ -185,7 +190,8 @@ impl Reader {
         }
     }
 
-    /// The [`Fingerprint`] of the records of a segment, with which nodes compare their stores. Answered from memory.
+    /// The [`Fingerprint`] of the records of a segment, with which nodes compare their stores.
+    /// Answered from memory.
     ///
     /// # Errors
     /// [`StoreError::Closed`].
@@ -194,7 +200,8 @@ impl Reader {
         Ok(self.0.index().fingerprint(segment))
     }
 
-    /// The positions of the first `limit` records of a segment, or of its pinned records, ascending. Answered from memory.
+    /// The positions of the first `limit` records of a segment, or of its pinned records,
+    /// ascending. Answered from memory.
     ///
     /// # Errors
     /// [`StoreError::Closed`].
@@ -208,7 +215,8 @@ impl Reader {
         Ok(self.0.index().list(segment, pinned_only, limit))
     }
 
-    /// The marks that no record of a segment [`covers`](kad_core::summary::covers). Answered from memory.
+    /// The marks that no record of a segment [`covers`](kad_core::summary::covers). Answered from
+    /// memory.
     ///
     /// # Errors
     /// [`StoreError::Closed`].

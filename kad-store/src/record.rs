@@ -10,8 +10,8 @@ pub struct Put<'a> {
     pub record: &'a Record,
     /// Store the record only if the store has no later version than this; 0 stands for none.
     pub expected: Option<u64>,
-    /// Where it comes from. A slot stays pinned until its record is removed, and an immutable value is renewed with the
-    /// longest lifetime that it was pinned with.
+    /// Where it comes from. A slot stays pinned until its record is removed, and an immutable value
+    /// is renewed with the longest lifetime that it was pinned with.
     pub origin: Origin,
 }
 
@@ -61,7 +61,8 @@ pub struct StoredRecord {
 }
 
 impl StoredRecord {
-    /// The time for which to verify a pinned record: `now`, or its last valid second if it is signed and has expired.
+    /// The time for which to verify a pinned record: `now`, or its last valid second if it is
+    /// signed and has expired.
     #[must_use]
     pub fn valid_at(&self, now: UnixTime) -> UnixTime {
         if self.own.is_some() && self.slot.kind != Kind::Immutable && !self.raw.is_tombstone() {
@@ -73,10 +74,11 @@ impl StoredRecord {
 
     /// The record with an expiry that is valid at `now`.
     ///
-    /// The bytes of immutable values have no dates, so the expiry is the one that this node recorded. It may be in the
-    /// past, as own values never expire, or further ahead than `max_lifetime` if the clock was wrong. In both cases it
-    /// becomes an hour from now, which lasts until the value is republished. A retained value has at least
-    /// [`RETAINED_LIFETIME`] left.
+    /// The bytes of immutable values have no dates, so the expiry is the one that this node
+    /// recorded. It may be in the past, as own values never expire, or further ahead than
+    /// `max_lifetime` if the clock was wrong. In both cases it becomes an hour from now, which
+    /// lasts until the value is republished. A retained value has at least [`RETAINED_LIFETIME`]
+    /// left.
     #[must_use]
     pub fn with_valid_expiry(self, max_lifetime: Duration, now: UnixTime) -> RawRecord {
         let Self { slot, raw, own, .. } = self;
@@ -104,9 +106,11 @@ pub struct Entry {
     pub expiry: UnixTime,
     /// When a pinned record has to be republished; 0 for other records.
     pub due: UnixTime,
-    /// The lifetime of a record that this node publishes, in whole seconds; `None` for records of other nodes.
+    /// The lifetime of a record that this node publishes, in whole seconds; `None` for records of
+    /// other nodes.
     pub own: Option<Duration>,
-    /// Whether a write without a pin was acknowledged for it. It then stays until its expiry, also if a pin ends.
+    /// Whether a write without a pin was acknowledged for it. It then stays until its expiry, also
+    /// if a pin ends.
     pub is_held: bool,
     /// Whether it is [retained](crate::Store::retain).
     pub is_retained: bool,
@@ -127,12 +131,13 @@ pub struct Entry {
 /// The remaining lifetime of an immutable value whose recorded expiry is invalid.
 const FALLBACK_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// The lifetime with which a [retained](crate::Store::retain) value is served: 24 h, or the longest lifetime of the network
-/// if that is shorter.
+/// The lifetime with which a [retained](crate::Store::retain) value is served: 24 h, or the longest
+/// lifetime of the network if that is shorter.
 pub const RETAINED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 impl Entry {
-    /// Whether the record stays until it is removed, whatever its expiry. A pinned tombstone does not.
+    /// Whether the record stays until it is removed, whatever its expiry. A pinned tombstone does
+    /// not.
     pub(crate) const fn is_permanent(&self) -> bool {
         self.is_retained || self.own.is_some() && !self.is_tombstone
     }
@@ -156,23 +161,26 @@ pub const MIN_COUNTED_BYTES: u64 = 2048;
 /// The largest reserve: 64 MB, or 31,000 small signed records.
 const MAX_RESERVE: u64 = 64_000_000;
 
-/// How much a store may hold. A store at a limit refuses new records, and a lowered limit removes no record.
+/// How much a store may hold. A store at a limit refuses new records, and a lowered limit removes
+/// no record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of all unexpired records, pinned records included, each counted as at least [`MIN_COUNTED_BYTES`]. Default
-    /// 1 GB. On disk, records of a few kB can take twice their size, and chunks of files a few percent more.
+    /// Bytes of all unexpired records, pinned records included, each counted as at least
+    /// [`MIN_COUNTED_BYTES`]. Default 1 GB. On disk, records of a few kB can take twice their size,
+    /// and chunks of files a few percent more.
     pub max_bytes: u64,
-    /// Unpinned provider records under one key. Default 256: readers need fewer, and a popular key must not fill the
-    /// store.
+    /// Unpinned provider records under one key. Default 256: readers need fewer, and a popular key
+    /// must not fill the store.
     pub max_providers_per_key: u32,
-    /// Whether each address group gets only its [share](kad_core::raw::Shares) of both limits, as an open network requires.
-    /// Default false: a sender may use the whole store.
+    /// Whether each address group gets only its [share](kad_core::raw::Shares) of both limits, as
+    /// an open network requires. Default false: a sender may use the whole store.
     pub has_shares: bool,
 }
 
 impl Limits {
-    /// The part of `max_bytes` that only signed records of at most [`MIN_COUNTED_BYTES`] may use: 1 %, at most 64 MB. So
-    /// peer records, names and announcements still work when files have filled the store.
+    /// The part of `max_bytes` that only signed records of at most [`MIN_COUNTED_BYTES`] may use:
+    /// 1 %, at most 64 MB. So peer records, names and announcements still work when files have
+    /// filled the store.
     #[must_use]
     pub fn reserve(&self) -> u64 {
         (self.max_bytes / 100).min(MAX_RESERVE)

@@ -1,19 +1,23 @@
-//! The default backend: a file of the embedded database [redb](https://docs.rs/redb), and a directory beside it for large
-//! bodies, whose name is that of the file with `.bodies` appended.
+//! The default backend: a file of the embedded database [redb](https://docs.rs/redb), and a
+//! directory beside it for large bodies, whose name is that of the file with `.bodies` appended.
 //!
-//! - **Bodies** of more than 4,000 bytes are appended to pack files in that directory. The database has only their
-//!   locations, so each body is written once, and takes its size rounded up to 4 KiB.
-//! - **Commits** first sync their large bodies, and then write a transaction with `quick_repair`, so that a file of any
-//!   size opens within milliseconds after a kill. That takes three syncs. Opening frees bodies without a transaction.
-//! - **Space** of a removed body returns as a hole in its pack: at once, or in [`maintain`](Backend::maintain) if there are
-//!   many. On file systems without holes, and on other systems than Linux, `maintain` compacts
-//!   packs that are more than half garbage.
-//! - **A full disk** has no space for the transaction of a removal. The removed bodies are erased first then.
+//! - **Bodies** of more than 4,000 bytes are appended to pack files in that directory. The database
+//!   has only their locations, so each body is written once, and takes its size rounded up to
+//!   4 KiB.
+//! - **Commits** first sync their large bodies, and then write a transaction with `quick_repair`,
+//!   so that a file of any size opens within milliseconds after a kill. That takes three syncs.
+//!   Opening frees bodies without a transaction.
+//! - **Space** of a removed body returns as a hole in its pack: at once, or in
+//!   [`maintain`](Backend::maintain) if there are many. On file systems without holes, and on other
+//!   systems than Linux, `maintain` compacts packs that are more than half garbage.
+//! - **A full disk** has no space for the transaction of a removal. The removed bodies are erased
+//!   first then.
 //! - **Readers** share the tables of the last commit, and never wait for a writer.
-//! - **The file** is locked while it is open. Files of other programs or formats are not changed. A new file is created
-//!   under another name and then linked, so that a crash leaves no incomplete file behind.
-//! - **I/O errors**: redb refuses all operations after one until the file is opened again. The next call does that, so
-//!   records can be read while the disk is full.
+//! - **The file** is locked while it is open. Files of other programs or formats are not changed. A
+//!   new file is created under another name and then linked, so that a crash leaves no incomplete
+//!   file behind.
+//! - **I/O errors**: redb refuses all operations after one until the file is opened again. The next
+//!   call does that, so records can be read while the disk is full.
 
 mod packs;
 
@@ -35,7 +39,8 @@ use bytes::Bytes;
 use self::packs::{Extent, Packs, loss_detector};
 use crate::{Backend, Change, Commit, Pair, StoreError, Table, format};
 
-/// The version of the layout of tables and packs. The rows have a format of their own, which [`Store`](crate::Store) migrates.
+/// The version of the layout of tables and packs. The rows have a format of their own, which
+/// [`Store`](crate::Store) migrates.
 pub const FORMAT: u64 = 9;
 
 /// Serializes openings in this process: a check of the format locks the file for a moment.
@@ -55,21 +60,23 @@ const HOLES_PER_STEP: usize = 256;
 /// Bytes of bodies that one step of a compaction moves, which takes a tenth of a second.
 const COMPACTION_BYTES: u64 = 16 << 20;
 
-/// The database file is shrunk if it takes more than 8 MiB, and 8 KiB for each record: four times a typical size.
+/// The database file is shrunk if it takes more than 8 MiB, and 8 KiB for each record: four times a
+/// typical size.
 const MIN_SHRUNK_BYTES: u64 = 8 << 20;
 const MAX_BYTES_PER_RECORD: u64 = 8 << 10;
 
-/// A database file with more records is not shrunk, as readers would wait for many seconds. It reuses its free pages.
+/// A database file with more records is not shrunk, as readers would wait for many seconds. It
+/// reuses its free pages.
 const MAX_SHRUNK_RECORDS: u64 = 65_536;
 
 /// How to open a [`RedbBackend`].
 #[derive(Debug, Clone)]
 pub struct RedbConfig {
-    /// Size of the page cache in bytes. Default 16 MiB, which holds the upper levels of all trees at the default
-    /// limits.
+    /// Size of the page cache in bytes. Default 16 MiB, which holds the upper levels of all trees
+    /// at the default limits.
     pub cache_bytes: usize,
-    /// Verify the checksums of all pages on opening. Default false, as it reads the whole file, which takes seconds at
-    /// the default limits.
+    /// Verify the checksums of all pages on opening. Default false, as it reads the whole file,
+    /// which takes seconds at the default limits.
     pub check_on_open: bool,
 }
 
@@ -103,8 +110,8 @@ type Open = Box<dyn Fn() -> Result<Database, StoreError> + Send + Sync>;
 /// The state that only commits and maintenance use.
 struct Writer {
     packs: Packs,
-    /// The old and the new extents of recent commits, with their keys. The database decides which of them are garbage,
-    /// as a failed commit may have been applied.
+    /// The old and the new extents of recent commits, with their keys. The database decides which
+    /// of them are garbage, as a failed commit may have been applied.
     unsettled: Vec<(Bytes, Extent)>,
     /// The database file is shrunk only above this size, after an attempt that did not help.
     shrink_above: u64,
@@ -127,9 +134,8 @@ impl RedbBackend {
     /// Opens a file of records, or creates it in an existing directory.
     ///
     /// # Errors
-    /// [`StoreError::Locked`], [`StoreError::Foreign`], [`StoreError::ObsoleteFormat`], [`StoreError::NewerFormat`],
-    /// [`StoreError::Corrupt`] and
-    /// [`StoreError::Io`].
+    /// [`StoreError::Locked`], [`StoreError::Foreign`], [`StoreError::ObsoleteFormat`],
+    /// [`StoreError::NewerFormat`], [`StoreError::Corrupt`] and [`StoreError::Io`].
     pub fn open(path: impl AsRef<Path>, config: &RedbConfig) -> Result<Self, StoreError> {
         let _opening = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
         let path = path.as_ref().to_owned();
@@ -144,8 +150,8 @@ impl RedbBackend {
                 .set_check_integrity_on_open(config.check_on_open);
             builder
         };
-        // Opening a database for writing changes it, so check the format first. This fails for a database that was not
-        // closed, which is repaired below even if another program made it.
+        // Opening a database for writing changes it, so check the format first. This fails for a
+        // database that was not closed, which is repaired below even if another program made it.
         catch_panic(|| match builder().open_read_only(&path) {
             Ok(database) => check_format(&database, &path),
             Err(_) => Ok(()),
@@ -162,11 +168,13 @@ impl RedbBackend {
         )
     }
 
-    /// Checks that a file is not the store of an incompatible release, for callers that write other files before they
-    /// [`open`](Self::open) it. Blocks. The file does not change, except that redb recovers it after a crash.
+    /// Checks that a file is not the store of an incompatible release, for callers that write other
+    /// files before they [`open`](Self::open) it. Blocks. The file does not change, except that
+    /// redb recovers it after a crash.
     ///
     /// # Errors
-    /// [`StoreError::ObsoleteFormat`] and [`StoreError::NewerFormat`]. Only `open` reports other faults.
+    /// [`StoreError::ObsoleteFormat`] and [`StoreError::NewerFormat`]. Only `open` reports other
+    /// faults.
     pub fn check_release(path: &Path) -> Result<(), StoreError> {
         let _opening = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
         let checked = catch_panic(|| match Builder::new().open_read_only(path) {
@@ -216,7 +224,8 @@ impl RedbBackend {
         })
     }
 
-    /// Opens the file again after an I/O error, while readers wait. Takes milliseconds for a file of any size.
+    /// Opens the file again after an I/O error, while readers wait. Takes milliseconds for a file
+    /// of any size.
     fn reopen(&self) -> Result<(), StoreError> {
         let mut database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
         let mut committed = self
@@ -299,7 +308,8 @@ impl RedbBackend {
         })
     }
 
-    /// Writes the large bodies of a commit and then its transaction, and frees the bodies that are garbage afterwards.
+    /// Writes the large bodies of a commit and then its transaction, and frees the bodies that are
+    /// garbage afterwards.
     fn apply(&self, writer: &mut Writer, commit: Commit<'_>) -> Result<(), StoreError> {
         if self.version()? != commit.expected {
             return Err(StoreError::Conflict);
@@ -334,7 +344,8 @@ impl RedbBackend {
         written
     }
 
-    /// Frees the unsettled extents to which the database does not refer. They stay unsettled while it cannot be read.
+    /// Frees the unsettled extents to which the database does not refer. They stay unsettled while
+    /// it cannot be read.
     fn settle(&self, writer: &mut Writer) {
         if writer.unsettled.is_empty() {
             return;
@@ -359,7 +370,8 @@ impl RedbBackend {
         writer.unsettled = Vec::new();
     }
 
-    /// Moves some bodies of a pack that is mostly garbage to the current pack. The file is deleted with its last body.
+    /// Moves some bodies of a pack that is mostly garbage to the current pack. The file is deleted
+    /// with its last body.
     fn compact_pack(&self, writer: &mut Writer) -> Result<(), StoreError> {
         let Some(pack) = writer.packs.choose_for_compaction() else {
             return Ok(());
@@ -489,7 +501,8 @@ impl Backend for RedbBackend {
             Err(StoreError::Io(error)) if is_full(&error) => error,
             committed => return committed,
         };
-        // After a crash at this point, the removed records are damaged, and are removed when they are read.
+        // After a crash at this point, the removed records are damaged, and are removed when they
+        // are read.
         let removed = self.replaced(
             commit
                 .changes
@@ -666,7 +679,8 @@ fn format_of(database: &impl ReadableDatabase) -> Result<Option<u64>, RedbError>
     }
 }
 
-/// Creates an empty store under a temporary name, and moves it to `path` unless another process has created one there.
+/// Creates an empty store under a temporary name, and moves it to `path` unless another process has
+/// created one there.
 fn create(path: &Path) -> Result<(), StoreError> {
     static CREATED: AtomicU64 = AtomicU64::new(0);
     let mut unfinished = path.as_os_str().to_owned();
@@ -683,7 +697,8 @@ fn create(path: &Path) -> Result<(), StoreError> {
         .map_err(|error| open_error(&unfinished, error))?;
     initialise(&database).map_err(store_error)?;
     drop(database);
-    // Unlike a rename, a hard link never replaces an existing file. Some file systems have no hard links.
+    // Unlike a rename, a hard link never replaces an existing file. Some file systems have no hard
+    // links.
     match std::fs::hard_link(&unfinished, path) {
         Err(_) if is_absent(path) => std::fs::rename(&unfinished, path)?,
         _ => std::fs::remove_file(&unfinished)?,
@@ -740,10 +755,11 @@ fn open_error(path: &Path, error: DatabaseError) -> StoreError {
     }
 }
 
-/// Turns a panic of redb, which some damaged pages cause, into an error, so that a damaged file does not stop the node.
+/// Turns a panic of redb, which some damaged pages cause, into an error, so that a damaged file
+/// does not stop the node.
 ///
-/// This is unwind-safe: the state of this module changes only after redb has returned, and redb refuses operations on
-/// locks that a panic has poisoned.
+/// This is unwind-safe: the state of this module changes only after redb has returned, and redb
+/// refuses operations on locks that a panic has poisoned.
 fn catch_panic<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
         Err(StoreError::Corrupt {

@@ -1,9 +1,11 @@
-//! Reads the records of a store page by page in the order of their slots, all of them or only those that are due.
+//! Reads the records of a store page by page in the order of their slots, all of them or only those
+//! that are due.
 //!
-//! The position of a page is a slot, so it stays valid while the store is written. The index of due records, however,
-//! is sorted by time. So `Scan::choose` reads the slots and the index alternately, and stops as soon as either has the
-//! answer: the slots when enough of them were due, the index at its end. If d of n records are due, spread evenly, a
-//! page of p records takes about min(d, p·n/d) steps, which is at most √(p·n).
+//! The position of a page is a slot, so it stays valid while the store is written. The index of due
+//! records, however, is sorted by time. So `Scan::choose` reads the slots and the index
+//! alternately, and stops as soon as either has the answer: the slots when enough of them were due,
+//! the index at its end. If d of n records are due, spread evenly, a page of p records takes about
+//! min(d, p·n/d) steps, which is at most √(p·n).
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -13,7 +15,8 @@ use kad_core::{Key, Kind, NodeId, UnixTime};
 
 use crate::{Entry, StoreError, StoredRecord};
 
-/// The most records of a page. Larger pages would hardly be faster, and delay other readers of the database.
+/// The most records of a page. Larger pages would hardly be faster, and delay other readers of the
+/// database.
 pub const MAX_PAGE_RECORDS: usize = 1024;
 
 /// A page ends with the record that reaches this many bytes: 4 MiB.
@@ -30,8 +33,8 @@ pub struct Scan {
     pub after: Option<Slot>,
     /// Only pinned records that are due at this time or earlier.
     pub due_by: Option<UnixTime>,
-    /// With [`due_by`](Self::due_by): also records that are due at this time or later, because the clock was wrong when
-    /// they were written.
+    /// With [`due_by`](Self::due_by): also records that are due at this time or later, because the
+    /// clock was wrong when they were written.
     pub or_due_from: Option<UnixTime>,
     /// Only own records.
     pub own: bool,
@@ -46,7 +49,8 @@ pub struct Scan {
 pub struct Page {
     /// The records, in the order of their slots. May be empty even if there are more pages.
     pub records: Vec<StoredRecord>,
-    /// The slots of damaged records: remove them with [`Store::remove_damaged`](crate::Store::remove_damaged).
+    /// The slots of damaged records: remove them with
+    /// [`Store::remove_damaged`](crate::Store::remove_damaged).
     pub damaged: Vec<Slot>,
     /// [`Scan::after`] for the next page; `None` after the last page.
     pub next: Option<Slot>,
@@ -84,7 +88,8 @@ impl Scan {
         }
     }
 
-    /// The records of one kind under one key: its providers after `after_provider`, or the only record of another kind.
+    /// The records of one kind under one key: its providers after `after_provider`, or the only
+    /// record of another kind.
     #[must_use]
     pub fn slots_of(key: Key, kind: Kind, after_provider: Option<NodeId>, limit: usize) -> Self {
         Self {
@@ -160,8 +165,8 @@ impl Scan {
 
     /// Returns the slots of a page of due records, and the one after it if there are more.
     ///
-    /// `by_slot` yields the slots of the range in order, each with whether it is due; `by_due` yields all due slots, in any
-    /// order.
+    /// `by_slot` yields the slots of the range in order, each with whether it is due; `by_due`
+    /// yields all due slots, in any order.
     pub(crate) fn choose(
         &self,
         mut by_slot: impl Iterator<Item = Result<(Slot, bool), StoreError>>,
@@ -214,7 +219,8 @@ mod tests {
         slot(Key::from_limbs([n, 0, 0, 0]), Kind::Immutable, FIRST_ID)
     }
 
-    /// Chooses from the slots 0..n, of which `due` selects the due ones. Also returns the number of steps.
+    /// Chooses from the slots 0..n, of which `due` selects the due ones. Also returns the number of
+    /// steps.
     fn chosen(n: u64, due: impl Fn(u64) -> bool + Copy, scan: Scan) -> (Vec<Slot>, usize) {
         let steps = std::cell::Cell::new(0);
         let count = || steps.set(steps.get() + 1);

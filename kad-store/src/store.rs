@@ -1,7 +1,8 @@
-//! The writer of a store, which applies the rules for versions, limits and expiry above any backend.
+//! The writer of a store, which applies the rules for versions, limits and expiry above any
+//! backend.
 //!
-//! Writes stay in memory until [`Store::flush`] commits them, so that records that arrive together share one commit.
-//! Later writes see them at once.
+//! Writes stay in memory until [`Store::flush`] commits them, so that records that arrive together
+//! share one commit. Later writes see them at once.
 
 mod admission;
 mod pins;
@@ -40,33 +41,36 @@ use crate::{
     StoreError, Table, Usage,
 };
 
-/// The most slots that may change between two flushes: four times the 256 STOREs of 64 records that a node flushes
-/// together.
+/// The most slots that may change between two flushes: four times the 256 STOREs of 64 records that
+/// a node flushes together.
 pub const MAX_BATCH_SLOTS: usize = 65_536;
 
 /// The most bytes of records that may wait for a flush: 64 MiB.
 pub const MAX_BATCH_BYTES: usize = 64 << 20;
 
-/// [`Store::check`] writes four values of a megabyte, so that a store does not recover and fail again on a disk with
-/// space for one or two records.
+/// [`Store::check`] writes four values of a megabyte, so that a store does not recover and fail
+/// again on a disk with space for one or two records.
 const CHECK_VALUES: u8 = 4;
 const CHECK_VALUE_BYTES: usize = 1_000_000;
 
-/// Expired records that a put deletes if the stored bytes exceed twice the limit: at least the bytes of one record.
+/// Expired records that a put deletes if the stored bytes exceed twice the limit: at least the
+/// bytes of one record.
 const EXPIRED_PER_PUT: usize = 64;
 
 /// The records of a node in a [`Backend`].
 ///
-/// One thread writes. It should apply all waiting writes, flush once, and then acknowledge them. Any number of threads
-/// read with a [`reader`](Self::reader) meanwhile.
+/// One thread writes. It should apply all waiting writes, flush once, and then acknowledge them.
+/// Any number of threads read with a [`reader`](Self::reader) meanwhile.
 ///
 /// # Expiry
-/// The store has no clock: call [`set_time`](Self::set_time) before writes. A record that has expired at that time is absent
-/// for every decision, and returns if the time goes back. [`expire`](Self::expire) deletes its bytes; call that regularly.
-/// A put deletes expired records only if the stored bytes exceed twice [`Limits::max_bytes`].
+/// The store has no clock: call [`set_time`](Self::set_time) before writes. A record that has
+/// expired at that time is absent for every decision, and returns if the time goes back.
+/// [`expire`](Self::expire) deletes its bytes; call that regularly. A put deletes expired records
+/// only if the stored bytes exceed twice [`Limits::max_bytes`].
 ///
-/// Pinned records never expire, except for tombstones, so that a node still has them after it was off for longer than
-/// their lifetime. Their expiry is that of the copies on other nodes, and changes whenever the node republishes them.
+/// Pinned records never expire, except for tombstones, so that a node still has them after it was
+/// off for longer than their lifetime. Their expiry is that of the copies on other nodes, and
+/// changes whenever the node republishes them.
 pub struct Store {
     tables: Tables,
     shared: Arc<Shared>,
@@ -84,13 +88,14 @@ pub struct Store {
     by_expiry: BTreeSet<(UnixTime, Slot)>,
     /// Bytes of the records in `changes`.
     bytes: usize,
-    /// Slots of a failed commit with their previous metadata. The next operation reads from the backend whether they
-    /// have changed.
+    /// Slots of a failed commit with their previous metadata. The next operation reads from the
+    /// backend whether they have changed.
     uncertain: BTreeMap<Slot, Option<Entry>>,
     prefetched: Prefetched,
     rows: RowCache,
     ownership: Ownership,
-    /// Whether the database has lost commits or applied a late commit, and the index was not rebuilt since.
+    /// Whether the database has lost commits or applied a late commit, and the index was not
+    /// rebuilt since.
     has_diverged: bool,
     rebuilds: u64,
     scrub: Scrub,
@@ -98,8 +103,8 @@ pub struct Store {
     is_deletion_suspended: bool,
 }
 
-/// A replacement for [`put_status`], for tests with nodes that break the rules. It receives the stored record, the new
-/// one and the expected version.
+/// A replacement for [`put_status`], for tests with nodes that break the rules. It receives the
+/// stored record, the new one and the expected version.
 #[doc(hidden)]
 pub type PutRule = Arc<dyn Fn(Option<&RawRecord>, &Record, Option<u64>) -> Verdict + Send + Sync>;
 
@@ -119,16 +124,18 @@ struct PendingChange {
 enum Version<'a> {
     /// A record whose bytes have to be written.
     New(&'a RawRecord),
-    /// The stored record with this expiry. The expiry of an immutable value is not a part of its bytes.
+    /// The stored record with this expiry. The expiry of an immutable value is not a part of its
+    /// bytes.
     Stored(Entry, UnixTime),
 }
 
 impl Store {
-    /// Opens the store in a backend. Reads the metadata of all records, but no record. A damaged entry counts as
-    /// absent. A store of an earlier release is migrated, and an interrupted migration continues.
+    /// Opens the store in a backend. Reads the metadata of all records, but no record. A damaged
+    /// entry counts as absent. A store of an earlier release is migrated, and an interrupted
+    /// migration continues.
     ///
-    /// Opening writes nothing else, but the first commit [fences](StoreError::Fenced) any other store on the same
-    /// database; [`claim`](Self::claim) respects a running store.
+    /// Opening writes nothing else, but the first commit [fences](StoreError::Fenced) any other
+    /// store on the same database; [`claim`](Self::claim) respects a running store.
     ///
     /// # Errors
     /// [`StoreError::ObsoleteFormat`], [`StoreError::NewerFormat`],
@@ -192,26 +199,28 @@ impl Store {
         self
     }
 
-    /// Sets the time by which writes, [`usage`](Self::usage) and [`space`](Self::space) decide what has expired. Readers
-    /// have [their own](Reader::set_time).
+    /// Sets the time by which writes, [`usage`](Self::usage) and [`space`](Self::space) decide what
+    /// has expired. Readers have [their own](Reader::set_time).
     pub fn set_time(&mut self, now: UnixTime) {
         self.totals.set_time(now);
     }
 
-    /// Sets by how much the store may still grow on its disk. Each admitted record reduces the budget.
+    /// Sets by how much the store may still grow on its disk. Each admitted record reduces the
+    /// budget.
     pub const fn set_disk_budget(&mut self, budget: DiskBudget) {
         self.disk = budget;
     }
 
-    /// Stores a record if [`put_status`] and the [`Limits`] allow it. Later puts see it at once, readers after the next
-    /// flush.
+    /// Stores a record if [`put_status`] and the [`Limits`] allow it. Later puts see it at once,
+    /// readers after the next flush.
     ///
-    /// A `Stored` record counts for the address group that sent it, unless the slot is pinned. An `Unchanged` record stays
-    /// as it is, but [`Origin::Pin`] pins it, and both that and [`Origin::Republished`] set its due time.
+    /// A `Stored` record counts for the address group that sent it, unless the slot is pinned. An
+    /// `Unchanged` record stays as it is, but [`Origin::Pin`] pins it, and both that and
+    /// [`Origin::Republished`] set its due time.
     ///
     /// # When a limit is reached
-    /// The verdict is `Full`, and the slot does not change. No unexpired record is deleted for a new record, except that a
-    /// withdrawal gives way to an announcement at a full key.
+    /// The verdict is `Full`, and the slot does not change. No unexpired record is deleted for a
+    /// new record, except that a withdrawal gives way to an announcement at a full key.
     ///
     /// | record | needs |
     /// |---|---|
@@ -224,7 +233,8 @@ impl Store {
     /// Shares apply only with [`Limits::has_shares`], and not to this node.
     ///
     /// # Errors
-    /// [`StoreError::BatchFull`] requires a flush first; other errors come from the backend. The slot does not change.
+    /// [`StoreError::BatchFull`] requires a flush first; other errors come from the backend. The
+    /// slot does not change.
     pub fn put(&mut self, put: Put<'_>) -> Result<Verdict, StoreError> {
         if put.record.content() == Content::SHARED && !self.has_shared_set {
             return Ok(Verdict::Refused(RecordError::Denied));
@@ -246,8 +256,8 @@ impl Store {
         {
             return Ok(Verdict::Unchanged);
         }
-        // A pinned version stops older versions of peers even after its expiry. The application cannot read it any more,
-        // so it must not stop the application.
+        // A pinned version stops older versions of peers even after its expiry. The application
+        // cannot read it any more, so it must not stop the application.
         let is_local = matches!(
             put.origin,
             Origin::Pin { .. } | Origin::Peer(Source::UNKNOWN)
@@ -280,8 +290,9 @@ impl Store {
         Ok(if is_written { verdict } else { Verdict::Full })
     }
 
-    /// Records that a pinned immutable value was republished with this expiry, like a [`put`](Self::put) with
-    /// [`Origin::Republished`]. The bytes of the value are neither read nor written.
+    /// Records that a pinned immutable value was republished with this expiry, like a
+    /// [`put`](Self::put) with [`Origin::Republished`]. The bytes of the value are neither read nor
+    /// written.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -313,9 +324,10 @@ impl Store {
         }
     }
 
-    /// Extends the lifetime of an immutable value, like a [`put`](Self::put) of the value with this expiry. The verdict is
-    /// `Wanted` if the value is absent or expired, but `Full` if a large value would not fit then: a full node should fetch
-    /// nothing. The bytes of the value are neither read nor written, so a renewal does not detect damage.
+    /// Extends the lifetime of an immutable value, like a [`put`](Self::put) of the value with this
+    /// expiry. The verdict is `Wanted` if the value is absent or expired, but `Full` if a large
+    /// value would not fit then: a full node should fetch nothing. The bytes of the value are
+    /// neither read nor written, so a renewal does not detect damage.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -358,8 +370,8 @@ impl Store {
         )
     }
 
-    /// Writes a version to a slot whose current entry is `before`; returns false if a limit prevents that. `requested` is the
-    /// expiry that the writer has asked for.
+    /// Writes a version to a slot whose current entry is `before`; returns false if a limit
+    /// prevents that. `requested` is the expiry that the writer has asked for.
     fn write(
         &mut self,
         slot: Slot,
@@ -377,7 +389,8 @@ impl Store {
                 let longest = pin.map_or(lifetime, |(pinned, _)| pinned.max(lifetime));
                 (Some(longest), due, Source::UNKNOWN)
             }
-            // A peer never delays the republishing of a pin, and a version that expires sooner advances it.
+            // A peer never delays the republishing of a pin, and a version that expires sooner
+            // advances it.
             (Origin::Peer(_), Some((pinned, old))) if requested < old.expiry => (
                 Some(pinned),
                 old.due.min(now + lifetime / 2),
@@ -450,7 +463,8 @@ impl Store {
         }
     }
 
-    /// Removes a record; returns false if there was none. Leaves no tombstone, so older versions can be stored again.
+    /// Removes a record; returns false if there was none. Leaves no tombstone, so older versions
+    /// can be stored again.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -463,8 +477,9 @@ impl Store {
         Ok(true)
     }
 
-    /// Removes a record if it is damaged, that is if [`Reader::get`] fails with [`StoreError::Corrupt`]; returns
-    /// whether it was. The next comparison with other nodes then restores it.
+    /// Removes a record if it is damaged, that is if [`Reader::get`] fails with
+    /// [`StoreError::Corrupt`]; returns whether it was. The next comparison with other nodes then
+    /// restores it.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -475,8 +490,8 @@ impl Store {
         }
     }
 
-    /// Removes up to `limit` expired records, those that expired first before others, and returns their number. Pinned
-    /// records stay. The cost depends only on the number of removed records.
+    /// Removes up to `limit` expired records, those that expired first before others, and returns
+    /// their number. Pinned records stay. The cost depends only on the number of removed records.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -527,11 +542,13 @@ impl Store {
         Ok(expired.len())
     }
 
-    /// Commits all changes since the last flush. When it returns, they are durable and visible to readers.
+    /// Commits all changes since the last flush. When it returns, they are durable and visible to
+    /// readers.
     ///
     /// # Errors
-    /// [`StoreError::Fenced`], [`StoreError::Conflict`], and errors of the backend. All changes since the last flush are
-    /// dropped. If the backend has applied them nevertheless, a later operation detects that.
+    /// [`StoreError::Fenced`], [`StoreError::Conflict`], and errors of the backend. All changes
+    /// since the last flush are dropped. If the backend has applied them nevertheless, a later
+    /// operation detects that.
     pub fn flush(&mut self) -> Result<(), StoreError> {
         self.recover().inspect_err(|_| self.roll_back())?;
         let committed = if self.has_changes() {
@@ -710,8 +727,8 @@ impl Store {
         Ok(Some(SlotContent { raw, entry }))
     }
 
-    /// The slots in the range of a scan, with the changes since the last flush; `None` for removed records. The limit
-    /// of the scan is the number of slots that the caller is likely to need.
+    /// The slots in the range of a scan, with the changes since the last flush; `None` for removed
+    /// records. The limit of the scan is the number of slots that the caller is likely to need.
     fn entries(
         &self,
         scan: Scan,
@@ -749,8 +766,8 @@ impl Store {
         }
     }
 
-    /// Changes a slot whose current entry is `old`, until the next flush. A `new` entry without a `body` keeps the bytes of
-    /// the record.
+    /// Changes a slot whose current entry is `old`, until the next flush. A `new` entry without a
+    /// `body` keeps the bytes of the record.
     fn change(&mut self, slot: Slot, old: Option<Entry>, new: Option<Entry>, body: Option<Bytes>) {
         let changed = self.changes.entry(slot).or_insert(PendingChange {
             before: old,

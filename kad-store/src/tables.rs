@@ -10,7 +10,8 @@ use kad_core::raw::{RawRecord, Slot};
 use crate::layout::{TIMED_KEY_BYTES, slot_from_bytes, slot_to_bytes, timed_from_bytes};
 use crate::{Backend, Entry, MAX_PAGE_RECORDS, Pair, Scan, StoreError, StoredRecord, Table};
 
-/// The most pairs that one call requests from a backend: a page, and one more to know whether it is the last one.
+/// The most pairs that one call requests from a backend: a page, and one more to know whether it is
+/// the last one.
 const MAX_PAIRS: usize = MAX_PAGE_RECORDS + 1;
 
 #[derive(Clone)]
@@ -25,7 +26,8 @@ pub(crate) struct SlotContent {
 }
 
 impl Tables {
-    /// The metadata of the records in these slots. A damaged entry counts as absent, so that repair replaces it.
+    /// The metadata of the records in these slots. A damaged entry counts as absent, so that repair
+    /// replaces it.
     pub(crate) fn entries(&self, slots: &[Slot]) -> Result<Vec<Option<Entry>>, StoreError> {
         let entries = self.get(Table::Entries, slots)?.into_iter();
         Ok(entries
@@ -47,7 +49,8 @@ impl Tables {
         Ok(self.body(slot)?.and_then(|body| entry.parse(body)))
     }
 
-    /// The records for these entries, in the same order; `None` for a record that was removed after its entry was read.
+    /// The records for these entries, in the same order; `None` for a record that was removed after
+    /// its entry was read.
     pub(crate) fn bodies(
         &self,
         entries: &[(Slot, Entry)],
@@ -69,8 +72,8 @@ impl Tables {
         read.collect()
     }
 
-    /// Reads a record again whose body does not match its entry. If the entry has changed meanwhile, the two were from
-    /// different commits; otherwise the record is damaged.
+    /// Reads a record again whose body does not match its entry. If the entry has changed
+    /// meanwhile, the two were from different commits; otherwise the record is damaged.
     fn read_again(
         &self,
         slot: &Slot,
@@ -110,8 +113,8 @@ impl Tables {
         }
     }
 
-    /// The slots in the range of a scan, with their entries. `expected` is the number that the caller is likely to
-    /// need. Damaged entries are left out.
+    /// The slots in the range of a scan, with their entries. `expected` is the number that the
+    /// caller is likely to need. Damaged entries are left out.
     pub(crate) fn entries_in(
         &self,
         scan: &Scan,
@@ -149,7 +152,8 @@ impl Tables {
         pairs.filter_map(|pair| pair.map(|(key, _)| timed_from_bytes(&key).ok()).transpose())
     }
 
-    /// The pairs of a range, read on demand. Each call of the backend requests four times as many as the previous one.
+    /// The pairs of a range, read on demand. Each call of the backend requests four times as many
+    /// as the previous one.
     pub(crate) fn pairs(
         &self,
         table: Table,

@@ -34,7 +34,8 @@ mod remote {
 
     use super::*;
 
-    /// A database behind a socket, as an asynchronous client sees it: each call waits for the runtime.
+    /// A database behind a socket, as an asynchronous client sees it: each call waits for the
+    /// runtime.
     struct Remote {
         backend: MemoryBackend,
         socket: tokio::net::UdpSocket,

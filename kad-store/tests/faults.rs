@@ -1,4 +1,5 @@
-//! A store on a remote database: second writers, late and lost commits, hanging calls, and round trips.
+//! A store on a remote database: second writers, late and lost commits, hanging calls, and round
+//! trips.
 
 mod copy;
 #[path = "backends/remote.rs"]

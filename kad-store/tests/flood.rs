@@ -1,4 +1,5 @@
-//! Floods of a store in an open network: nothing acknowledged is lost, and honest address groups still get their share.
+//! Floods of a store in an open network: nothing acknowledged is lost, and honest address groups
+//! still get their share.
 
 use std::collections::BTreeMap;
 
@@ -81,7 +82,8 @@ impl Open {
         self.put(&value.with_expiry(self.now + rules().max_lifetime), source)
     }
 
-    /// Stores values until all attackers are refused: one attacker after another, or one value of each in turn.
+    /// Stores values until all attackers are refused: one attacker after another, or one value of
+    /// each in turn.
     fn flood(&mut self, is_interleaved: bool) -> Vec<Record> {
         let mut values = Vec::new();
         loop {

@@ -1,9 +1,10 @@
 //! `kill -9` at any moment: acknowledged batches survive, and no batch is partial.
 //!
-//! The test starts itself as a child that writes, flushes and reports, kills it after a number of reports that differs
-//! from round to round, and looks at what it left. The child is never waited for at a certain place, so the kill meets
-//! it wherever it happens to be: in a put, in a commit, between two. Each batch has large bodies, and removes an earlier
-//! batch, so the kill also meets writes to pack files and the freeing of their blocks.
+//! The test starts itself as a child that writes, flushes and reports, kills it after a number of
+//! reports that differs from round to round, and looks at what it left. The child is never waited
+//! for at a certain place, so the kill meets it wherever it happens to be: in a put, in a commit,
+//! between two. Each batch has large bodies, and removes an earlier batch, so the kill also meets
+//! writes to pack files and the freeing of their blocks.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -113,7 +114,8 @@ fn write_until_killed(folder: &Path) {
             }
         }
         store.flush().unwrap();
-        // Written to the pipe in one piece; when the parent is gone this fails and so ends the child.
+        // Written to the pipe in one piece; when the parent is gone this fails and so ends the
+        // child.
         std::io::stdout()
             .write_all(format!("flushed {batch}\n").as_bytes())
             .unwrap();

@@ -1,4 +1,5 @@
-//! Random operations against a model that is too simple to be wrong: two maps, one for the last flush and one for now.
+//! Random operations against a model that is too simple to be wrong: two maps, one for the last
+//! flush and one for now.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};

@@ -1,4 +1,5 @@
-//! Pages of providers, as a store answers them: wrapping around from any id, and a fair sample of all.
+//! Pages of providers, as a store answers them: wrapping around from any id, and a fair sample of
+//! all.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -197,6 +198,7 @@ fn of_a_thousand_providers_each_is_seen_about_as_often() {
     assert_eq!(seen.len(), 1000);
     let least = seen.values().min().unwrap();
     let most = seen.values().max().unwrap();
-    // 64 times on average. Chance, and how far the 64 ids before it are spread, make the difference: a fifth as a rule.
+    // 64 times on average. Chance, and how far the 64 ids before it are spread, make the
+    // difference: a fifth as a rule.
     assert!(*least > 16 && *most < 140, "from {least} to {most} times");
 }

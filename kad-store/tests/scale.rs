@@ -1,4 +1,5 @@
-//! The time and the memory that a large store needs to open. `KAD_STORE_ENTRIES` sets its size; the default is a million.
+//! The time and the memory that a large store needs to open. `KAD_STORE_ENTRIES` sets its size; the
+//! default is a million.
 #![allow(clippy::print_stdout, reason = "it reports its measurements")]
 
 use std::ops::Range;

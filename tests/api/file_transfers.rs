@@ -1,4 +1,5 @@
-//! The speed of the library, which `test_transfers.py` compares with curl: a client pins a file, or reads a file.
+//! The speed of the library, which `test_transfers.py` compares with curl: a client pins a file, or
+//! reads a file.
 //!
 //! Prints the seconds of the transfer.
 

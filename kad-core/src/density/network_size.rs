@@ -1,53 +1,60 @@
 //! Estimates the size of the network.
 //!
-//! Ids are hashes, so nodes are evenly distributed: the distance of the n closest nodes to a random key shows how dense
-//! they are. Each lookup of a random key gives one sample, and the estimate is the median.
+//! Ids are hashes, so nodes are evenly distributed: the distance of the n closest nodes to a random
+//! key shows how dense they are. Each lookup of a random key gives one sample, and the estimate is
+//! the median.
 //!
 //! # Which lookups count
 //!
-//! Only lookups of keys that this node chose at random count: those of joining, and refreshes. An attacker could
-//! otherwise surround a popular key with made-up nodes. Each bucket gets as many lookups as any other
-//! one, so most keys are near this node's id, where an attacker of this node has its nodes. So of the lookups in bucket
-//! b one in 2^b is a sample, chosen by bits of the random key, and samples are evenly distributed over the key space.
+//! Only lookups of keys that this node chose at random count: those of joining, and refreshes. An
+//! attacker could otherwise surround a popular key with made-up nodes. Each bucket gets as many
+//! lookups as any other one, so most keys are near this node's id, where an attacker of this node
+//! has its nodes. So of the lookups in bucket b one in 2^b is a sample, chosen by bits of the
+//! random key, and samples are evenly distributed over the key space.
 //!
 //! # One sample
 //!
-//! With M other nodes, the distance of the n-th closest to a random key is the n-th smallest of M uniform numbers. The
-//! median of the share of the key space within it is (n - 1/3) / (M + 1/3), nearly for any n and M. So the sample is M
-//! = (n - 1/3) / d - 1/3, which is too small as often as it is too large, as a median needs. The common (n - 1) / d has
-//! the right mean and suits averages. The n - 1 closer distances add no information (the last one is a sufficient
-//! statistic); a median over all of them has a fifth more spread. A lookup that found fewer nodes than it wanted has
-//! found all of them, and its sample is exact.
+//! With M other nodes, the distance of the n-th closest to a random key is the n-th smallest of M
+//! uniform numbers. The median of the share of the key space within it is (n - 1/3) / (M + 1/3),
+//! nearly for any n and M. So the sample is M = (n - 1/3) / d - 1/3, which is too small as often as
+//! it is too large, as a median needs. The common (n - 1) / d has the right mean and suits
+//! averages. The n - 1 closer distances add no information (the last one is a sufficient
+//! statistic); a median over all of them has a fifth more spread. A lookup that found fewer nodes
+//! than it wanted has found all of them, and its sample is exact.
 //!
 //! # What the interval says
 //!
-//! [`NetworkSize::low`] and [`NetworkSize::high`] include the true number in at least nine of ten cases. They are the
-//! wider one of two intervals: the ranks around the median of the samples that miss it in fewer than one of twenty
-//! cases, and, for few samples, twice the theoretical standard deviation of a median of m samples of n nodes, together
-//! with that of the number of nodes in the sampled part of the key space.
+//! [`NetworkSize::low`] and [`NetworkSize::high`] include the true number in at least nine of ten
+//! cases. They are the wider one of two intervals: the ranks around the median of the samples that
+//! miss it in fewer than one of twenty cases, and, for few samples, twice the theoretical standard
+//! deviation of a median of m samples of n nodes, together with that of the number of nodes in the
+//! sampled part of the key space.
 //!
 //! # What an attacker can do
 //!
-//! Made-up nodes around one key change the few samples there. To move the median beyond the spread of honest samples,
-//! an attacker has to change half of them, with nodes as dense as the real ones in half of the key space; and then the
-//! network has that many nodes. All calculations use integers, so every machine gets the same estimate.
+//! Made-up nodes around one key change the few samples there. To move the median beyond the spread
+//! of honest samples, an attacker has to change half of them, with nodes as dense as the real ones
+//! in half of the key space; and then the network has that many nodes. All calculations use
+//! integers, so every machine gets the same estimate.
 
 use alloc::vec::Vec;
 
 use crate::{Distance, Duration, Instant, Key, NodeId};
 
-/// Samples that are stored; a new one replaces the oldest. The median of 32 samples of 20 nodes each has a spread of 5
-/// %. At one or two samples an hour they are at most a day old, young enough to follow a network that grows.
+/// Samples that are stored; a new one replaces the oldest. The median of 32 samples of 20 nodes
+/// each has a spread of 5 %. At one or two samples an hour they are at most a day old, young enough
+/// to follow a network that grows.
 const MAX_SAMPLES: usize = 32;
 
 /// The growth of the list of samples: most nodes of a simulated network take few.
 const GROWTH: usize = 4;
 
-/// With fewer samples, every check of the buckets takes one more. Those from joining are as old as the node, and a
-/// young network may have grown since.
+/// With fewer samples, every check of the buckets takes one more. Those from joining are as old as
+/// the node, and a young network may have grown since.
 const MIN_SAMPLES: usize = 12;
 
-/// An estimate of the number of nodes, including this one. See [`Stats::network_size`](crate::raw::Stats::network_size).
+/// An estimate of the number of nodes, including this one. See
+/// [`Stats::network_size`](crate::raw::Stats::network_size).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NetworkSize {
@@ -57,13 +64,14 @@ pub struct NetworkSize {
     pub low: u64,
     /// The upper end of the interval.
     pub high: u64,
-    /// The number of samples, at most 32; 0 if the estimate comes from the contacts closest to this node.
+    /// The number of samples, at most 32; 0 if the estimate comes from the contacts closest to this
+    /// node.
     pub samples: u32,
 }
 
 impl NetworkSize {
-    /// An estimate from the distance of the n-th closest contact. It is one sample at a key that attackers can choose,
-    /// and contacts may be missing: so the interval is from half to twice.
+    /// An estimate from the distance of the n-th closest contact. It is one sample at a key that
+    /// attackers can choose, and contacts may be missing: so the interval is from half to twice.
     pub(crate) fn from_neighbours(nth: usize, distance: Distance) -> Self {
         let nodes = from_density(nth, distance);
         Self {
@@ -77,8 +85,8 @@ impl NetworkSize {
     /// The expected number of nodes within a distance of a key.
     #[must_use]
     pub fn rank(&self, distance: Distance) -> u64 {
-        // nodes * distance / 2^256, limb by limb from the least significant one. The carry fits, and is the result in
-        // the end.
+        // nodes * distance / 2^256, limb by limb from the least significant one. The carry fits,
+        // and is the result in the end.
         let limbs = distance.to_limbs().into_iter().rev();
         limbs.fold(0, |carry, limb| {
             let product = u128::from(self.nodes) * u128::from(limb) + u128::from(carry);
@@ -86,7 +94,8 @@ impl NetworkSize {
         })
     }
 
-    /// The distance from a key within which this number of nodes is expected; the whole key space if there are fewer.
+    /// The distance from a key within which this number of nodes is expected; the whole key space
+    /// if there are fewer.
     ///
     /// It is the smallest distance with this [`rank`](Self::rank).
     #[must_use]
@@ -132,8 +141,8 @@ impl Samples {
         target.to_limbs()[3].trailing_zeros() >= own.distance(target).leading_zeros()
     }
 
-    /// A lookup of a random key has found `found` of `k` nodes, the last one at this distance. If the table has more
-    /// contacts than were found, the lookup has failed and is no sample.
+    /// A lookup of a random key has found `found` of `k` nodes, the last one at this distance. If
+    /// the table has more contacts than were found, the lookup has failed and is no sample.
     pub(crate) fn take(
         &mut self,
         now: Instant,
@@ -207,11 +216,11 @@ fn median(sorted: &[u64]) -> u64 {
     }
 }
 
-/// The number of samples to cut off at each end, so that the interval misses the true median in fewer than one of
-/// twenty cases.
+/// The number of samples to cut off at each end, so that the interval misses the true median in
+/// fewer than one of twenty cases.
 ///
-/// It misses if at most this number of samples is on one side, each with a probability of one half. With fewer than six
-/// samples even the full range misses more often.
+/// It misses if at most this number of samples is on one side, each with a probability of one half.
+/// With fewer than six samples even the full range misses more often.
 fn trimmed(samples: usize) -> usize {
     let mut sum = 0u64;
     let mut binomial = 1u64;
@@ -224,10 +233,11 @@ fn trimmed(samples: usize) -> usize {
     rank.saturating_sub(1)
 }
 
-/// Twice the theoretical relative standard deviation of the median of this number of samples, in parts of 65,536.
+/// Twice the theoretical relative standard deviation of the median of this number of samples, in
+/// parts of 65,536.
 fn margin(samples: usize, k: usize, nodes: u64) -> u64 {
-    /// The variance of a sample of k nodes is 1 / k, and that of a median of m samples pi / 2 m of that. Four times
-    /// this.
+    /// The variance of a sample of k nodes is 1 / k, and that of a median of m samples pi / 2 m of
+    /// that. Four times this.
     const TWO_PI: u64 = 26_986_075_409;
     const FOUR: u64 = 4 << 32;
     if nodes <= k as u64 {

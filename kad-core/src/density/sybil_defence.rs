@@ -1,43 +1,46 @@
 //! Defence of a key against Sybil nodes.
 //!
-//! Ids closer to a key than every honest node cost an attacker almost nothing, and k of them are all that a lookup of
-//! the key finds: they accept the record and drop it (Sridhar et al. 2024 hid 99 % of keys in IPFS with 45 nodes each).
-//! But honest ids are evenly distributed, and the estimated size of the network says how dense. Nodes that lie much
-//! closer together than chance explains are a *Sybil cluster*, and the k closest cannot be relied on.
+//! Ids closer to a key than every honest node cost an attacker almost nothing, and k of them are
+//! all that a lookup of the key finds: they accept the record and drop it (Sridhar et al. 2024 hid
+//! 99 % of keys in IPFS with 45 nodes each). But honest ids are evenly distributed, and the
+//! estimated size of the network says how dense. Nodes that lie much closer together than chance
+//! explains are a *Sybil cluster*, and the k closest cannot be relied on.
 //!
-//! The query then covers the whole *result radius*: the distance from the key within which k nodes are expected. A
-//! lookup of the key cannot find these nodes, because honest peers name the closest nodes, which are the cluster. So the
-//! query looks up random points within the radius, which the attacker cannot predict: one in the far half, one in the
-//! far half of the rest, and so on. The record is stored at the nodes found there, or read from them, as well.
+//! The query then covers the whole *result radius*: the distance from the key within which k nodes
+//! are expected. A lookup of the key cannot find these nodes, because honest peers name the closest
+//! nodes, which are the cluster. So the query looks up random points within the radius, which the
+//! attacker cannot predict: one in the far half, one in the far half of the rest, and so on. The
+//! record is stored at the nodes found there, or read from them, as well.
 //!
 //! ```text
 //!   distance from the key   0 ▏cluster▏ 4th ▏ 3rd part  ▏      2nd part      ▏          1st part          ▏ radius
 //! ```
 //!
-//! A cluster that is wide enough to look like chance leaves honest nodes among the k closest. One that fills the whole
-//! radius takes several times the nodes that the network has there.
+//! A cluster that is wide enough to look like chance leaves honest nodes among the k closest. One
+//! that fills the whole radius takes several times the nodes that the network has there.
 
 use crate::lookup::Lookup;
 use crate::raw::NetworkSize;
 use crate::rng::Rng;
 use crate::{Address, Distance, Key, NodeId};
 
-/// Parts of the radius that are looked up. One to three of its twenty nodes lie in the rest, and most of them are found
-/// nevertheless.
+/// Parts of the radius that are looked up. One to three of its twenty nodes lie in the rest, and
+/// most of them are found nevertheless.
 const MAX_PARTS: u32 = 4;
 
-/// A record with an attacked key is stored on at most 5 k / 2 nodes: the k closest, k within the radius, and k / 2 in
-/// case nodes of the Sybil cluster are found there.
+/// A record with an attacked key is stored on at most 5 k / 2 nodes: the k closest, k within the
+/// radius, and k / 2 in case nodes of the Sybil cluster are found there.
 const MAX_HOLDERS_PER_TWO_RESULTS: usize = 5;
 
 /// Up to this number, nodes are never a cluster by the test of [`SybilDefence::is_cluster`].
 const CLUSTER_THRESHOLD: usize = 6;
 
-/// Random keys that are tried to find one in the first part, which may reach beyond the radius. At least half of them
-/// are in it.
+/// Random keys that are tried to find one in the first part, which may reach beyond the radius. At
+/// least half of them are in it.
 const TARGET_ATTEMPTS: usize = 16;
 
-/// The Sybil defence of one key: the test for a cluster, and the parts of the result radius that were looked up.
+/// The Sybil defence of one key: the test for a cluster, and the parts of the result radius that
+/// were looked up.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SybilDefence {
     key: Key,
@@ -76,8 +79,8 @@ impl SybilDefence {
         farthest.is_some_and(|farthest| self.is_cluster(lookup.results().count() as u64, farthest))
     }
 
-    /// Whether the candidates of a lookup of the key, asked or not, look like a cluster: the closest n of them, for any
-    /// n up to 2 k. Some of them may be made up.
+    /// Whether the candidates of a lookup of the key, asked or not, look like a cluster: the
+    /// closest n of them, for any n up to 2 k. Some of them may be made up.
     pub(crate) fn has_clustered_candidates<A: Address>(&self, lookup: &Lookup<A>) -> bool {
         self.is_clustered(lookup.closest().take(self.k.saturating_mul(2)))
     }
@@ -95,9 +98,10 @@ impl SybilDefence {
 
     /// Whether this number of nodes within a distance is more than chance explains.
     ///
-    /// The distance of the n-th closest node, as the number of nodes expected within it, has mean n and a standard
-    /// deviation of the square root of n. It is implausible if it is 2.25 deviations less even in the largest network
-    /// that is likely. That happens in one of a thousand lookups of twenty honest nodes, and never for up to six nodes.
+    /// The distance of the n-th closest node, as the number of nodes expected within it, has mean n
+    /// and a standard deviation of the square root of n. It is implausible if it is 2.25 deviations
+    /// less even in the largest network that is likely. That happens in one of a thousand lookups
+    /// of twenty honest nodes, and never for up to six nodes.
     fn is_cluster(&self, nodes: u64, distance: Distance) -> bool {
         let Some(network_size) = self.network_size else {
             return false;
@@ -135,7 +139,8 @@ impl SybilDefence {
         self.key.at(distance)
     }
 
-    /// Whether a node holds the record besides the k closest: it is within the radius and not in the cluster.
+    /// Whether a node holds the record besides the k closest: it is within the radius and not in
+    /// the cluster.
     pub(crate) fn is_extra_holder(&self, id: NodeId) -> bool {
         let distance = id.distance(self.key);
         let expected = self

@@ -10,11 +10,12 @@ use crate::record::{MAX_RECORD_OVERHEAD, MIN_PINNED_LIFETIME};
 use crate::wire::{Codec, Scope};
 use crate::{Duration, NetworkId, Parameters, Rules};
 
-/// Repair cannot split a list of 64 marks, which takes 913 bytes in a FETCH. UDP carries at most 65,507 bytes.
+/// Repair cannot split a list of 64 marks, which takes 913 bytes in a FETCH. UDP carries at most
+/// 65,507 bytes.
 const FRAME_SIZES: RangeInclusive<usize> = 1024..=65_507;
 
-/// Most bytes of a frame around a single record. VALUES has the most: header 3, two counts 2, form 1, lifetime 9,
-/// length 5, next provider 33, extensions 1.
+/// Most bytes of a frame around a single record. VALUES has the most: header 3, two counts 2, form
+/// 1, lifetime 9, length 5, next provider 33, extensions 1.
 const RECORD_FRAMING: usize = 54;
 
 /// The longest duration of a setting, far from where times overflow.
@@ -32,7 +33,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// The default settings for the network with this name. The name is not a secret: any node can join.
+    /// The default settings for the network with this name. The name is not a secret: any node can
+    /// join.
     pub fn builder(network: &str) -> ConfigBuilder {
         let Parameters {
             k, max_lifetime, ..
@@ -70,7 +72,8 @@ impl Config {
 /// Builds a [`Config`].
 ///
 /// All nodes of a network need the same name, [`k`](Self::k), [`max_frame`](Self::max_frame),
-/// [`max_value`](Self::max_value) and [`max_lifetime`](Self::max_lifetime), or they ignore each other's messages.
+/// [`max_value`](Self::max_value) and [`max_lifetime`](Self::max_lifetime), or they ignore each
+/// other's messages.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct ConfigBuilder {
@@ -85,16 +88,17 @@ pub struct ConfigBuilder {
 }
 
 impl ConfigBuilder {
-    /// The largest datagram in bytes, with all headers of this crate: 1,024 to 65,507. Default 1,200, which internet paths
-    /// carry without fragmentation (RFC 9000, section 14).
+    /// The largest datagram in bytes, with all headers of this crate: 1,024 to 65,507. Default
+    /// 1,200, which internet paths carry without fragmentation (RFC 9000, section 14).
     ///
-    /// Lists of records are paged. A list of contacts is cut to the closest that fit; see [`k`](Self::k).
+    /// Lists of records are paged. A list of contacts is cut to the closest that fit; see
+    /// [`k`](Self::k).
     pub fn max_frame(self, max_frame: usize) -> Self {
         Self { max_frame, ..self }
     }
 
-    /// The largest value of a record in bytes. A record travels in one datagram, so the default and maximum is
-    /// [`max_frame`](Self::max_frame) less 371 bytes: 829 of 1,200.
+    /// The largest value of a record in bytes. A record travels in one datagram, so the default and
+    /// maximum is [`max_frame`](Self::max_frame) less 371 bytes: 829 of 1,200.
     pub fn max_value(self, max_value: usize) -> Self {
         Self {
             max_value: Some(max_value),
@@ -104,8 +108,9 @@ impl ConfigBuilder {
 
     /// The replicas of a record and the results of a lookup: 1 to 32. Default 20.
     ///
-    /// Lookups may miss some of the k closest nodes unless k contacts fit into a datagram. A contact takes 32 bytes and
-    /// its address, and the rest of the datagram 137 bytes. So 1,200 bytes carry 25 IPv4 or 20 IPv6 contacts.
+    /// Lookups may miss some of the k closest nodes unless k contacts fit into a datagram. A
+    /// contact takes 32 bytes and its address, and the rest of the datagram 137 bytes. So 1,200
+    /// bytes carry 25 IPv4 or 20 IPv6 contacts.
     pub fn k(self, k: u16) -> Self {
         Self { k, ..self }
     }
@@ -118,14 +123,14 @@ impl ConfigBuilder {
         }
     }
 
-    /// The IP addresses that this node accepts from peers. Default [`Scope::Global`]; loopback and private networks need
-    /// [`Scope::Any`].
+    /// The IP addresses that this node accepts from peers. Default [`Scope::Global`]; loopback and
+    /// private networks need [`Scope::Any`].
     pub fn scope(self, scope: Scope) -> Self {
         Self { scope, ..self }
     }
 
-    /// Whether this node stays out of routing tables and stores nothing for peers. Default false. Set it for a node that
-    /// runs briefly or cannot be reached.
+    /// Whether this node stays out of routing tables and stores nothing for peers. Default false.
+    /// Set it for a node that runs briefly or cannot be reached.
     pub fn client_mode(self, client_mode: bool) -> Self {
         Self {
             client_mode,
@@ -133,8 +138,8 @@ impl ConfigBuilder {
         }
     }
 
-    /// The interval at which this node fetches missing replicas from its neighbours: 1 min to 365 days. Default 1 h. A
-    /// node also fetches replicas after it has joined.
+    /// The interval at which this node fetches missing replicas from its neighbours: 1 min to 365
+    /// days. Default 1 h. A node also fetches replicas after it has joined.
     pub fn repair_interval(self, repair_interval: Duration) -> Self {
         Self {
             repair_interval,

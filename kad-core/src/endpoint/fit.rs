@@ -28,7 +28,8 @@ pub(super) fn target_of(request: &Request) -> Option<Key> {
     }
 }
 
-/// A response that cannot be shortened enough becomes a rejection. No request of an endpoint has such a response.
+/// A response that cannot be shortened enough becomes a rejection. No request of an endpoint has
+/// such a response.
 pub(super) fn shorten<A: EncodeAddress>(
     response: &mut Response<A>,
     target: Option<Key>,
@@ -44,7 +45,8 @@ pub(super) fn shorten<A: EncodeAddress>(
     }
 }
 
-/// Removes at least one element from a response that is `excess` bytes too long; `None` if all elements are needed.
+/// Removes at least one element from a response that is `excess` bytes too long; `None` if all
+/// elements are needed.
 fn remove_some<A>(response: &mut Response<A>, target: Option<Key>, excess: usize) -> Option<()> {
     match response {
         Response::Values { found, closer, .. } if !found.is_empty() && !closer.is_empty() => {

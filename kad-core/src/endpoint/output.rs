@@ -9,7 +9,8 @@ use super::packet::Packet;
 use super::{PutError, Stored};
 use crate::{Contact, Instant, QueryError, QueryId, Record};
 
-/// Datagrams that wait for the driver: 16 for each of 256 queries. Further datagrams are lost, as in a full socket.
+/// Datagrams that wait for the driver: 16 for each of 256 queries. Further datagrams are lost, as
+/// in a full socket.
 const MAX_TRANSMITS: usize = 4096;
 
 /// The result of [`Endpoint::poll_output`](super::Endpoint::poll_output).
@@ -26,7 +27,8 @@ pub enum Output<A> {
     /// An event for the application.
     Event(Event<A>),
     /// No output is left. Call [`handle_timeout`](super::Endpoint::handle_timeout) at this time of
-    /// [`Now::monotonic`](crate::Now::monotonic). It replaces earlier timeouts, and may have passed already.
+    /// [`Now::monotonic`](crate::Now::monotonic). It replaces earlier timeouts, and may have passed
+    /// already.
     Timeout(Instant),
 }
 
@@ -34,17 +36,19 @@ pub enum Output<A> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event<A> {
-    /// [`bootstrap`](super::Endpoint::bootstrap) has ended with this number of contacts in the routing table. The peers
-    /// add this node to their own tables a few round trips later.
+    /// [`bootstrap`](super::Endpoint::bootstrap) has ended with this number of contacts in the
+    /// routing table. The peers add this node to their own tables a few round trips later.
     Bootstrapped(QueryId, Result<usize, QueryError>),
     /// [`closest`](super::Endpoint::closest) has ended with the peers that answered, closest first.
     Closest(QueryId, Result<Vec<Contact<A>>, QueryError>),
-    /// [`get`](super::Endpoint::get) has ended. The list is empty if peers answered, but had no record.
+    /// [`get`](super::Endpoint::get) has ended. The list is empty if peers answered, but had no
+    /// record.
     Got(QueryId, Result<Vec<Record>, QueryError>),
     /// [`put`](super::Endpoint::put) has ended.
     Put(QueryId, Result<Stored<A>, PutError>),
-    /// The last contact has left the routing table. Bootstrap again, with pauses, until that succeeds. This also happens
-    /// to the first node of a network, so each node should remember some contacts.
+    /// The last contact has left the routing table. Bootstrap again, with pauses, until that
+    /// succeeds. This also happens to the first node of a network, so each node should remember
+    /// some contacts.
     Isolated,
 }
 

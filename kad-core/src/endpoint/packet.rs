@@ -6,8 +6,9 @@
 //! response  2  id:8           message…
 //! ```
 //!
-//! A message is a signed frame of [`Datagrams`](crate::wire::Datagrams). Ids and tokens are unpredictable, so repeating
-//! an id or a token proves an address. Both are checked before any signature.
+//! A message is a signed frame of [`Datagrams`](crate::wire::Datagrams). Ids and tokens are
+//! unpredictable, so repeating an id or a token proves an address. Both are checked before any
+//! signature.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -25,7 +26,8 @@ pub(super) const OVERHEAD: usize = 1 + 8 + 8 + DATAGRAM_OVERHEAD;
 /// Tokens change at this interval, and the previous token stays valid (as in BEP 5).
 pub(super) const TOKEN_PERIOD: Duration = Duration::from_secs(600);
 
-/// How often a request is sent, and answered, at most. With backoff, the core times out at about the same time.
+/// How often a request is sent, and answered, at most. With backoff, the core times out at about
+/// the same time.
 pub(super) const MAX_TRANSMISSIONS: u8 = 8;
 
 const REQUEST: u8 = 0;

@@ -1,7 +1,8 @@
 //! Splits a request of the core into pages, and joins their responses.
 //!
-//! Each page is a complete request that fits into a datagram, so a responder reassembles nothing. A request has at most
-//! 65 pages: one for each of 64 entries, parts or providers, and one for contacts.
+//! Each page is a complete request that fits into a datagram, so a responder reassembles nothing. A
+//! request has at most 65 pages: one for each of 64 entries, parts or providers, and one for
+//! contacts.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -14,7 +15,8 @@ use crate::summary::LISTED;
 use crate::wire::HEADER_BYTES;
 use crate::{Kind, NodeId, UnixTime};
 
-/// Pages of one request in flight: less than the initial congestion window of ten datagrams (RFC 9002, section 7.2).
+/// Pages of one request in flight: less than the initial congestion window of ten datagrams (RFC
+/// 9002, section 7.2).
 const WINDOW: usize = 8;
 
 /// Bytes of a frame around its list: the header, the count and the number of extensions.
@@ -81,7 +83,8 @@ impl<A> Pages<A> {
         Some(page)
     }
 
-    /// Takes the response to a page. Returns the response to the whole request once it is complete or rejected.
+    /// Takes the response to a page. Returns the response to the whole request once it is complete
+    /// or rejected.
     pub(super) fn on_response(
         &mut self,
         page: usize,

@@ -1,7 +1,8 @@
 //! A put: its options, its steps, and when it succeeds.
 //!
-//! A compare-and-swap reads before it writes, because holders accept a write that expects a later version than they have.
-//! It also reads afterwards, because a concurrent writer may have reached other holders.
+//! A compare-and-swap reads before it writes, because holders accept a write that expects a later
+//! version than they have. It also reads afterwards, because a concurrent writer may have reached
+//! other holders.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -11,7 +12,8 @@ use crate::raw::{Command, Read};
 use crate::record::{MIN_PINNED_LIFETIME, precedence};
 use crate::{Contact, Kind, QueryError, Record, RecordError, Rules, UnixTime, Verdict};
 
-/// Options of [`Endpoint::put`](super::Endpoint::put). By default a put has no condition, and its record expires.
+/// Options of [`Endpoint::put`](super::Endpoint::put). By default a put has no condition, and its
+/// record expires.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[must_use]
 pub struct PutOptions {
@@ -20,21 +22,23 @@ pub struct PutOptions {
 }
 
 impl PutOptions {
-    /// Whether this node keeps a copy and republishes it, until the pin is [ended](super::Endpoint::store_mut). The record
-    /// must live for at least 10 s.
+    /// Whether this node keeps a copy and republishes it, until the pin is
+    /// [ended](super::Endpoint::store_mut). The record must live for at least 10 s.
     ///
-    /// Immutable values and records signed with the key of this node are renewed before they expire. Records of other keys
-    /// expire. A tombstone is always pinned, so that it replaces a pinned version. A new version of a pinned record stays
-    /// pinned, also without this option.
+    /// Immutable values and records signed with the key of this node are renewed before they
+    /// expire. Records of other keys expire. A tombstone is always pinned, so that it replaces a
+    /// pinned version. A new version of a pinned record stays pinned, also without this option.
     pub const fn pin(self, pin: bool) -> Self {
         Self { pin, ..self }
     }
 
-    /// Compare-and-swap: writes a mutable record only if `seq` is its newest version; 0 if there is no version.
+    /// Compare-and-swap: writes a mutable record only if `seq` is its newest version; 0 if there is
+    /// no version.
     ///
-    /// The put succeeds if three quarters of the holders that answer store it, and no holder has a newer version afterwards.
-    /// That detects concurrent writers that reach the same holders, but elects no winner: all writers may get
-    /// [`PutError::Conflict`], and the value of such a writer may prevail. Repeating a successful put is a conflict too.
+    /// The put succeeds if three quarters of the holders that answer store it, and no holder has a
+    /// newer version afterwards. That detects concurrent writers that reach the same holders, but
+    /// elects no winner: all writers may get [`PutError::Conflict`], and the value of such a writer
+    /// may prevail. Repeating a successful put is a conflict too.
     pub const fn expected(self, seq: u64) -> Self {
         Self {
             expected: Some(seq),
@@ -43,11 +47,11 @@ impl PutOptions {
     }
 }
 
-/// A successful put: more than half of the wanted replicas exist, and at least one is on a peer. Without a peer every
-/// put fails, although this node may keep the record.
+/// A successful put: more than half of the wanted replicas exist, and at least one is on a peer.
+/// Without a peer every put fails, although this node may keep the record.
 ///
-/// A put wants k replicas, or a replica on each node that answers and has space if there are fewer such nodes. Check
-/// [`holders`](Self::holders) if you need a certain number.
+/// A put wants k replicas, or a replica on each node that answers and has space if there are fewer
+/// such nodes. Check [`holders`](Self::holders) if you need a certain number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stored<A> {
@@ -57,8 +61,8 @@ pub struct Stored<A> {
     pub local: bool,
 }
 
-/// Why a put failed. After an error in [`Event::Put`](super::Event::Put), some nodes may have the record, and it may be
-/// pinned.
+/// Why a put failed. After an error in [`Event::Put`](super::Event::Put), some nodes may have the
+/// record, and it may be pinned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PutError {
@@ -76,7 +80,8 @@ pub enum PutError {
     /// A lookup failed.
     #[error(transparent)]
     Query(#[from] QueryError),
-    /// There is a newer version, another version than expected, or another value with the same version.
+    /// There is a newer version, another version than expected, or another value with the same
+    /// version.
     #[error("conflict with version {current}; read the record again")]
     Conflict {
         /// The version that holders report; 0 if they have no version.

@@ -1,4 +1,5 @@
-//! Requests of this node: obtains tokens, and retransmits pages until they are answered or the core times out.
+//! Requests of this node: obtains tokens, and retransmits pages until they are answered or the core
+//! times out.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -12,10 +13,12 @@ use crate::raw::{Failure, Input, Output, Request, RequestId};
 use crate::wire::{DATAGRAM_OVERHEAD, Datagrams, EncodeAddress};
 use crate::{Contact, Duration, Instant, Keypair, Now};
 
-/// Addresses whose tokens are kept: three routing tables of a large network. Any other address costs a round trip.
+/// Addresses whose tokens are kept: three routing tables of a large network. Any other address
+/// costs a round trip.
 const MAX_TOKENS: usize = 1024;
 
-/// The retransmission timeout without a known round trip. It allows for one loss in the 500 ms of a PING.
+/// The retransmission timeout without a known round trip. It allows for one loss in the 500 ms of a
+/// PING.
 const INITIAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The shortest retransmission timeout, which leaves a nearby peer time for its disk.
@@ -92,7 +95,8 @@ impl<A: EncodeAddress> Requester<A> {
         }
     }
 
-    /// Sends a request to a peer with this round-trip time. Returns the failure for the core if it cannot be sent.
+    /// Sends a request to a peer with this round-trip time. Returns the failure for the core if it
+    /// cannot be sent.
     pub(super) fn start(
         &mut self,
         now: Now,
@@ -108,7 +112,8 @@ impl<A: EncodeAddress> Requester<A> {
         self.send_pages(now, id, out)
     }
 
-    /// Sends the pages that the window allows. Returns the failure for the core if a page cannot be sent.
+    /// Sends the pages that the window allows. Returns the failure for the core if a page cannot be
+    /// sent.
     fn send_pages(
         &mut self,
         now: Now,
@@ -170,7 +175,8 @@ impl<A: EncodeAddress> Requester<A> {
         flight.transmit(id, now.monotonic, out);
     }
 
-    /// Returns what the response to a page means for the core: progress, the whole response, or a failure.
+    /// Returns what the response to a page means for the core: progress, the whole response, or a
+    /// failure.
     pub(super) fn on_response(
         &mut self,
         now: Now,

@@ -1,6 +1,7 @@
 //! Requests of peers: validates their source addresses, and answers duplicates without the core.
 //!
-//! A request from an unproven address leaves no state and never reaches the core, which would also ping its sender.
+//! A request from an unproven address leaves no state and never reaches the core, which would also
+//! ping its sender.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -13,8 +14,8 @@ use crate::raw::{Input, Output, ReplyId, Response};
 use crate::wire::{Datagrams, EncodeAddress};
 use crate::{Instant, Key, Keypair, Now};
 
-/// Requests whose responses are kept: 300 kB by default. The duplicate of an older request is executed again, so that a
-/// compare-and-swap gets a conflict with itself from this holder.
+/// Requests whose responses are kept: 300 kB by default. The duplicate of an older request is
+/// executed again, so that a compare-and-swap gets a conflict with itself from this holder.
 const MAX_ANSWERS: usize = 256;
 
 /// The hash of a signed request and its source address.

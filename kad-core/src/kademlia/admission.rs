@@ -2,7 +2,8 @@
 //!
 //! A whole request is refused:
 //!
-//! 1. by the transport, which resets the stream if too many requests are in progress (`kad-net/src/quic/rpc.rs`);
+//! 1. by the transport, which resets the stream if too many requests are in progress
+//!    (`kad-net/src/quic/rpc.rs`);
 //! 2. by the driver, if the frame cannot be decoded (`kad-node/src/engine/rpc.rs`);
 //! 3. by [`Kademlia::rejection`]. Like the driver, it answers with a [`Rejection`].
 //!
@@ -10,10 +11,11 @@
 //!
 //! 1. verification, the deny list and the application's validator, before the core sees the record
 //!    (`kad-node/src/storage/policy.rs`);
-//! 2. [`Kademlia::admit`]: this node stores nothing for others, is not near the key, or has stored too many versions of
-//!    the record lately (`write_limits.rs`);
-//! 3. the driver's writer thread: the disk has failed, the deny list has changed meanwhile, or the validator does not
-//!    let the record replace the stored version (`kad-node/src/storage/writer.rs`);
+//! 2. [`Kademlia::admit`]: this node stores nothing for others, is not near the key, or has stored
+//!    too many versions of the record lately (`write_limits.rs`);
+//! 3. the driver's writer thread: the disk has failed, the deny list has changed meanwhile, or the
+//!    validator does not let the record replace the stored version
+//!    (`kad-node/src/storage/writer.rs`);
 //! 4. the store: the order of versions (`record/precedence.rs`), then space and shares
 //!    (`kad-store/src/store/admission.rs`).
 //!
@@ -41,14 +43,15 @@ const NOT_NEAR_FACTOR: u64 = 8;
 /// And at least 64, because with a small k chance alone explains holders that far away.
 const NOT_NEAR_MIN_RANK: u64 = 64;
 
-/// New versions of one signed record that peers may store here in a burst: enough for a few concurrent writers with
-/// retries.
+/// New versions of one signed record that peers may store here in a burst: enough for a few
+/// concurrent writers with retries.
 pub(super) const REWRITE_BURST: usize = 16;
 
 /// OFFERs that are carried out at a time. Each may have 1 MiB of values in memory.
 const MAX_OFFERS: usize = 64;
 
-/// OFFERs of one peer that are carried out at a time. A publisher sends one for each chunk in flight.
+/// OFFERs of one peer that are carried out at a time. A publisher sends one for each chunk in
+/// flight.
 const MAX_OFFERS_PER_PEER: usize = MAX_OFFERS / 2;
 
 impl<A: Address> Kademlia<A> {
@@ -56,7 +59,8 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn rejection(&self, request: &Request) -> Option<Rejection> {
         let malformed_unless = |is_valid: bool| (!is_valid).then_some(Rejection::Malformed);
         match request {
-            // Also a PING, as a PONG is a sign of server mode. The peer removes this node from its table.
+            // Also a PING, as a PONG is a sign of server mode. The peer removes this node from its
+            // table.
             _ if self.client_mode => Some(Rejection::ClientMode),
             Request::Ping | Request::FindNode { .. } => None,
             _ if self.is_store_busy() => Some(Rejection::Busy),
@@ -128,8 +132,8 @@ impl<A: Address> Kademlia<A> {
         self.put_others(purpose, writes, Some(from));
     }
 
-    /// Decides whether an entry of a STORE goes to the store. The entries that were `admitted` before it count towards
-    /// the rate limit, as they are stored together.
+    /// Decides whether an entry of a STORE goes to the store. The entries that were `admitted`
+    /// before it count towards the rate limit, as they are stored together.
     fn admit(
         &mut self,
         entry: &StoreEntry,
@@ -165,17 +169,20 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Whether this node is too far from a key to store its records. Without this rule, a peer could fill the disks of
-    /// all nodes with records of one part of the key space, which no lookup would find. A node that is too far and
-    /// holds an older version does not get the newer one, but no lookup of the record asks it.
+    /// Whether this node is too far from a key to store its records. Without this rule, a peer
+    /// could fill the disks of all nodes with records of one part of the key space, which no lookup
+    /// would find. A node that is too far and holds an older version does not get the newer one,
+    /// but no lookup of the record asks it.
     ///
-    /// Lookups of writers differ a little, and a record may be for a node that replaces a holder. So both must hold:
+    /// Lookups of writers differ a little, and a record may be for a node that replaces a holder.
+    /// So both must hold:
     ///
-    /// - In the smallest likely network (`size`), 8 k nodes are expected to be closer. So a network of fewer nodes
-    ///   refuses nothing, and neither does a node without samples of the size. A writer that defends a key against
-    ///   Sybil nodes (`density/sybil_defence.rs`) is refused only if its own estimate is an eighth of `size`.
-    /// - This node knows k live contacts that are closer, in an open network in k address groups. So a network that has
-    ///   shrunk keeps its holders.
+    /// - In the smallest likely network (`size`), 8 k nodes are expected to be closer. So a network
+    ///   of fewer nodes refuses nothing, and neither does a node without samples of the size. A
+    ///   writer that defends a key against Sybil nodes (`density/sybil_defence.rs`) is refused only
+    ///   if its own estimate is an eighth of `size`.
+    /// - This node knows k live contacts that are closer, in an open network in k address groups.
+    ///   So a network that has shrunk keeps its holders.
     fn is_far_from(&mut self, key: Key, size: NetworkSize) -> bool {
         let own = self.local_id().distance(key);
         let k = self.config.k;
@@ -241,8 +248,9 @@ impl<A: Address> Kademlia<A> {
         self.start(None, Task::IncomingOffer(task), None);
     }
 
-    /// Answers an OFFER without fetching: values that this node lacks are wanted. After a rejection the publisher would
-    /// choose a node that is not one of the closest, and a publisher that only renews has no bytes to send.
+    /// Answers an OFFER without fetching: values that this node lacks are wanted. After a rejection
+    /// the publisher would choose a node that is not one of the closest, and a publisher that only
+    /// renews has no bytes to send.
     fn renew_offered(&mut self, from: Contact<A>, reply_to: ReplyId, entries: &[Offered]) {
         let size = self.density().lower_bound();
         let mut pending = PendingStore {
@@ -292,7 +300,8 @@ impl<A: Address> Kademlia<A> {
         self.respond(task.reply_to, response);
     }
 
-    /// Counts the verdicts on a STORE or OFFER, and returns its response with the contacts closest to `target`.
+    /// Counts the verdicts on a STORE or OFFER, and returns its response with the contacts closest
+    /// to `target`.
     pub(super) fn store_response(
         &mut self,
         from: &Contact<A>,

@@ -2,8 +2,9 @@
 //!
 //! A peer enters after it has answered this node, and leaves after two failures in a row.
 //!
-//! Clients are in no routing table. A client states its mode in each request and rejects each request that it gets.
-//! Either makes a peer remove it, so tables are right after one exchange in either direction.
+//! Clients are in no routing table. A client states its mode in each request and rejects each
+//! request that it gets. Either makes a peer remove it, so tables are right after one exchange in
+//! either direction.
 
 use super::Kademlia;
 use crate::lookup::Referrers;
@@ -14,15 +15,18 @@ use crate::requests::{PendingRequest, RequestEnd};
 use crate::table::{InsertResult, RemoveResult, ReplaceReason};
 use crate::{Address, Contact, Duration, Instant, NodeId};
 
-/// Failures of contacts without any response in between, which indicate an outage of this node. A contact fails twice
-/// before it leaves the table, so dead peers cause this only if 8 of them are asked in a row.
+/// Failures of contacts without any response in between, which indicate an outage of this node. A
+/// contact fails twice before it leaves the table, so dead peers cause this only if 8 of them are
+/// asked in a row.
 const OUTAGE_FAILURES: u32 = 16;
 
 impl<A: Address> Kademlia<A> {
-    /// Updates the routing table for the sender of a request. An unknown server enters it after it has answered a PING.
+    /// Updates the routing table for the sender of a request. An unknown server enters it after it
+    /// has answered a PING.
     pub(super) fn on_sender(&mut self, from: &Contact<A>, client_mode: bool) {
         if self.liveness.is_down(from, self.now.monotonic) {
-            // The peer has returned. An earlier PING would delay the next one, and then mark the peer as down again.
+            // The peer has returned. An earlier PING would delay the next one, and then mark the
+            // peer as down again.
             for handle in self.requests.to(from, PendingRequest::is_probe) {
                 self.end_request(handle, RequestEnd::Cancelled);
             }
@@ -36,8 +40,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A peer is in client mode or is about to stop: it leaves the table. If the table has another address for the id,
-    /// the contact stays: the sender may be a second node with a copied key, which [`closer`](Self::closer) notifies.
+    /// A peer is in client mode or is about to stop: it leaves the table. If the table has another
+    /// address for the id, the contact stays: the sender may be a second node with a copied key,
+    /// which [`closer`](Self::closer) notifies.
     fn on_client_request(&mut self, from: &Contact<A>) {
         self.requests.set_client_mode(from.id, true);
         if self.is_in_table(from) || self.table.get(from.id).is_none() {
@@ -46,8 +51,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Pings a peer that may enter the table or may be gone, unless a PING to it is in flight. Only PINGs to unknown
-    /// peers are limited, or unknown peers that delay their responses could keep dead contacts in the table.
+    /// Pings a peer that may enter the table or may be gone, unless a PING to it is in flight. Only
+    /// PINGs to unknown peers are limited, or unknown peers that delay their responses could keep
+    /// dead contacts in the table.
     pub(super) fn probe(&mut self, contact: Contact<A>) {
         let may_probe = if self.is_in_table(&contact) {
             !self.requests.is_probed(&contact)
@@ -62,7 +68,8 @@ impl<A: Address> Kademlia<A> {
     /// A peer has answered: it may enter the table, or its entry is refreshed.
     pub(super) fn add_contact(&mut self, contact: &Contact<A>, rtt: Option<Duration>) {
         self.liveness.mark_alive(contact, self.now.monotonic);
-        // Otherwise lookups would skip the closest nodes for minutes, and writes would succeed at the wrong holders.
+        // Otherwise lookups would skip the closest nodes for minutes, and writes would succeed at
+        // the wrong holders.
         if core::mem::take(&mut self.consecutive_failures) >= OUTAGE_FAILURES {
             self.liveness.clear_failed_contacts();
         }
@@ -92,8 +99,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A peer could not be reached. The second attempt follows at once, so that dead contacts do not wait for the next
-    /// lookup that passes.
+    /// A peer could not be reached. The second attempt follows at once, so that dead contacts do
+    /// not wait for the next lookup that passes.
     pub(super) fn peer_failed(&mut self, contact: &Contact<A>, referrers: Referrers) {
         let until = self.now.monotonic + self.config.tuning.failed_peer_timeout;
         self.liveness
@@ -106,8 +113,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A peer refused a request or sent an invalid response. Without a valid response for a refresh interval, it leaves
-    /// the table: it is of no use, and other peers should not learn of it. The next stale contact is pinged instead.
+    /// A peer refused a request or sent an invalid response. Without a valid response for a refresh
+    /// interval, it leaves the table: it is of no use, and other peers should not learn of it. The
+    /// next stale contact is pinged instead.
     pub(super) fn peer_refused(&mut self, id: NodeId) {
         let stale_before = self.stale_before();
         if self
@@ -140,8 +148,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Pings the best replacement for the bucket of an id, unless the bucket is full. It answered too long ago to be
-    /// added without a PING.
+    /// Pings the best replacement for the bucket of an id, unless the bucket is full. It answered
+    /// too long ago to be added without a PING.
     fn probe_replacement(&mut self, id: NodeId) {
         if let Some(candidate) = self.table.next_replacement(id).cloned() {
             self.probe(candidate);

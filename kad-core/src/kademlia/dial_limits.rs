@@ -1,13 +1,15 @@
 //! Limits for dialling contacts at addresses that other peers have named.
 //!
-//! A response can name made-up ids at the address of a victim, or at that of a node that is to be hidden. So the limits
-//! count for each *referrer*, the address group of a peer that named a contact: few of its contacts at one host are
-//! dialled at a time, and none for a while after several that did not answer there or had another id. Contacts that
-//! other peers name at the same host are dialled nevertheless.
+//! A response can name made-up ids at the address of a victim, or at that of a node that is to be
+//! hidden. So the limits count for each *referrer*, the address group of a peer that named a
+//! contact: few of its contacts at one host are dialled at a time, and none for a while after
+//! several that did not answer there or had another id. Contacts that other peers name at the same
+//! host are dialled nevertheless.
 //!
-//! In addition, few contacts of one address group are dialled at a time, whichever peers named them; further ones wait.
-//! Contacts of the routing table have proven their address and are not limited. If an address has several hosts, for
-//! example of both families, each counts. Addresses outside of global scope have no groups and no limits.
+//! In addition, few contacts of one address group are dialled at a time, whichever peers named
+//! them; further ones wait. Contacts of the routing table have proven their address and are not
+//! limited. If an address has several hosts, for example of both families, each counts. Addresses
+//! outside of global scope have no groups and no limits.
 
 use core::num::NonZeroU64;
 
@@ -16,14 +18,17 @@ use crate::lookup::Referrers;
 use crate::raw::AddressGroups;
 use crate::{Address, Contact};
 
-/// Contacts of one host that are dialled at a time for one referrer: people run a few nodes on one machine.
+/// Contacts of one host that are dialled at a time for one referrer: people run a few nodes on one
+/// machine.
 const MAX_DIALS_PER_HOST: usize = 4;
 /// Contacts of one address group (IPv4 /24, IPv6 /48) that are dialled at a time.
 const MAX_DIALS_PER_SUBNET: usize = 16;
-/// Failed contacts of one host, within [`Tuning::failed_peer_timeout`](crate::raw::Tuning::failed_peer_timeout), after which
-/// it is not dialled for one referrer.
+/// Failed contacts of one host, within
+/// [`Tuning::failed_peer_timeout`](crate::raw::Tuning::failed_peer_timeout), after which it is not
+/// dialled for one referrer.
 const MAX_FAILURES_PER_HOST: usize = 5;
-/// Failed contacts of one address group, within the same time, after which the group is not dialled for one referrer.
+/// Failed contacts of one address group, within the same time, after which the group is not dialled
+/// for one referrer.
 const MAX_FAILURES_PER_SUBNET: usize = 20;
 
 /// One of the groups of an address.
@@ -42,8 +47,8 @@ pub(super) enum Dial {
 }
 
 impl<A: Address> Kademlia<A> {
-    /// Whether a contact may be dialled: it has proven its address, or one of the peers that named it has not reached a
-    /// limit.
+    /// Whether a contact may be dialled: it has proven its address, or one of the peers that named
+    /// it has not reached a limit.
     pub(super) fn may_dial(&self, contact: &Contact<A>, referrers: Referrers) -> Dial {
         if self.is_in_table(contact) {
             return Dial::Now;
@@ -365,7 +370,8 @@ mod tests {
         assert_eq!(asked.len(), 20);
     }
 
-    /// Two lookups at once, of 20 nodes on one public host of which the first four that are asked answer after `late`.
+    /// Two lookups at once, of 20 nodes on one public host of which the first four that are asked
+    /// answer after `late`.
     fn two_lookups_find_all_of_one_host(late: Duration) {
         let there = |n: u16| contact(n.into(), (VICTIM, 2000 + n));
         let there: Vec<_> = (1..=20).map(there).collect();

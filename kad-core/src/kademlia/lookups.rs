@@ -9,17 +9,18 @@ use crate::maintenance::first_sparse_bucket;
 use crate::raw::{NetworkKind, Prefix};
 use crate::{Address, Contact, Key, holders};
 
-/// Contacts of the table that a lookup starts with for each result, and for each of k if there are fewer. If many nodes have just died, peers still name the
-/// same dead contacts, and the lookup must not run out of candidates.
+/// Contacts of the table that a lookup starts with for each result, and for each of k if there are
+/// fewer. If many nodes have just died, peers still name the same dead contacts, and the lookup
+/// must not run out of candidates.
 const SEEDS_PER_RESULT: usize = 2;
 
-/// Requests in flight on the way to the holders of a record that is being published. With two, and a hedge for each
-/// late one, a lookup takes half as many requests as with alpha and hardly more time (`publish` in
-/// `docs/simulation-results.md`).
+/// Requests in flight on the way to the holders of a record that is being published. With two, and
+/// a hedge for each late one, a lookup takes half as many requests as with alpha and hardly more
+/// time (`publish` in `docs/simulation-results.md`).
 const WRITE_PARALLELISM: usize = 2;
 
-/// Requests in flight on the way to the target when a bucket is refreshed or a record is republished. These lookups may
-/// take longer.
+/// Requests in flight on the way to the target when a bucket is refreshed or a record is
+/// republished. These lookups may take longer.
 pub(super) const MAINTENANCE_PARALLELISM: usize = 1;
 
 impl<A: Address> Kademlia<A> {
@@ -32,7 +33,8 @@ impl<A: Address> Kademlia<A> {
         self.lookup_with(target, config, Vec::new())
     }
 
-    /// A lookup of the first `results` holders of a key, with `parallelism` requests in flight on the way.
+    /// A lookup of the first `results` holders of a key, with `parallelism` requests in flight on
+    /// the way.
     pub(super) fn lookup(&mut self, target: Key, results: usize, parallelism: usize) -> Lookup<A> {
         self.lookup_with(target, self.lookup_config(results, parallelism), Vec::new())
     }
@@ -98,8 +100,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A lookup that starts from `seeds` and then from the closest contacts of the table. It counts as a refresh of the
-    /// target's bucket.
+    /// A lookup that starts from `seeds` and then from the closest contacts of the table. It counts
+    /// as a refresh of the target's bucket.
     pub(super) fn lookup_with(
         &mut self,
         target: Key,
@@ -114,7 +116,8 @@ impl<A: Address> Kademlia<A> {
             self.maintenance
                 .on_lookup(bucket, self.now.monotonic, sparse, closest_bucket);
         }
-        // Contacts that failed once are being pinged. If all have failed, this node was offline, and they may be alive.
+        // Contacts that failed once are being pinged. If all have failed, this node was offline,
+        // and they may be alive.
         let all_failed = self.table.contacts().all(|entry| entry.failures > 0);
         let count = config
             .results

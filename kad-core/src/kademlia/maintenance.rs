@@ -1,4 +1,5 @@
-//! Periodic work for the routing table: filling and refreshing buckets, and pinging idle contacts. Also the switch of modes.
+//! Periodic work for the routing table: filling and refreshing buckets, and pinging idle contacts.
+//! Also the switch of modes.
 
 use alloc::vec::Vec;
 
@@ -11,7 +12,8 @@ use crate::table::Entry;
 use crate::timers::Timer;
 use crate::{Address, Contact, Duration};
 
-/// A node of a small network pings contacts that were idle for this time when a client asks for contacts.
+/// A node of a small network pings contacts that were idle for this time when a client asks for
+/// contacts.
 const SMALL_NETWORK_IDLE_TIME: Duration = Duration::from_secs(60);
 
 impl<A: Address> Kademlia<A> {
@@ -30,7 +32,8 @@ impl<A: Address> Kademlia<A> {
         {
             self.fail_lost_operations();
             self.expire();
-            // Checked periodically instead of at every PONG, because the first few readings may come from wrong clocks.
+            // Checked periodically instead of at every PONG, because the first few readings may
+            // come from wrong clocks.
             self.check_clock();
         }
         if self.replication.poll_heartbeat(&mut self.rng, now) {
@@ -50,7 +53,8 @@ impl<A: Address> Kademlia<A> {
             .poll_refresh(&self.config, &mut self.rng, now, &self.table)
         {
             if self.samples.needs_sample(now, self.config.refresh_interval) {
-                // Lookups of the far half are always samples. In a busy node no bucket is due for a refresh.
+                // Lookups of the far half are always samples. In a busy node no bucket is due for a
+                // refresh.
                 self.maintenance.stale_buckets.insert(0);
             }
             self.retry_pings(PINGS_PER_ROUND);
@@ -68,15 +72,16 @@ impl<A: Address> Kademlia<A> {
             return;
         }
         if !client_mode {
-            // A lookup of this node's id announces it to its neighbourhood. Another one follows some seconds later,
-            // because a request that was sent in client mode may arrive last.
+            // A lookup of this node's id announces it to its neighbourhood. Another one follows
+            // some seconds later, because a request that was sent in client mode may arrive last.
             let lookup = self.own_lookup(MAINTENANCE_PARALLELISM, Vec::new());
             self.start_refresh(lookup);
             let now = self.now.monotonic;
             self.maintenance.restart(&self.config, &mut self.rng, now);
             self.repair_after(Duration::ZERO);
         } else if was_holder {
-            // The census sends the records to their new holders, and its requests say that this node is a client now.
+            // The census sends the records to their new holders, and its requests say that this
+            // node is a client now.
             self.replication.request_census();
             self.repair_urgently();
         }
@@ -87,9 +92,9 @@ impl<A: Address> Kademlia<A> {
         self.pause_after(query);
     }
 
-    /// Fills or refreshes the next bucket by a lookup of a random key. A lookup of this node's id refreshes all sparse
-    /// buckets at once, unless that is the whole table: then a random key does so as well, and is a sample of the
-    /// network size.
+    /// Fills or refreshes the next bucket by a lookup of a random key. A lookup of this node's id
+    /// refreshes all sparse buckets at once, unless that is the whole table: then a random key does
+    /// so as well, and is a sample of the network size.
     fn refresh_next(&mut self) {
         let k = self.config.k;
         if self.maintenance.poll_filled(&self.table, k) {
@@ -137,8 +142,8 @@ impl<A: Address> Kademlia<A> {
         self.set_maintenance_timer();
     }
 
-    /// Pings stale contacts again, longest idle first. Their last PING neither succeeded nor failed: this node could
-    /// not send it, or they refused it.
+    /// Pings stale contacts again, longest idle first. Their last PING neither succeeded nor
+    /// failed: this node could not send it, or they refused it.
     pub(super) fn retry_pings(&mut self, count: usize) {
         let stale_before = self.stale_before();
         let is_stale = |entry: &Entry<'_, A>| {
@@ -149,8 +154,8 @@ impl<A: Address> Kademlia<A> {
         self.probe_all(contacts_of(stale.into_iter().take(count)));
     }
 
-    /// Pings idle contacts when a client asks a node with at most k of them. Every response names all of them, so a
-    /// dead one would delay each client until the refresh interval is over.
+    /// Pings idle contacts when a client asks a node with at most k of them. Every response names
+    /// all of them, so a dead one would delay each client until the refresh interval is over.
     pub(super) fn verify_small_table(&mut self) {
         if self.table.len() <= self.config.k && !self.client_mode {
             let is_idle = |entry: &Entry<'_, A>| {
@@ -161,8 +166,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Notifies the application if the wall clock is wrong, or right again. Pings contacts to learn their clocks if too
-    /// few are known.
+    /// Notifies the application if the wall clock is wrong, or right again. Pings contacts to learn
+    /// their clocks if too few are known.
     fn check_clock(&mut self) {
         let count = self.clocks.take_pings();
         let is_unread = |entry: &Entry<'_, A>| {

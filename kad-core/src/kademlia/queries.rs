@@ -1,8 +1,9 @@
 //! Queries, from a command to its event.
 //!
-//! A query ends in [`Kademlia::finish`] when its task returns [`QueryAction::Finish`], usually because its lookup is
-//! done (`lookup.rs`), or after [`QUERY_TIMEOUT`]. Requests that write, offer, compare or fetch records restart that
-//! timeout when they are answered; FIND_NODE and FIND_VALUE do not. The application can also cancel a query.
+//! A query ends in [`Kademlia::finish`] when its task returns [`QueryAction::Finish`], usually
+//! because its lookup is done (`lookup.rs`), or after [`QUERY_TIMEOUT`]. Requests that write,
+//! offer, compare or fetch records restart that timeout when they are answered; FIND_NODE and
+//! FIND_VALUE do not. The application can also cancel a query.
 
 use alloc::vec::Vec;
 
@@ -31,8 +32,9 @@ use crate::{Address, Contact, Duration, Key, Kind, NodeId, QueryError, QueryId, 
 /// How long a query waits before it retries contacts that may not be dialled yet.
 const DIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A large value is requested from the faster of the two closest nodes. These are holders whatever the number of replicas,
-/// and differ from key to key, so all holders of a file but the slowest share the work.
+/// A large value is requested from the faster of the two closest nodes. These are holders whatever
+/// the number of replicas, and differ from key to key, so all holders of a file but the slowest
+/// share the work.
 const LARGE_READ_CHOICES: usize = 2;
 
 impl<A: Address> Kademlia<A> {
@@ -159,7 +161,8 @@ impl<A: Address> Kademlia<A> {
                 config.parallelism_near = 1;
                 config.choices = LARGE_READ_CHOICES;
             }
-            // A value from several holders at once wastes bandwidth, but one more request finds a fast holder.
+            // A value from several holders at once wastes bandwidth, but one more request finds a
+            // fast holder.
             _ => config.parallelism_near = self.config.alpha + 1,
         }
         let defence = SybilDefence::new(key, self.config.k, self.density().for_sybil_defence());
@@ -178,8 +181,9 @@ impl<A: Address> Kademlia<A> {
         self.advance(handle);
     }
 
-    /// Carries out the actions of a query until it waits or ends. A query has at most about 2 k requests in flight, and
-    /// each iteration sends one, starts a lookup, or stops, so the work of one call is bounded.
+    /// Carries out the actions of a query until it waits or ends. A query has at most about 2 k
+    /// requests in flight, and each iteration sends one, starts a lookup, or stops, so the work of
+    /// one call is bounded.
     pub(super) fn advance(&mut self, handle: Handle) {
         self.report_quorum(handle);
         while let Some(query) = self.queries.get_mut(handle) {
@@ -313,8 +317,8 @@ impl<A: Address> Kademlia<A> {
         self.advance(handle);
     }
 
-    /// Abandons the requests of a bulk transfer to peers that are much slower than the others. The next closest peers
-    /// replace them.
+    /// Abandons the requests of a bulk transfer to peers that are much slower than the others. The
+    /// next closest peers replace them.
     fn abandon_stragglers(&mut self, handle: Handle) {
         let now = self.now.monotonic;
         let Some(query) = self.queries.get_mut(handle) else {
@@ -335,8 +339,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Notifies the application once a quorum of peers holds its record. The query continues in the background, unless
-    /// too many queries are running.
+    /// Notifies the application once a quorum of peers holds its record. The query continues in the
+    /// background, unless too many queries are running.
     fn report_quorum(&mut self, handle: Handle) {
         let storing_nodes = self.count_storing_nodes();
         if let Some(query) = self.queries.get_mut(handle)

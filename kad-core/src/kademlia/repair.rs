@@ -1,9 +1,10 @@
-//! When a repair runs. It fetches the records that this node should hold (`replication/anti_entropy.rs`), and then
-//! sends the replicas that other nodes lack (`replication/census.rs`).
+//! When a repair runs. It fetches the records that this node should hold
+//! (`replication/anti_entropy.rs`), and then sends the replicas that other nodes lack
+//! (`replication/census.rs`).
 //!
-//! A repair starts when the node has joined and filled its buckets, once in each repair interval, and on request. In a
-//! small network of one's own machines it also starts when a node arrives or departs. A repair that was interrupted
-//! continues.
+//! A repair starts when the node has joined and filled its buckets, once in each repair interval,
+//! and on request. In a small network of one's own machines it also starts when a node arrives or
+//! departs. A repair that was interrupted continues.
 
 use alloc::vec::Vec;
 
@@ -14,23 +15,26 @@ use crate::raw::{Event, NetworkKind, Stats};
 use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner};
 use crate::{Address, Duration, holders};
 
-/// In an open network, each half of a repair ends after this time, and a fetch continues with other peers. Peers that
-/// send one useless record every few seconds could otherwise keep this node from the others.
+/// In an open network, each half of a repair ends after this time, and a fetch continues with other
+/// peers. Peers that send one useless record every few seconds could otherwise keep this node from
+/// the others.
 pub(super) const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The delay of a repair after a node has arrived, so that nodes which start together cause one repair.
+/// The delay of a repair after a node has arrived, so that nodes which start together cause one
+/// repair.
 const ARRIVAL_DELAY: Duration = Duration::from_secs(1);
 
-/// After a node has departed, its replicas are replaced within this part of the repair interval, 5 min by default. A
-/// restart takes less, and moves no records.
+/// After a node has departed, its replicas are replaced within this part of the repair interval, 5
+/// min by default. A restart takes less, and moves no records.
 const DEPARTURE_DIVISOR: u32 = 12;
 
-/// A repair that failed without progress is repeated after this part of the repair interval, 1 min by default.
+/// A repair that failed without progress is repeated after this part of the repair interval, 1 min
+/// by default.
 const RETRY_DIVISOR: u32 = 60;
 
 impl<A: Address> Kademlia<A> {
-    /// Starts a repair, now or after the running one. A node that is joining waits: until its buckets are filled, it
-    /// would fetch the records of the nodes that it does not know yet.
+    /// Starts a repair, now or after the running one. A node that is joining waits: until its
+    /// buckets are filled, it would fetch the records of the nodes that it does not know yet.
     pub(super) fn repair(&mut self) {
         self.replication.is_repair_requested =
             self.is_joining() || self.queries.values().any(Query::is_repair);
@@ -56,7 +60,8 @@ impl<A: Address> Kademlia<A> {
         self.start(None, Task::AntiEntropy(task), None);
     }
 
-    /// Starts a repair that the application waits for: buckets that are left are filled at full speed.
+    /// Starts a repair that the application waits for: buckets that are left are filled at full
+    /// speed.
     pub(super) fn repair_urgently(&mut self) {
         if self.is_joining() {
             self.maintenance.hurry(self.now.monotonic);
@@ -101,7 +106,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Whether any contact may hold records of this node. In a larger network, contacts change all the time.
+    /// Whether any contact may hold records of this node. In a larger network, contacts change all
+    /// the time.
     fn is_small_own_network(&self) -> bool {
         self.config.network_kind == NetworkKind::Own
             && self.table.len() < holders::reach(self.config.k)
@@ -180,7 +186,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Ends the queries that would store further records here, or that count this node as it was before.
+    /// Ends the queries that would store further records here, or that count this node as it was
+    /// before.
     pub(super) fn set_leaving(&mut self, is_leaving: bool) {
         if core::mem::replace(&mut self.is_leaving, is_leaving) == is_leaving {
             return;

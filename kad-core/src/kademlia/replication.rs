@@ -1,4 +1,5 @@
-//! Starts the queries that keep own records at their holders. `src/replication.rs` has the overview.
+//! Starts the queries that keep own records at their holders. `src/replication.rs` has the
+//! overview.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -25,16 +26,18 @@ const EXPIRE_BATCH: usize = 256;
 /// Due records read at once.
 const DUE_BATCH: usize = MAX_RECORDS;
 
-/// Bits that the target of the lookup of a region shares with the key, beyond those of the region: enough for a network
-/// that is sixteen times as large as estimated.
+/// Bits that the target of the lookup of a region shares with the key, beyond those of the region:
+/// enough for a network that is sixteen times as large as estimated.
 const EXTRA_PREFIX_BITS: u8 = 4;
 
-/// Records of a region are republished early if they are due within a quarter of the interval, or of the remaining
-/// lifetime of the record that is due. So records that were published one by one come together.
+/// Records of a region are republished early if they are due within a quarter of the interval, or
+/// of the remaining lifetime of the record that is due. So records that were published one by one
+/// come together.
 const EARLY_DIVISOR: u32 = 4;
 
 impl<A: Address> Kademlia<A> {
-    /// Removes records that have expired by this node's clock and by those of the contacts, once these are reliable.
+    /// Removes records that have expired by this node's clock and by those of the contacts, once
+    /// these are reliable.
     pub(super) fn expire(&mut self) {
         if let Some(now) = self.clocks.earliest(self.now, self.table.len()) {
             let limit = EXPIRE_BATCH;
@@ -42,8 +45,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Reads further due records, if there may be any and this node can republish them. Without progress, records that
-    /// are still due wait for the next scan, or they would be sent again at once.
+    /// Reads further due records, if there may be any and this node can republish them. Without
+    /// progress, records that are still due wait for the next scan, or they would be sent again at
+    /// once.
     pub(super) fn continue_scan(&mut self, has_progress: bool) {
         self.replication.more_due &= has_progress;
         if !self.replication.more_due
@@ -81,8 +85,8 @@ impl<A: Address> Kademlia<A> {
         MAX_REPUBLISHED_REGIONS.saturating_sub(running.count())
     }
 
-    /// Republishes the region of a due record, unless that is under way. The last of the [`MAX_REPUBLISHED_REGIONS`]
-    /// queries is reserved for records that expire soon.
+    /// Republishes the region of a due record, unless that is under way. The last of the
+    /// [`MAX_REPUBLISHED_REGIONS`] queries is reserved for records that expire soon.
     fn republish(&mut self, record: Pinned) {
         let key = record.key();
         let now = self.now.unix;
@@ -148,8 +152,8 @@ impl<A: Address> Kademlia<A> {
         self.continue_scan(done.records > 0 || !done.unplaced.is_empty());
     }
 
-    /// Reads an own record of which another node has published a newer version, to pin that one instead. Otherwise the
-    /// old version would return once the newer one has expired.
+    /// Reads an own record of which another node has published a newer version, to pin that one
+    /// instead. Otherwise the old version would return once the newer one has expired.
     fn refetch(&mut self, key: Key) {
         let read = Read::Quorum(self.config.read_quorum());
         let defence = SybilDefence::new(key, self.config.k, self.density().for_sybil_defence());
@@ -158,8 +162,8 @@ impl<A: Address> Kademlia<A> {
         self.start(None, Task::FindValue(task), Some(lookup));
     }
 
-    /// Replaces an own record by its newest version, which stays pinned. The store treats it as a record of others,
-    /// because the application may reject these.
+    /// Replaces an own record by its newest version, which stays pinned. The store treats it as a
+    /// record of others, because the application may reject these.
     pub(super) fn on_refetched(&mut self, newest: Option<&Record>) {
         if let Some(newest) = newest {
             let entries = vec![StoreEntry::from(newest.clone())];
@@ -192,8 +196,9 @@ impl<A: Address> Kademlia<A> {
         )
     }
 
-    /// The region of a key, and a random target in it that an attacker cannot predict. The target is near the key: if
-    /// the region has more nodes than expected, its lookup finds those around the key.
+    /// The region of a key, and a random target in it that an attacker cannot predict. The target
+    /// is near the key: if the region has more nodes than expected, its lookup finds those around
+    /// the key.
     fn region_and_target(&mut self, key: Key) -> (Prefix, Key) {
         let region = self.region_of(key);
         let near = Prefix::new(
@@ -216,8 +221,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Sends the newest version that a read has found to the holders of older ones. It is skipped if too many queries
-    /// are running, so that fast reads do not accumulate repairs at slow holders; the next read makes up for it.
+    /// Sends the newest version that a read has found to the holders of older ones. It is skipped
+    /// if too many queries are running, so that fast reads do not accumulate repairs at slow
+    /// holders; the next read makes up for it.
     pub(super) fn read_repair(&mut self, read: &FindValueTask<A>) {
         if self.queries.len() < self.config.max_queries.saturating_mul(2)
             && let Some((record, stale)) = read.repair()

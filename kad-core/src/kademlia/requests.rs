@@ -28,14 +28,16 @@ fn value_bytes<A>(response: &Response<A>) -> usize {
 }
 
 impl<A: Address> Kademlia<A> {
-    /// Sends a request and sets its timer. Without a query, it is a PING that checks whether a peer is alive.
+    /// Sends a request and sets its timer. Without a query, it is a PING that checks whether a peer
+    /// is alive.
     pub(super) fn send(&mut self, contact: Contact<A>, request: Request, query: Option<Handle>) {
         let now = self.now.monotonic;
         let kind = RequestKind::of(&request);
         let known = self.table.get(contact.id);
         let config = &self.config.tuning.timeouts;
         let mut deadlines = self.timeouts.deadlines(config, kind, known.as_ref(), now);
-        // A short timeout saves time only if lookups use the contact or wait for it, and costs a busy peer its entry.
+        // A short timeout saves time only if lookups use the contact or wait for it, and costs a
+        // busy peer its entry.
         let is_in_use = || match known.as_ref().filter(|entry| *entry.contact == contact) {
             Some(entry) => entry.failures == 0,
             None => self
@@ -90,7 +92,8 @@ impl<A: Address> Kademlia<A> {
         self.out.push(Output::Request { id, to, request });
     }
 
-    /// The transport has proven the address of a peer, which replaces the one that other peers have named.
+    /// The transport has proven the address of a peer, which replaces the one that other peers have
+    /// named.
     pub(super) fn on_address_verified(&mut self, handle: Handle, address: A) {
         if let Some(request) = self.requests.get_mut(handle) {
             request.contact.address = address;
@@ -300,8 +303,8 @@ impl<A: Address> Kademlia<A> {
             self.advance(handle);
         }
         if end == RequestEnd::TimedOut && request.is_probe() {
-            // The peer will hardly answer the requests of queries either. The second PING, which decides whether it stays
-            // in the table, continues.
+            // The peer will hardly answer the requests of queries either. The second PING, which
+            // decides whether it stays in the table, continues.
             for handle in self
                 .requests
                 .to(&request.contact, |other| !other.is_probe())

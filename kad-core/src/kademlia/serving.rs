@@ -1,4 +1,5 @@
-//! Responses to the requests of peers. `admission.rs` decides which requests and records are refused.
+//! Responses to the requests of peers. `admission.rs` decides which requests and records are
+//! refused.
 
 use alloc::vec::Vec;
 
@@ -12,7 +13,8 @@ use crate::table::Entry;
 use crate::task::record_query;
 use crate::{Address, Contact, Duration, Key, Kind};
 
-/// Contacts that are looked up beyond those of a response, to replace the requester and failed ones.
+/// Contacts that are looked up beyond those of a response, to replace the requester and failed
+/// ones.
 const SPARE_CONTACTS: usize = 5;
 
 impl<A: Address> Kademlia<A> {
@@ -128,8 +130,8 @@ impl<A: Address> Kademlia<A> {
                 found.truncate(MAX_RECORDS);
                 let is_record = |found: &&Found| matches!(found, Found::Record(_));
                 self.stats.records_sent += found.iter().filter(is_record).count() as u64;
-                // An immutable value is verified by its key, so the peer needs no closer nodes. Other records are read
-                // from several holders.
+                // An immutable value is verified by its key, so the peer needs no closer nodes.
+                // Other records are read from several holders.
                 let closer = match (query.kind, found.first()) {
                     (Kind::Immutable, Some(Found::Record(_))) => Vec::new(),
                     _ => self.closer(query.key, from),
@@ -158,11 +160,12 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The closest contacts for a response, without the requester: k and a quarter more, because after many failures
-    /// all peers name the same dead contacts. The fastest from here come first, which is a hint for requesters nearby.
+    /// The closest contacts for a response, without the requester: k and a quarter more, because
+    /// after many failures all peers name the same dead contacts. The fastest from here come first,
+    /// which is a hint for requesters nearby.
     ///
-    /// A node that looks up its own id learns of another node with its key: the contact with this id at another
-    /// address.
+    /// A node that looks up its own id learns of another node with its key: the contact with this
+    /// id at another address.
     pub(super) fn closer(&mut self, target: Key, requester: &Contact<A>) -> Vec<Contact<A>> {
         let count = (self.config.k + self.config.k / 4).min(MAX_CLOSER);
         let is_new = |contact: &Contact<A>| {
@@ -174,8 +177,8 @@ impl<A: Address> Kademlia<A> {
             .table
             .closest(target, count + SPARE_CONTACTS, &mut self.scratch);
         let mut closest = closest.filter(is_useful).take(count);
-        // Sorted on the stack, so that a response takes one allocation. The sort is stable: contacts without a
-        // round-trip time stay in the order of distance.
+        // Sorted on the stack, so that a response takes one allocation. The sort is stable:
+        // contacts without a round-trip time stay in the order of distance.
         let mut closest: [Option<Entry<'_, A>>; MAX_CLOSER] =
             core::array::from_fn(|_| closest.next());
         let rtt = |entry: &Option<Entry<'_, A>>| entry.as_ref()?.rtt;

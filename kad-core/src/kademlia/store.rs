@@ -102,8 +102,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Fails the operations that the store has not answered within [`QUERY_TIMEOUT`]. A lost reply must neither stop
-    /// republishing nor use up [`Tuning::max_pending_requests`](crate::raw::Tuning).
+    /// Fails the operations that the store has not answered within [`QUERY_TIMEOUT`]. A lost reply
+    /// must neither stop republishing nor use up
+    /// [`Tuning::max_pending_requests`](crate::raw::Tuning).
     pub(super) fn fail_lost_operations(&mut self) {
         let is_lost = |op: &PendingStoreOp<A>| op.started + QUERY_TIMEOUT <= self.now.monotonic;
         let lost: Vec<Handle> = self

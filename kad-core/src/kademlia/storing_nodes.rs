@@ -1,4 +1,5 @@
-//! Keeps the list of storing nodes (`src/storing_nodes.rs`) up to date. It stays empty in an open network.
+//! Keeps the list of storing nodes (`src/storing_nodes.rs`) up to date. It stays empty in an open
+//! network.
 
 use alloc::vec::Vec;
 
@@ -8,12 +9,13 @@ use crate::raw::{Event, NetworkKind, Rejection, Response, StoringNode};
 use crate::storing_nodes::StoringNodes;
 use crate::{Address, Contact, Duration, NodeId, Verdict};
 
-/// Writes still ask a storing node for this time after its last response, although it has missed its PINGs: a busy
-/// machine misses two of them within a second.
+/// Writes still ask a storing node for this time after its last response, although it has missed
+/// its PINGs: a busy machine misses two of them within a second.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 impl<A: Address> Kademlia<A> {
-    /// Starts with the [`storing_nodes`](Self::storing_nodes) of the last run. Has no effect in an open network.
+    /// Starts with the [`storing_nodes`](Self::storing_nodes) of the last run. Has no effect in an
+    /// open network.
     #[must_use]
     pub fn with_storing_nodes(mut self, nodes: Vec<StoringNode<A>>) -> Self {
         if self.config.network_kind == NetworkKind::Own {
@@ -24,23 +26,23 @@ impl<A: Address> Kademlia<A> {
         self
     }
 
-    /// Sets whether several nodes may have one address, as behind NATs. A storing node then still counts after another
-    /// node has answered at its address. Default false.
+    /// Sets whether several nodes may have one address, as behind NATs. A storing node then still
+    /// counts after another node has answered at its address. Default false.
     #[must_use]
     pub const fn with_shared_addresses(mut self, are_shared: bool) -> Self {
         self.storing_nodes.share_addresses = are_shared;
         self
     }
 
-    /// The other machines that count as storing nodes, whether they answer or not; empty in an open network. Save them
-    /// after each [`Event::StoringNodesChanged`], and from time to time.
+    /// The other machines that count as storing nodes, whether they answer or not; empty in an open
+    /// network. Save them after each [`Event::StoringNodesChanged`], and from time to time.
     #[must_use]
     pub fn storing_nodes(&self) -> &[StoringNode<A>] {
         self.storing_nodes.all()
     }
 
-    /// The [`storing_nodes`](Self::storing_nodes) that do not answer now. Empty while k storing nodes answer, because
-    /// no record then lacks a replica for want of a node.
+    /// The [`storing_nodes`](Self::storing_nodes) that do not answer now. Empty while k storing
+    /// nodes answer, because no record then lacks a replica for want of a node.
     pub fn unreachable_nodes(&self) -> impl Iterator<Item = &StoringNode<A>> {
         let answering = self.count_answering() + usize::from(self.holder_id().is_some());
         let matters = answering < self.config.k.min(self.count_storing_nodes());
@@ -58,8 +60,9 @@ impl<A: Address> Kademlia<A> {
             .count()
     }
 
-    /// The number of storing nodes, this one included. A node that stores nothing is not notified when a machine
-    /// leaves, and a new client has met no machine that is down, so both rely on the report of a peer that answers.
+    /// The number of storing nodes, this one included. A node that stores nothing is not notified
+    /// when a machine leaves, and a new client has met no machine that is down, so both rely on the
+    /// report of a peer that answers.
     pub(super) fn count_storing_nodes(&self) -> usize {
         let relies_on_peers = self.client_mode || !self.config.stores;
         match self.storing_nodes.reported() {
@@ -104,8 +107,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A peer has left, or says that another node is gone. This node may not have noticed that yet, so the other node
-    /// is forgotten in any case. If it is alive, it counts again after the repair that follows.
+    /// A peer has left, or says that another node is gone. This node may not have noticed that yet,
+    /// so the other node is forgotten in any case. If it is alive, it counts again after the repair
+    /// that follows.
     pub(super) fn on_forget_request(&mut self, from: NodeId, id: NodeId) {
         if id != from && self.is_answering(id) {
             self.repair_after_arrival();
@@ -130,8 +134,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Forgets storing nodes after a week, and pings them all while there are fewer than k. A machine that was only cut
-    /// off does not announce its return, and a first node that was set up again knows no other.
+    /// Forgets storing nodes after a week, and pings them all while there are fewer than k. A
+    /// machine that was only cut off does not announce its return, and a first node that was set up
+    /// again knows no other.
     pub(super) fn check_storing_nodes(&mut self) {
         if self.storing_nodes.expire(self.now.unix) {
             self.emit(Event::StoringNodesChanged);
@@ -142,7 +147,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The storing nodes that have failed within the [`GRACE_PERIOD`] and that no other node can replace.
+    /// The storing nodes that have failed within the [`GRACE_PERIOD`] and that no other node can
+    /// replace.
     pub(super) fn late_storing_nodes(&self) -> Vec<Seed<A>> {
         let is_late = |node: &&StoringNode<A>| {
             self.now.unix < node.last_seen + GRACE_PERIOD

@@ -1,8 +1,9 @@
-//! Late responses: the query asks another peer as well, then continues without the response, and finally the peer
-//! counts as failed.
+//! Late responses: the query asks another peer as well, then continues without the response, and
+//! finally the peer counts as failed.
 //!
-//! A request that is queued for the uplink of this node has no deadline until it was sent: the delay says nothing about
-//! its peer. A write never continues without a peer that no other can replace.
+//! A request that is queued for the uplink of this node has no deadline until it was sent: the
+//! delay says nothing about its peer. A write never continues without a peer that no other can
+//! replace.
 //!
 //! ```text
 //!   sent ──► hedged ──────────────────► abandoned ─────────► timed out: the peer is down
@@ -17,8 +18,8 @@ use crate::slab::Handle;
 use crate::timers::Timer;
 use crate::{Address, Contact, Duration};
 
-/// How long the uplink counts as busy after a large request was queued or got through, or bytes of a response
-/// have arrived.
+/// How long the uplink counts as busy after a large request was queued or got through, or bytes of
+/// a response have arrived.
 const UPLINK_BUSY_TIME: Duration = Duration::from_secs(2);
 
 /// The shortest extension of a deadline while most peers of a query are late.
@@ -35,7 +36,8 @@ impl<A: Address> Kademlia<A> {
         self.timers.set(Timer::Request(handle), deadline);
     }
 
-    /// Bytes of a request or of its response got through (`sent`), or the request is queued for the uplink.
+    /// Bytes of a request or of its response got through (`sent`), or the request is queued for the
+    /// uplink.
     pub(super) fn on_progress(&mut self, handle: Handle, sent: bool) {
         let now = self.now.monotonic;
         let Some(request) = self.requests.get_mut(handle) else {
@@ -49,7 +51,8 @@ impl<A: Address> Kademlia<A> {
             request.sent = now;
             self.uplink_progress = now;
         } else if now.since(request.sent) >= request.progress_limit() {
-            // A response of the largest size takes a while; one that never ends must not take longer.
+            // A response of the largest size takes a while; one that never ends must not take
+            // longer.
             return;
         }
         request.last_progress = now;
@@ -169,8 +172,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Whether the request is for a large value, its peer has sent records in the later half of the wait or is stalled by
-    /// other downloads, and the wait is not unusually long. Another peer would then only send the value a second time.
+    /// Whether the request is for a large value, its peer has sent records in the later half of the
+    /// wait or is stalled by other downloads, and the wait is not unusually long. Another peer
+    /// would then only send the value a second time.
     fn is_arriving(&self, request: &PendingRequest<A>) -> bool {
         let now = self.now.monotonic;
         let waited = now.since(request.sent);
@@ -180,16 +184,17 @@ impl<A: Address> Kademlia<A> {
             && !self.timeouts.is_large_read_slow(waited)
     }
 
-    /// Whether most peers of the request's query are late, so that the connection or the processor of this node is the
-    /// likely cause. That explains a delay of up to half a second by default.
+    /// Whether most peers of the request's query are late, so that the connection or the processor
+    /// of this node is the likely cause. That explains a delay of up to half a second by default.
     fn is_delay_local(&self, request: &PendingRequest<A>) -> bool {
         let query = request.query.and_then(|query| self.queries.get(query));
         self.now.monotonic.since(request.sent) < self.config.tuning.timeouts.store_floor / 8
             && query.is_some_and(|query| !query.is_mostly_answered())
     }
 
-    /// Whether a node that has yet to learn how long responses take waits for this unknown peer alone. Then neither its
-    /// uplink nor its processor causes the delay, and a PING decides sooner than the deadline for unknown peers.
+    /// Whether a node that has yet to learn how long responses take waits for this unknown peer
+    /// alone. Then neither its uplink nor its processor causes the delay, and a PING decides sooner
+    /// than the deadline for unknown peers.
     fn is_only_peer_asked(&self, contact: &Contact<A>) -> bool {
         self.timeouts.is_warming_up()
             && self.table.get(contact.id).is_none()
@@ -211,8 +216,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A contact has not answered a PING in time, or another request for much longer. Until it answers or counts as
-    /// down, queries do not wait for it.
+    /// A contact has not answered a PING in time, or another request for much longer. Until it
+    /// answers or counts as down, queries do not wait for it.
     fn mark_unresponsive(&mut self, contact: &Contact<A>) {
         if !self.liveness.is_down(contact, self.now.monotonic) {
             let until = self.now.monotonic + self.config.tuning.timeouts.initial;
@@ -225,8 +230,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Whether a query may continue without a response: its lookup can ask another peer, and the delay is likely the
-    /// peer's.
+    /// Whether a query may continue without a response: its lookup can ask another peer, and the
+    /// delay is likely the peer's.
     fn may_abandon(&self, handle: Handle) -> bool {
         self.requests.get(handle).is_some_and(|request| {
             let query = request.query.and_then(|query| self.queries.get(query));
@@ -244,7 +249,8 @@ impl<A: Address> Kademlia<A> {
         })
     }
 
-    /// Lets a query continue without a response. One that still comes is used; if none comes, the peer has failed.
+    /// Lets a query continue without a response. One that still comes is used; if none comes, the
+    /// peer has failed.
     pub(super) fn abandon(&mut self, handle: Handle) {
         let Some(query_handle) = self.requests.get(handle).and_then(|request| request.query) else {
             return;
@@ -254,8 +260,9 @@ impl<A: Address> Kademlia<A> {
         }
         self.requests[handle].state = RequestState::Abandoned;
         self.set_request_timer(handle);
-        // A lookup of the k closest waits for this peer until it counts as down: a PING decides that in half a second
-        // instead of two. Background work has the time, and a PING would add to the load of a peer that is merely busy.
+        // A lookup of the k closest waits for this peer until it counts as down: a PING decides
+        // that in half a second instead of two. Background work has the time, and a PING would add
+        // to the load of a peer that is merely busy.
         let contact = self.requests[handle].contact.clone();
         let id = contact.id;
         if self
@@ -274,8 +281,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The query of a request has ended. The request is cancelled unless it is late: its outcome shows whether the peer
-    /// is down, or every query that ends early would ask the same dead peers again.
+    /// The query of a request has ended. The request is cancelled unless it is late: its outcome
+    /// shows whether the peer is down, or every query that ends early would ask the same dead peers
+    /// again.
     pub(super) fn release_request(&mut self, handle: Handle) {
         let is_late = |request: &PendingRequest<A>| request.state == RequestState::Hedged;
         if self.requests.get(handle).is_some_and(is_late) && self.requests.may_abandon_more() {

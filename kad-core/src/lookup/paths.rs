@@ -1,13 +1,14 @@
 //! Further disjoint paths for a lookup whose result is implausible (S/Kademlia, section 4.2).
 //!
-//! Malicious nodes that return only each other lead a lookup into a network of their own, which is sparser than the
-//! real one: if one node in five is malicious, their k closest nodes reach five times as far. So if the results of a
-//! lookup are too sparse, it starts another path, from contacts of the table that were not asked yet, which uses only
-//! what the peers on that path return. A result that is n times too sparse is accepted once n consecutive paths have
-//! found no closer node: then many nodes are dead, or the network has shrunk.
+//! Malicious nodes that return only each other lead a lookup into a network of their own, which is
+//! sparser than the real one: if one node in five is malicious, their k closest nodes reach five
+//! times as far. So if the results of a lookup are too sparse, it starts another path, from
+//! contacts of the table that were not asked yet, which uses only what the peers on that path
+//! return. A result that is n times too sparse is accepted once n consecutive paths have found no
+//! closer node: then many nodes are dead, or the network has shrunk.
 //!
-//! A lookup with a plausible result costs nothing more. This does not detect malicious nodes that are as dense near the
-//! target as the honest ones: `density/sybil_defence.rs` does.
+//! A lookup with a plausible result costs nothing more. This does not detect malicious nodes that
+//! are as dense near the target as the honest ones: `density/sybil_defence.rs` does.
 
 use alloc::vec::Vec;
 
@@ -44,8 +45,8 @@ impl<A: Address> Lookup<A> {
         self
     }
 
-    /// Opens another path if all have ended with an implausible result and a contact is left to start from. Returns
-    /// whether it did.
+    /// Opens another path if all have ended with an implausible result and a contact is left to
+    /// start from. Returns whether it did.
     pub(super) fn try_open_path(&mut self) -> bool {
         let max_paths = self.config.max_paths.min(MAX_PATHS);
         if self.paths.len() >= max_paths {
@@ -63,8 +64,8 @@ impl<A: Address> Lookup<A> {
 
     /// How many times as far as expected the results reach; 0 if chance explains the distance.
     ///
-    /// Dead nodes leave gaps, so they count as if they had answered, up to half of k. More would let malicious nodes
-    /// fill the gaps with made-up ids.
+    /// Dead nodes leave gaps, so they count as if they had answered, up to half of k. More would
+    /// let malicious nodes fill the gaps with made-up ids.
     fn sparsity(&self) -> usize {
         let dead = self
             .shortlist
@@ -75,15 +76,16 @@ impl<A: Address> Lookup<A> {
         let first = |distance: Distance| u128::from(distance.to_limbs()[0]);
         let expected = first(self.config.plausible_radius) * counted as u128;
         let end = self.check.end.map_or(0, first) * results as u128;
-        // Among honest nodes one lookup in 400 reaches this far: fewer than 20 nodes where 35 are expected.
+        // Among honest nodes one lookup in 400 reaches this far: fewer than 20 nodes where 35 are
+        // expected.
         if expected == 0 || 4 * end <= 7 * expected {
             return 0;
         }
         usize::try_from(end.div_ceil(expected)).unwrap_or(usize::MAX)
     }
 
-    /// Starts a new path with its share of the contacts that were not asked yet, from near to far. `paths` is the
-    /// number of paths that may still be opened.
+    /// Starts a new path with its share of the contacts that were not asked yet, from near to far.
+    /// `paths` is the number of paths that may still be opened.
     fn start_path(&mut self, paths: usize) -> bool {
         // Contacts that malicious nodes returned must not fill the shortlist.
         self.shortlist.trim(2 * self.config.results);

@@ -6,8 +6,8 @@ use super::Referrers;
 use crate::raw::NetworkKind;
 use crate::{Address, Contact, Distance, Key, NodeId, holders};
 
-/// Addresses tried for one id: peers may return a wrong or an old address, and three of them rarely all do. More would
-/// let malicious peers direct a lookup at as many addresses as they can make up.
+/// Addresses tried for one id: peers may return a wrong or an old address, and three of them rarely
+/// all do. More would let malicious peers direct a lookup at as many addresses as they can make up.
 pub(super) const MAX_ADDRESSES: usize = 3;
 
 /// The state of a candidate.
@@ -22,7 +22,8 @@ pub(super) enum State {
     /// The lookup continues without the response, which still counts if it comes.
     Abandoned,
     Answered,
-    /// It has not taken the record, and the next candidate replaces it. It keeps its position in the order.
+    /// It has not taken the record, and the next candidate replaces it. It keeps its position in
+    /// the order.
     Refused,
     Failed,
 }
@@ -38,7 +39,8 @@ impl State {
 pub(super) struct Candidate<A> {
     /// From the target; the id is `target XOR distance`.
     pub(super) distance: Distance,
-    /// In the order in which peers returned them. Failed ones stay, so that they are not tried again.
+    /// In the order in which peers returned them. Failed ones stay, so that they are not tried
+    /// again.
     addresses: [Option<(A, Referrers)>; MAX_ADDRESSES],
     /// The index of the address in use.
     in_use: u8,
@@ -57,7 +59,8 @@ pub(super) struct Hint {
 }
 
 impl<A: PartialEq> Candidate<A> {
-    /// Whether it was not asked at any address. Others are never dropped, or a peer could have them asked again.
+    /// Whether it was not asked at any address. Others are never dropped, or a peer could have them
+    /// asked again.
     fn is_untried(&self) -> bool {
         self.state == State::New && self.in_use == 0
     }
@@ -68,7 +71,8 @@ impl<A: PartialEq> Candidate<A> {
         self.address().is_some()
     }
 
-    /// Adds an address after the known ones, up to [`MAX_ADDRESSES`]. Each address group of peers may add one.
+    /// Adds an address after the known ones, up to [`MAX_ADDRESSES`]. Each address group of peers
+    /// may add one.
     fn add_address(&mut self, address: A, referrers: Referrers) {
         let has_referrer = |others: &Referrers| {
             referrers
@@ -100,8 +104,9 @@ impl<A: PartialEq> Candidate<A> {
 
     /// The address whose group gives it its turn in the order of holders.
     ///
-    /// A failed candidate takes no turn, or made-up ids at the address of an honest node would move that node to the end.
-    /// Neither does a candidate with a further address to try, or a peer could hide an honest node among its own ids.
+    /// A failed candidate takes no turn, or made-up ids at the address of an honest node would move
+    /// that node to the end. Neither does a candidate with a further address to try, or a peer
+    /// could hide an honest node among its own ids.
     fn ranked_address(&self) -> Option<&A> {
         let is_proven = matches!(self.state, State::Answered | State::Refused);
         let has_other = matches!(
@@ -199,7 +204,8 @@ impl<A: Address> Shortlist<A> {
         Some(Contact { id, address })
     }
 
-    /// Removes the address in use of a candidate, which was not tried, so that other peers can return it.
+    /// Removes the address in use of a candidate, which was not tried, so that other peers can
+    /// return it.
     pub(super) fn remove_address(&mut self, id: NodeId) {
         let Ok(index) = self.search(id) else { return };
         let candidate = &mut self.candidates[index];

@@ -1,4 +1,5 @@
-//! One test for each rule of the lookup, and lookups in networks with complete tables or malicious nodes.
+//! One test for each rule of the lookup, and lookups in networks with complete tables or malicious
+//! nodes.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -279,7 +280,8 @@ fn with_path_check(max_paths: usize) -> Lookup<u32> {
     Lookup::new(LOCAL, TARGET, config, (1000..1010).map(far).map(Seed::from))
 }
 
-/// Runs the lookup to its end, with malicious nodes that name only four of their own. Returns the peers asked.
+/// Runs the lookup to its end, with malicious nodes that name only four of their own. Returns the
+/// peers asked.
 fn run_among_liars(lookup: &mut Lookup<u32>, honest: impl Fn(u64) -> bool) -> Vec<u64> {
     let mut all = Vec::new();
     loop {
@@ -461,7 +463,8 @@ impl World {
         lies
     }
 
-    /// Runs the lookup to its end, answering in any order. The bound on requests depends only on the shortlist.
+    /// Runs the lookup to its end, answering in any order. The bound on requests depends only on
+    /// the shortlist.
     fn run(&self) -> Result<Vec<NodeId>, TestCaseError> {
         let mut config = LookupConfig::new(self.k, 3);
         // In most networks the result is implausible, in some far too sparse.

@@ -17,7 +17,8 @@ use crate::{Address as _, Contact, Duration, Instant, Key, Now, Parameters, Quer
 /// Nodes that store an announcement or an item (K of BEP 5).
 const REPLICAS: usize = 8;
 
-/// Results of a lookup: twice the replicas, so that there are nodes to write to if the closest are full or lie.
+/// Results of a lookup: twice the replicas, so that there are nodes to write to if the closest are
+/// full or lie.
 const LOOKUP_RESULTS: u16 = 16;
 
 /// Operations at once. Further ones finish without answers.
@@ -39,7 +40,8 @@ const RETRANSMIT_DELAY: Duration = Duration::from_millis(1500);
 /// Contacts with which a bootstrap is complete, so that a lookup does not depend on a single node.
 const BOOTSTRAP_CONTACTS: usize = 4;
 
-/// Nodes returned by one responder that a bootstrap tries, so that no single node chooses the contacts.
+/// Nodes returned by one responder that a bootstrap tries, so that no single node chooses the
+/// contacts.
 const CONTACTS_PER_RESPONDER: usize = 2;
 
 /// Interval of PINGs to idle contacts. No other node depends on the table of a client.
@@ -92,7 +94,8 @@ pub struct Client {
     outbox: Outbox<SocketAddr>,
     scope: Scope,
     secret: [u8; 32],
-    /// The id in queries, which changes with the external address. That of the state machine only shapes its table.
+    /// The id in queries, which changes with the external address. That of the state machine only
+    /// shapes its table.
     id: Id,
     operations: BTreeMap<OperationId, Operation>,
     transactions: BTreeMap<TransactionId, Transaction>,
@@ -134,9 +137,9 @@ enum Timer {
 }
 
 impl Client {
-    /// A client without contacts. It sends only to addresses in `scope`: [`Scope::Global`] for the public DHT, as
-    /// hosting providers treat packets to private addresses as port scans. `secret` must be random, as it makes
-    /// responses hard to forge.
+    /// A client without contacts. It sends only to addresses in `scope`: [`Scope::Global`] for the
+    /// public DHT, as hosting providers treat packets to private addresses as port scans. `secret`
+    /// must be random, as it makes responses hard to forge.
     #[must_use]
     pub fn new(scope: Scope, secret: [u8; 32], now: Now) -> Self {
         let mut config = Config::for_network(&Parameters {
@@ -173,8 +176,8 @@ impl Client {
         alive.map(|entry| entry.contact.address)
     }
 
-    /// Gets first contacts from the nodes at these addresses, of which 32 are used. Ends when there are four
-    /// [`contacts`](Self::contacts), or when nothing is left to wait for.
+    /// Gets first contacts from the nodes at these addresses, of which 32 are used. Ends when there
+    /// are four [`contacts`](Self::contacts), or when nothing is left to wait for.
     pub fn bootstrap(&mut self, now: Now, addresses: &[SocketAddr]) -> OperationId {
         let query = Query::FindNode(Id::of_key(self.core.local_id().to_key()));
         let operation = Operation {
@@ -196,9 +199,9 @@ impl Client {
         self.start(now, Operation::default(), [(node, query)])
     }
 
-    /// Announces this host as a peer, to the closest nodes among the `answers` of [`get_peers`](Self::get_peers) in the
-    /// last five minutes. Without a `port`, they take the one that they see, which suits NATs. Nodes drop an
-    /// announcement after about half an hour.
+    /// Announces this host as a peer, to the closest nodes among the `answers` of
+    /// [`get_peers`](Self::get_peers) in the last five minutes. Without a `port`, they take the one
+    /// that they see, which suits NATs. Nodes drop an announcement after about half an hour.
     pub fn announce(
         &mut self,
         now: Now,
@@ -214,14 +217,15 @@ impl Client {
         self.start(now, Operation::default(), queries)
     }
 
-    /// Looks up an item. `salt` is that of a signed item, and empty otherwise. Nodes may have different versions; the
-    /// one with the greatest [`Item::seq`] is the newest.
+    /// Looks up an item. `salt` is that of a signed item, and empty otherwise. Nodes may have
+    /// different versions; the one with the greatest [`Item::seq`] is the newest.
     pub fn get(&mut self, now: Now, target: Id, salt: &[u8]) -> OperationId {
         let salt = salt.to_vec();
         self.look_up(now, Query::Get { target, salt })
     }
 
-    /// Stores an item at the closest nodes among the `answers` of [`get`](Self::get) in the last five minutes.
+    /// Stores an item at the closest nodes among the `answers` of [`get`](Self::get) in the last
+    /// five minutes.
     pub fn put(&mut self, now: Now, item: &Item, answers: &[Answer]) -> OperationId {
         let queries = writes(answers, |token| Query::Put {
             item: item.clone(),
@@ -230,8 +234,8 @@ impl Client {
         self.start(now, Operation::default(), queries)
     }
 
-    /// Handles a received datagram. Anything but the response to a pending query, from the address that was asked, is
-    /// ignored.
+    /// Handles a received datagram. Anything but the response to a pending query, from the address
+    /// that was asked, is ignored.
     pub fn handle_datagram(&mut self, now: Now, from: SocketAddr, datagram: &[u8]) {
         let Some(response) = Response::decode(datagram, from) else {
             return;
@@ -356,8 +360,8 @@ impl Client {
         }
     }
 
-    /// Sends a request of the state machine. In the lookup of an operation, FIND_NODE becomes the operation's query,
-    /// whose response has nodes too.
+    /// Sends a request of the state machine. In the lookup of an operation, FIND_NODE becomes the
+    /// operation's query, whose response has nodes too.
     fn on_request(&mut self, now: Now, id: RequestId, to: Contact<SocketAddr>, request: &Request) {
         let (query, operation) = match *request {
             Request::Ping => (Some(Query::Ping), None),
@@ -493,8 +497,8 @@ impl Client {
 }
 
 impl Answer {
-    /// The external address of this client: its host as more than half of the answers report it, with one of the
-    /// reported ports.
+    /// The external address of this client: its host as more than half of the answers report it,
+    /// with one of the reported ports.
     #[must_use]
     pub fn observed_by_most(answers: &[Self]) -> Option<SocketAddr> {
         let votes = || answers.iter().filter_map(|answer| answer.observed);
@@ -568,8 +572,8 @@ impl Transaction {
     }
 }
 
-/// The queries that write to the closest nodes that gave a token; a full node gives none. Ids can be chosen
-/// freely, so the closest nodes whose ids belong to their addresses get the write too.
+/// The queries that write to the closest nodes that gave a token; a full node gives none. Ids can
+/// be chosen freely, so the closest nodes whose ids belong to their addresses get the write too.
 fn writes(answers: &[Answer], query: impl Fn(Vec<u8>) -> Query) -> Vec<(SocketAddr, Query)> {
     let mut queries = Vec::new();
     let mut valid = 0;

@@ -36,7 +36,8 @@ impl Id {
         self.to_key().to_node_id()
     }
 
-    /// This id with the first 21 bits that BEP 42 derives from an address and the last byte of the id.
+    /// This id with the first 21 bits that BEP 42 derives from an address and the last byte of the
+    /// id.
     pub(super) fn for_address(mut self, ip: IpAddr) -> Self {
         const CRC32C: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI);
         let random = self.0[19] & 7;
@@ -88,7 +89,8 @@ mod tests {
             ("65.23.51.170", 22, [0xa5, 0xd4, 0x30]),
             ("84.124.73.14", 65, [0x1b, 0x03, 0x20]),
             ("43.213.53.83", 90, [0xe5, 0x6f, 0x68]),
-            // The BEP has no vector for IPv6; this one is from a separate implementation of its text.
+            // The BEP has no vector for IPv6; this one is from a separate implementation of its
+            // text.
             ("2001:db8:85a3:8d3::1", 5, [0xb5, 0x12, 0x48]),
         ] {
             let ip = ip.parse().unwrap();

@@ -61,7 +61,8 @@ impl Item {
         }
     }
 
-    /// An item that is found by the public key of its owner and the salt. A greater `seq` replaces a smaller one.
+    /// An item that is found by the public key of its owner and the salt. A greater `seq` replaces
+    /// a smaller one.
     ///
     /// # Errors
     /// If the value or the salt is too large.
@@ -131,7 +132,8 @@ pub(super) fn string(bytes: &[u8]) -> Vec<u8> {
     [format!("{}:", bytes.len()).as_bytes(), bytes].concat()
 }
 
-/// What the signature covers. It has text at its start, so it cannot be mistaken for the hash that a record signs.
+/// What the signature covers. It has text at its start, so it cannot be mistaken for the hash that
+/// a record signs.
 fn message(salt: &[u8], seq: i64, encoded: &[u8]) -> Vec<u8> {
     let salt = if salt.is_empty() {
         Vec::new()

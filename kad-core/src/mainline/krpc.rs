@@ -1,4 +1,5 @@
-//! KRPC (BEP 5): the queries that a client sends and the responses that it reads, each one bencoded dictionary.
+//! KRPC (BEP 5): the queries that a client sends and the responses that it reads, each one bencoded
+//! dictionary.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -11,10 +12,12 @@ use super::item::{Item, Signed, string};
 use crate::PublicKey;
 use crate::crypto::SIGNATURE_BYTES;
 
-/// Larger datagrams are ignored. BEP 32 asks for 1,024 bytes at most, but a signed item with nodes has some 1,500.
+/// Larger datagrams are ignored. BEP 32 asks for 1,024 bytes at most, but a signed item with nodes
+/// has some 1,500.
 const MAX_RESPONSE_BYTES: usize = 2048;
 
-/// Nesting of lists and dictionaries, of which a response needs three levels, and its item the rest.
+/// Nesting of lists and dictionaries, of which a response needs three levels, and its item the
+/// rest.
 const MAX_DEPTH: usize = 32;
 
 /// Nodes read of a response: twice the 8 of BEP 5.
@@ -129,7 +132,8 @@ pub(super) fn integer(number: i64) -> Vec<u8> {
     format!("i{number}e").into_bytes()
 }
 
-/// A dictionary of bencoded values. The encoder of `bendy` cannot take those, and an item must keep its bytes.
+/// A dictionary of bencoded values. The encoder of `bendy` cannot take those, and an item must keep
+/// its bytes.
 pub(super) fn dictionary(mut pairs: Vec<(&str, Vec<u8>)>) -> Vec<u8> {
     pairs.sort_unstable();
     let pairs = pairs
@@ -157,7 +161,8 @@ pub(super) struct Response {
 }
 
 impl Response {
-    /// Reads a datagram; `None` if it is a query or malformed. Unknown keys and invalid optional values are ignored.
+    /// Reads a datagram; `None` if it is a query or malformed. Unknown keys and invalid optional
+    /// values are ignored.
     pub(super) fn decode(datagram: &[u8], from: SocketAddr) -> Option<Self> {
         if datagram.len() > MAX_RESPONSE_BYTES {
             return None;

@@ -38,7 +38,8 @@ struct Dht {
     now: Now,
     nodes: BTreeMap<SocketAddr, Node>,
     lie: Lie,
-    /// A node that names itself with a closer id in each answer, beside made-up nodes; and its answers so far.
+    /// A node that names itself with a closer id in each answer, beside made-up nodes; and its
+    /// answers so far.
     sybil: Option<(SocketAddr, u8)>,
     /// All queries, with their destinations.
     sent: Vec<(SocketAddr, Fields)>,
@@ -86,7 +87,8 @@ fn replace(results: &mut Results, key: &'static str, value: Vec<u8>) {
 }
 
 impl Dht {
-    /// A bootstrapped client among nodes in networks of their own, whose ids are valid if `is_valid` says so.
+    /// A bootstrapped client among nodes in networks of their own, whose ids are valid if
+    /// `is_valid` says so.
     fn new(count: u8, is_v6: bool, is_valid: fn(u8) -> bool) -> Self {
         let node = |number: u8| {
             let ip = if is_v6 {

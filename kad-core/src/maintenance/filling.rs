@@ -3,8 +3,8 @@
 use crate::Address;
 use crate::table::RoutingTable;
 
-/// A bucket larger than k gets lookups of random points until it is full, or 4 in a row brought few contacts: points
-/// fall near to each other by chance, and a third of the bucket may be known.
+/// A bucket larger than k gets lookups of random points until it is full, or 4 in a row brought few
+/// contacts: points fall near to each other by chance, and a third of the bucket may be known.
 const UNPRODUCTIVE_LOOKUPS: usize = 4;
 
 /// The progress of filling the buckets.
@@ -19,8 +19,9 @@ pub(super) struct Filling {
 }
 
 impl Filling {
-    /// The progress once the next lookup has begun; `None` if no bucket is left. That lookup is for a bucket that is not
-    /// full, before the `sparse` ones, which the lookup of this node's id has filled.
+    /// The progress once the next lookup has begun; `None` if no bucket is left. That lookup is for
+    /// a bucket that is not full, before the `sparse` ones, which the lookup of this node's id has
+    /// filled.
     pub(super) fn next<A: Address>(
         mut self,
         table: &RoutingTable<A>,

@@ -14,7 +14,8 @@ pub struct Votes {
     pub reported_version: Option<u64>,
     /// The refusals that report a version.
     reports: usize,
-    /// All refusals, except by nodes that are full or decline the key, which count like unreachable nodes.
+    /// All refusals, except by nodes that are full or decline the key, which count like unreachable
+    /// nodes.
     objections: usize,
 }
 
@@ -40,21 +41,23 @@ impl Votes {
         }
     }
 
-    /// The reported version, if more holders report a newer version than have stored the record. A single false report
-    /// must not fail a write.
+    /// The reported version, if more holders report a newer version than have stored the record. A
+    /// single false report must not fail a write.
     #[must_use]
     pub fn outvoted_by(&self) -> Option<u64> {
         self.reported_version
             .filter(|_| self.reports > self.acknowledged)
     }
 
-    /// Whether rate limits leave an older version on at least as many holders as have the new version.
+    /// Whether rate limits leave an older version on at least as many holders as have the new
+    /// version.
     #[must_use]
     pub fn is_rate_limited(&self) -> bool {
         self.rate_limited >= self.acknowledged.max(1)
     }
 
-    /// The acknowledgements that a compare-and-swap needs: three quarters of the holders that answered.
+    /// The acknowledgements that a compare-and-swap needs: three quarters of the holders that
+    /// answered.
     #[must_use]
     pub const fn swap_quorum(&self) -> usize {
         (3 * (self.acknowledged + self.objections)).div_ceil(4)

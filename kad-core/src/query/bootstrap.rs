@@ -1,7 +1,8 @@
 //! Joining: a lookup of this node's id, then one contact for each empty bucket.
 //!
-//! Lookups are exact if every node knows its neighbours and one node of each bucket (Kademlia paper, section 3). Further
-//! contacts save hops, and each costs a handshake, so they follow in the background (`maintenance/filling.rs`).
+//! Lookups are exact if every node knows its neighbours and one node of each bucket (Kademlia
+//! paper, section 3). Further contacts save hops, and each costs a handshake, so they follow in the
+//! background (`maintenance/filling.rs`).
 
 use crate::lookup::{Lookup, Step};
 use crate::raw::Event;
@@ -18,7 +19,8 @@ pub(crate) struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// The next empty bucket before the `sparse` ones, which the lookup of this node's id has filled.
+    /// The next empty bucket before the `sparse` ones, which the lookup of this node's id has
+    /// filled.
     pub(crate) fn next_bucket<A: Address>(
         &mut self,
         table: &RoutingTable<A>,

@@ -84,7 +84,8 @@ impl PeerRecordSearch {
         Ok(())
     }
 
-    /// Whether the target has answered or its peer record was found, and only peers that may be dead are left.
+    /// Whether the target has answered or its peer record was found, and only peers that may be
+    /// dead are left.
     fn is_done<A: Address>(&self, lookup: &Lookup<A>) -> bool {
         self.local == LocalOp::Done
             && (self.newest.is_some() || lookup.has_answered(self.target.to_node_id()))

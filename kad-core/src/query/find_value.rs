@@ -13,7 +13,8 @@ use crate::record::{Record, precedence};
 use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Contact, Kind, NodeId, outcome};
 
-/// The most holders that a read reports; enough for the k closest and those that were asked on the way.
+/// The most holders that a read reports; enough for the k closest and those that were asked on the
+/// way.
 const MAX_HOLDERS: usize = 128;
 
 /// The most further pages of providers that one holder is asked for.
@@ -22,10 +23,12 @@ const MAX_PAGES: usize = 16;
 /// Nodes that the Sybil defence asks for a record at once: the first is likely to have it.
 const DEFENCE_PARALLELISM: usize = 3;
 
-/// The most providers that a read collects. The first pages of [`PROVIDER_SOURCES`] holders may come on top.
+/// The most providers that a read collects. The first pages of [`PROVIDER_SOURCES`] holders may
+/// come on top.
 const MAX_PROVIDERS: usize = MAX_PAGES * MAX_RECORDS;
 
-/// Address groups of holders that contribute to a list of providers, so that a single holder cannot choose all of it.
+/// Address groups of holders that contribute to a list of providers, so that a single holder cannot
+/// choose all of it.
 const PROVIDER_SOURCES: usize = 3;
 
 #[derive(Debug)]
@@ -46,8 +49,8 @@ pub(crate) struct FindValueTask<A> {
     /// Holders that were asked for a further page.
     reading: Vec<(NodeId, Page)>,
     defence: SybilDefence,
-    /// Nodes that were asked since the closest were found to be a Sybil cluster, including the cluster: at most k for
-    /// the key and for each part of the result radius.
+    /// Nodes that were asked since the closest were found to be a Sybil cluster, including the
+    /// cluster: at most k for the key and for each part of the result radius.
     asked: Vec<NodeId>,
 }
 
@@ -107,13 +110,14 @@ impl<A: Address> FindValueTask<A> {
         }
     }
 
-    /// Whether an abandoned response may still come, to the first request or to one for a further page.
+    /// Whether an abandoned response may still come, to the first request or to one for a further
+    /// page.
     fn is_response_overdue(&self, lookup: &Lookup<A>) -> bool {
         lookup.is_response_overdue() || !self.reading.is_empty()
     }
 
-    /// Whether a late response may change the outcome. If a quorum was not reached, the records found are enough: in a
-    /// network of fewer nodes, each read would otherwise wait for dead ones.
+    /// Whether a late response may change the outcome. If a quorum was not reached, the records
+    /// found are enough: in a network of fewer nodes, each read would otherwise wait for dead ones.
     fn wants_late_answers(&self) -> bool {
         match self.read {
             Read::First | Read::Large | Read::Quorum(_) => self.records.is_empty(),
@@ -221,8 +225,8 @@ impl<A: Address> FindValueTask<A> {
         Ok(())
     }
 
-    /// Whether another page follows. The pages of a holder end where the first one began, and each must make progress,
-    /// or they would never end.
+    /// Whether another page follows. The pages of a holder end where the first one began, and each
+    /// must make progress, or they would never end.
     fn has_next_page(&self, page: Option<Page>, last: Option<NodeId>, next: NodeId) -> bool {
         let after = page.map(|page| page.after);
         let asked = FindValue {

@@ -52,7 +52,8 @@ impl<A: Address> QueryTask<A> for SingleRequest<A> {
         Ok(Vec::new().into())
     }
 
-    /// Unlike a lookup, it also returns contacts that this node found dead, as the caller examines the peer's table.
+    /// Unlike a lookup, it also returns contacts that this node found dead, as the caller examines
+    /// the peer's table.
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         Some(match self.response.clone() {
             Some(Response::Pong {

@@ -1,11 +1,11 @@
-//! Writing one record: find the nodes closest to its key, and store it at the first k in its order (`holders.rs`)
-//! that accept it.
+//! Writing one record: find the nodes closest to its key, and store it at the first k in its order
+//! (`holders.rs`) that accept it.
 //!
 //! If these are a Sybil cluster, the other nodes within the result radius store the record as well
 //! (`density/sybil_defence.rs`).
 //!
-//! While the lookup makes progress it sends FIND_NODE. Near the key it sends STORE at once: the response to a STORE
-//! names closer contacts too, so most holders cost one request and not two.
+//! While the lookup makes progress it sends FIND_NODE. Near the key it sends STORE at once: the
+//! response to a STORE names closer contacts too, so most holders cost one request and not two.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -106,14 +106,14 @@ impl<A: Address> StoreTask<A> {
         self.replicas.is_stored_locally()
     }
 
-    /// Whether enough of the k closest hold the record. If these are a Sybil cluster, the application has to wait for
-    /// the result radius.
+    /// Whether enough of the k closest hold the record. If these are a Sybil cluster, the
+    /// application has to wait for the result radius.
     pub(super) fn has_quorum(&self, lookup: &Lookup<A>, storing_nodes: usize) -> bool {
         if self.replicas.len() < self.quorum || self.suspects_cluster(lookup) {
             return false;
         }
-        // A peer that is late was sent the record and is likely dead. It counts as one of the k closest only for
-        // mutable records, of which a reader must find the newest version.
+        // A peer that is late was sent the record and is likely dead. It counts as one of the k
+        // closest only for mutable records, of which a reader must find the newest version.
         let holders = self
             .replicas
             .holders()
@@ -135,8 +135,9 @@ impl<A: Address> StoreTask<A> {
         self.defence.is_probing() || self.defence.has_clustered_candidates(lookup)
     }
 
-    /// Whether a contact that has not answered yet gets the record at once. Near a Sybil cluster it gets a FIND_NODE
-    /// first, because most contacts that the cluster names do not exist or belong to it.
+    /// Whether a contact that has not answered yet gets the record at once. Near a Sybil cluster it
+    /// gets a FIND_NODE first, because most contacts that the cluster names do not exist or belong
+    /// to it.
     fn may_store(&self, lookup: &Lookup<A>, id: NodeId) -> bool {
         (lookup.has_converged() || lookup.is_within_result_radius(id))
             && !self.suspects_cluster(lookup)
@@ -161,7 +162,8 @@ impl<A: Address> StoreTask<A> {
             let is_closer = |contact: &Contact<A>| contact.id.distance(lookup.target()) < own;
             lookup.results().filter(is_closer).count() < self.wanted
         });
-        // This node may still become a holder, if a peer that wants an offered value refuses its bytes.
+        // This node may still become a holder, if a peer that wants an offered value refuses its
+        // bytes.
         let needs_copy =
             self.pins() || self.replicas.is_local_holder && self.reason != StoreReason::Republish;
         if self.local == LocalOp::NotStarted && needs_copy {
@@ -212,7 +214,8 @@ impl<A: Address> StoreTask<A> {
         }
     }
 
-    /// Writes the local copy. A pinned record is due again soon, until enough nodes have accepted it.
+    /// Writes the local copy. A pinned record is due again soon, until enough nodes have accepted
+    /// it.
     fn put_locally(&mut self) -> QueryAction<A> {
         self.local = LocalOp::Pending;
         // If this node is no holder, its copy proves nothing about other versions.
@@ -237,7 +240,8 @@ impl<A: Address> StoreTask<A> {
         let id = contact.id;
         self.replicas.add(contact.clone());
         let next = match self.replicas.next_for(id) {
-            // Sybil nodes may claim to hold the value, so that other nodes could not fetch it there.
+            // Sybil nodes may claim to hold the value, so that other nodes could not fetch it
+            // there.
             _ if self.defence.is_probing() => Next::Store,
             // It is asked again when others have answered.
             Next::Wait => Next::Offer(Vec::new()),
@@ -275,8 +279,8 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         let Some(lookup) = lookup else {
             return QueryAction::finish_if(idle);
         };
-        // The pinned copy is written at once, before an early end of the query. With `expected` the closest nodes
-        // decide first.
+        // The pinned copy is written at once, before an early end of the query. With `expected` the
+        // closest nodes decide first.
         if self.pins() && self.local == LocalOp::NotStarted && self.expected.is_none() {
             return self.put_locally();
         }

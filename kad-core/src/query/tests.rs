@@ -19,7 +19,8 @@ const K: usize = 20;
 const NODES: u64 = 1_000;
 const LOCAL: NodeId = NodeId::from_limbs([u64::MAX; 4]);
 
-/// All nodes around a key. Honest nodes know all real nodes; Sybil nodes know only each other and fabricated ones.
+/// All nodes around a key. Honest nodes know all real nodes; Sybil nodes know only each other and
+/// fabricated ones.
 struct World {
     rng: Rng,
     record: Record,

@@ -13,7 +13,8 @@ use crate::{Address, Contact, Instant, NodeId};
 pub(crate) struct Trace<A> {
     started: Instant,
     pub(super) requests: Vec<TracedRequest<A>>,
-    /// The first referrer of each known peer: the seeds, and at most [`MAX_CLOSER`] entries for each request.
+    /// The first referrer of each known peer: the seeds, and at most [`MAX_CLOSER`] entries for
+    /// each request.
     referrers: BTreeMap<NodeId, Option<NodeId>>,
 }
 

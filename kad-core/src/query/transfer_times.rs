@@ -28,8 +28,8 @@ impl TransferTimes {
         self.0.push_back((sent, elapsed));
     }
 
-    /// Whether a peer that was asked at `sent` and has not answered yet is slow. Only later requests are compared,
-    /// because all of them wait for the same uplink.
+    /// Whether a peer that was asked at `sent` and has not answered yet is slow. Only later
+    /// requests are compared, because all of them wait for the same uplink.
     pub(super) fn is_slow(&self, sent: Instant, now: Instant) -> bool {
         let later = self.0.iter().filter(|(other, _)| *other >= sent);
         let later = later.map(|&(_, elapsed)| elapsed);

@@ -20,7 +20,8 @@ pub enum RecordError {
     BadSignature,
     /// The record has expired.
     Expired,
-    /// The lifetime is longer than the network allows, or that of a tombstone is shorter than the longest.
+    /// The lifetime is longer than the network allows, or that of a tombstone is shorter than the
+    /// longest.
     BadLifetime,
     /// The record was issued more than [`MAX_CLOCK_SKEW`](super::MAX_CLOCK_SKEW) in the future.
     FromTheFuture,

@@ -45,8 +45,8 @@ const AFTER_AUTHOR: usize = AUTHOR + PUBLIC_KEY_BYTES;
 const MUTABLE_SALT: usize = AFTER_AUTHOR + 8 + 8 + 8 + 1;
 const PROVIDER_PAYLOAD: usize = AFTER_AUTHOR + 8 + 8 + 32;
 
-/// Bytes that have the layout of a record, with the time at which it expires. Only a [`Record`](super::Record) is
-/// verified.
+/// Bytes that have the layout of a record, with the time at which it expires. Only a
+/// [`Record`](super::Record) is verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RawRecord {
     bytes: Bytes,
@@ -54,7 +54,8 @@ pub struct RawRecord {
 }
 
 impl RawRecord {
-    /// Checks the layout. `expiry` counts for immutable records, whose bytes carry none; signed ones carry their own.
+    /// Checks the layout. `expiry` counts for immutable records, whose bytes carry none; signed
+    /// ones carry their own.
     ///
     /// # Errors
     /// [`RecordError::Malformed`], [`RecordError::UnknownVersion`], [`RecordError::UnknownKind`] or
@@ -160,8 +161,8 @@ impl RawRecord {
         )
     }
 
-    /// A signed record with these fields between its author and its value; a tombstone if there is no value. `digest`
-    /// turns the bytes before the signature into the message to sign.
+    /// A signed record with these fields between its author and its value; a tombstone if there is
+    /// no value. `digest` turns the bytes before the signature into the message to sign.
     fn sign(
         kind: Kind,
         author: &Keypair,
@@ -187,7 +188,8 @@ impl RawRecord {
         Self::parse(bytes.into(), UnixTime::default())
     }
 
-    /// Returns this record with another expiry. A signed record contains its expiry and is returned unchanged.
+    /// Returns this record with another expiry. A signed record contains its expiry and is returned
+    /// unchanged.
     #[must_use]
     pub fn with_expiry(&self, expiry: UnixTime) -> Self {
         match self.kind() {
@@ -237,21 +239,23 @@ impl RawRecord {
         &self.bytes
     }
 
-    /// The digest by which two holders compare their records. Immutable records that differ only in their expiry have
-    /// the same.
+    /// The digest by which two holders compare their records. Immutable records that differ only in
+    /// their expiry have the same.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         crypto::hash(Domain::RecordDigest, &[&self.bytes])
     }
 
-    /// The first 96 bits of the [`digest`](Self::digest), and 32 zero bits: see [`summary`](crate::summary).
+    /// The first 96 bits of the [`digest`](Self::digest), and 32 zero bits: see
+    /// [`summary`](crate::summary).
     #[must_use]
     pub fn mark(&self) -> u128 {
         let digest = self.digest();
         u128::from_be_bytes(core::array::from_fn(|index| digest[index])) & MARK_MASK
     }
 
-    /// The version of a mutable record; for providers the second at which it was issued, 0 for immutable records.
+    /// The version of a mutable record; for providers the second at which it was issued, 0 for
+    /// immutable records.
     #[must_use]
     pub fn seq(&self) -> u64 {
         match self.kind() {

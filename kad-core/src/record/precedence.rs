@@ -4,10 +4,12 @@ use core::cmp::Ordering;
 
 use super::{Kind, RawRecord, Record, RecordError};
 
-/// Compares two records of one slot. The greater one wins on each node, whatever the order of arrival.
+/// Compares two records of one slot. The greater one wins on each node, whatever the order of
+/// arrival.
 ///
-/// Mutable: by `(seq, tombstone, value, expiry)`; provider: the same with `issued` in the place of `seq`; immutable:
-/// the one that expires later. So concurrent writers end with the same value on all nodes.
+/// Mutable: by `(seq, tombstone, value, expiry)`; provider: the same with `issued` in the place of
+/// `seq`; immutable: the one that expires later. So concurrent writers end with the same value on
+/// all nodes.
 #[must_use]
 pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
     (a.seq(), a.is_tombstone(), a.value(), a.expiry()).cmp(&(
@@ -18,11 +20,11 @@ pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
     ))
 }
 
-/// The verdict of a store on an incoming record, given the record in its slot. A store applies it within the same
-/// transaction as the write.
+/// The verdict of a store on an incoming record, given the record in its slot. A store applies it
+/// within the same transaction as the write.
 ///
-/// A compare-and-swap fails only where a later version than the `expected` one is held. An earlier version does not
-/// indicate another writer: the holder has missed a write, or has joined since.
+/// A compare-and-swap fails only where a later version than the `expected` one is held. An earlier
+/// version does not indicate another writer: the holder has missed a write, or has joined since.
 #[must_use]
 pub fn put_status(stored: Option<&RawRecord>, incoming: &Record, expected: Option<u64>) -> Verdict {
     let current = stored.map_or(0, RawRecord::seq);
@@ -78,8 +80,8 @@ impl Verdict {
         matches!(self, Self::Stored | Self::Unchanged)
     }
 
-    /// Whether the next node in the order of holders gets the record instead: this one has neither the record nor a
-    /// recent version of it.
+    /// Whether the next node in the order of holders gets the record instead: this one has neither
+    /// the record nor a recent version of it.
     #[must_use]
     pub const fn needs_other_holder(&self) -> bool {
         !self.is_acknowledgement()
@@ -89,7 +91,8 @@ impl Verdict {
             )
     }
 
-    /// Whether the node holds no records under this key at all, so that it does not count as a storing node.
+    /// Whether the node holds no records under this key at all, so that it does not count as a
+    /// storing node.
     #[must_use]
     pub const fn declines_key(&self) -> bool {
         matches!(self, Self::NotNear | Self::StoresNothing)

@@ -6,7 +6,8 @@ use crate::{Duration, Keypair, UnixTime};
 
 /// The version of a mutable record that follows `previous`; a `value` of `None` deletes it.
 ///
-/// The new version expires no earlier than `previous`, or holders that missed it would bring the old version back.
+/// The new version expires no earlier than `previous`, or holders that missed it would bring the
+/// old version back.
 #[must_use]
 pub fn next_version<'a>(
     previous: Option<&Record>,
@@ -38,15 +39,15 @@ pub fn next_version<'a>(
     }
 }
 
-/// The next version of a record whose versions follow a clock, such as a peer record: the reading of the clock, or one more
-/// than `previous` if the clock has not passed that.
+/// The next version of a record whose versions follow a clock, such as a peer record: the reading
+/// of the clock, or one more than `previous` if the clock has not passed that.
 #[must_use]
 pub fn next_clock_version(previous: u64, clock: u64) -> u64 {
     previous.saturating_add(1).max(clock)
 }
 
-/// The time of issue with which an announcement or withdrawal replaces the version that holders report. `None` if that is
-/// so far ahead that they would refuse the record.
+/// The time of issue with which an announcement or withdrawal replaces the version that holders
+/// report. `None` if that is so far ahead that they would refuse the record.
 #[must_use]
 pub fn next_issued(reported: u64, now: UnixTime) -> Option<UnixTime> {
     let issued = UnixTime::from_secs(next_clock_version(reported, now.as_secs()));
@@ -55,8 +56,8 @@ pub fn next_issued(reported: u64, now: UnixTime) -> Option<UnixTime> {
 
 /// Signs a pinned record of `owner` again, for its original lifetime, even if it has expired.
 ///
-/// Returns `None` for immutable values, tombstones and records of other keys, and for a record that still has its whole
-/// lifetime or [`RENEWED_LIFETIME`] left.
+/// Returns `None` for immutable values, tombstones and records of other keys, and for a record that
+/// still has its whole lifetime or [`RENEWED_LIFETIME`] left.
 #[must_use]
 pub fn renew(record: &Record, owner: &Keypair, rules: &Rules, now: UnixTime) -> Option<Record> {
     if record.author() != Some(owner.public()) || record.is_tombstone() {
@@ -102,7 +103,8 @@ mod tests {
 
     const DAY: u64 = 24 * 3600;
 
-    /// The remaining lifetime of an announcement that is renewed with a key `age` seconds after it was signed.
+    /// The remaining lifetime of an announcement that is renewed with a key `age` seconds after it
+    /// was signed.
     fn renewed(lifetime: u64, age: u64, secret: u8) -> u64 {
         let parameters = Parameters::default();
         let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);

@@ -1,5 +1,5 @@
-//! Anti-entropy: compares the records of this node with those of peers, part by part, and fetches the missing
-//! ones.
+//! Anti-entropy: compares the records of this node with those of peers, part by part, and fetches
+//! the missing ones.
 //!
 //! ```text
 //!   own store ─ fingerprints ─► COMPARE ─► same: done
@@ -8,10 +8,10 @@
 //!       └── records ◄── FETCH ◄── missing here ◄┘
 //! ```
 //!
-//! A few peers are compared at a time, each with one request in flight, because a peer may have to answer thousands of
-//! others. Comparisons with peers that hold the same records share the work. A peer is dropped if it fails or sends
-//! invalid responses, and in an open network also if it transfers no record for a while. Nothing limits a peer that
-//! keeps sending records.
+//! A few peers are compared at a time, each with one request in flight, because a peer may have to
+//! answer thousands of others. Comparisons with peers that hold the same records share the work. A
+//! peer is dropped if it fails or sends invalid responses, and in an open network also if it
+//! transfers no record for a while. Nothing limits a peer that keeps sending records.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec;
@@ -29,17 +29,19 @@ use crate::summary::{MAX_COMPARED, PARTS, find_record};
 use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Contact, Duration, Instant, NodeId, Record, Verdict};
 
-/// Parts that wait to be compared: the 1,024 of one response for each of the 16 lengths of a prefix. Parts are compared
-/// depth first, so no store needs more.
+/// Parts that wait to be compared: the 1,024 of one response for each of the 16 lengths of a
+/// prefix. Parts are compared depth first, so no store needs more.
 const MAX_UNCOMPARED: usize = 16 * MAX_COMPARED * PARTS;
 
 /// Requests in a row to a stranger that bring no record. A peer may claim that all parts differ.
 const MAX_IDLE_REQUESTS: usize = 4096;
 
-/// Peers that are compared at once. Their responses of up to 256 KiB make 120 Mbit/s with round trips of 50 ms.
+/// Peers that are compared at once. Their responses of up to 256 KiB make 120 Mbit/s with round
+/// trips of 50 ms.
 const MAX_SESSIONS: usize = 3;
 
-/// A stranger that transfers no record for this time is dropped: three times the timeout of an unresponsive peer.
+/// A stranger that transfers no record for this time is dropped: three times the timeout of an
+/// unresponsive peer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A peer, and the parts of which it should have the same records.
@@ -48,8 +50,8 @@ pub(crate) type Assignment<A> = (Contact<A>, Vec<Segment>);
 #[derive(Debug)]
 pub(crate) struct AntiEntropy<A> {
     kind: NetworkKind,
-    /// Remaining rounds of sessions. Each round compares all parts; after one without differences, no further one is
-    /// needed.
+    /// Remaining rounds of sessions. Each round compares all parts; after one without differences,
+    /// no further one is needed.
     rounds: VecDeque<VecDeque<Assignment<A>>>,
     /// Whether all rounds are needed in any case.
     is_thorough: bool,
@@ -126,14 +128,16 @@ enum State {
 #[derive(Debug)]
 struct Fetching {
     segment: Segment,
-    /// The hashes in the current request, ascending. No other peer is asked for them at the same time.
+    /// The hashes in the current request, ascending. No other peer is asked for them at the same
+    /// time.
     asked: Vec<u128>,
     /// The hashes for later requests, unless other peers have sent the records.
     rest: Vec<u128>,
 }
 
 impl<A: Clone> AntiEntropy<A> {
-    /// Compares with these peers, round after round while records are transferred; all rounds if it is `thorough`.
+    /// Compares with these peers, round after round while records are transferred; all rounds if it
+    /// is `thorough`.
     pub(crate) fn new(kind: NetworkKind, rounds: Vec<Vec<Assignment<A>>>, thorough: bool) -> Self {
         let segments = rounds.iter().flatten().flat_map(|(_, segments)| segments);
         Self {
@@ -160,13 +164,15 @@ impl<A: Clone> AntiEntropy<A> {
         Self::new(NetworkKind::Own, vec![Vec::from_iter(round)], true)
     }
 
-    /// Adds rounds that run only if the earlier rounds transfer no record: their peers may all lie, or have no records.
+    /// Adds rounds that run only if the earlier rounds transfer no record: their peers may all lie,
+    /// or have no records.
     pub(crate) fn or_else(self, rounds: Vec<Vec<Assignment<A>>>) -> Self {
         let spare = rounds.into_iter().map(VecDeque::from).collect();
         Self { spare, ..self }
     }
 
-    /// Drops the strangers that have transferred no record for [`IDLE_TIMEOUT`]. Call this every second.
+    /// Drops the strangers that have transferred no record for [`IDLE_TIMEOUT`]. Call this every
+    /// second.
     pub(crate) fn drop_idle(&mut self, now: Instant) {
         if self.kind == NetworkKind::Own {
             return;
@@ -180,8 +186,9 @@ impl<A: Clone> AntiEntropy<A> {
         }
     }
 
-    /// An estimate of the records that are left to fetch, from the numbers of records that peers have. It includes
-    /// those that the local store refuses, because it is full or a peer has reached its share.
+    /// An estimate of the records that are left to fetch, from the numbers of records that peers
+    /// have. It includes those that the local store refuses, because it is full or a peer has
+    /// reached its share.
     pub(crate) fn left_to_fetch(&self) -> u64 {
         if self.is_complete() && !self.is_full {
             return 0;
@@ -196,7 +203,8 @@ impl<A: Clone> AntiEntropy<A> {
             .max((is_fetching || self.is_full).into())
     }
 
-    /// Whether it has ended, and has fetched all that it could. In an open network other peers replace those that fail.
+    /// Whether it has ended, and has fetched all that it could. In an open network other peers
+    /// replace those that fail.
     pub(crate) fn is_complete(&self) -> bool {
         let is_covered =
             self.kind == NetworkKind::Open && self.has_completed && !self.was_interrupted;
@@ -213,7 +221,8 @@ impl<A: Clone> AntiEntropy<A> {
         self.transferred > 0 || self.confirmed
     }
 
-    /// The next peer. A round begins if the one before has transferred records, or if none of its peers was of use.
+    /// The next peer. A round begins if the one before has transferred records, or if none of its
+    /// peers was of use.
     fn next_assignment(&mut self) -> Option<Assignment<A>> {
         loop {
             if self.rounds.is_empty() && self.transferred == 0 {
@@ -412,7 +421,8 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                     // Other peers may have sent some of them, so the local store checks again.
                     session.listed.push((fetching.segment, fetching.rest));
                 }
-                // A store that refuses most of these records would refuse most others of this peer as well.
+                // A store that refuses most of these records would refuse most others of this peer
+                // as well.
                 self.is_full = count(&verdicts, Verdict::Full) > stored;
                 match count(&verdicts, Verdict::Failed) {
                     0 if self.is_full => State::Done,
@@ -465,7 +475,8 @@ impl<A: Clone> Session<A> {
         }
     }
 
-    /// Only records that the peer was asked for count. Missing ones are requested again, unless all are missing.
+    /// Only records that the peer was asked for count. Missing ones are requested again, unless all
+    /// are missing.
     fn on_fetched(&mut self, mut fetching: Fetching, mut records: Vec<Record>) {
         let mut missing = fetching.asked.clone();
         records.retain(

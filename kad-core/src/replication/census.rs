@@ -1,4 +1,5 @@
-//! The census: finds out which other nodes hold the records of this node, and sends missing replicas.
+//! The census: finds out which other nodes hold the records of this node, and sends missing
+//! replicas.
 //!
 //! ```text
 //!   a region with records ─► look up its nodes ─► SPACE to each ─► COMPARE with each ─► the holders agree: done
@@ -6,12 +7,14 @@
 //!        └── next region                                              └─────┴─► few: count each, STORE what is missing
 //! ```
 //!
-//! A record should be at the first nodes of its order (`holders.rs`) that hold it or would accept it, as after a put.
-//! So the census finds what no node fetches by itself: the replica that a full node cannot take, the records of a node
-//! that leaves, and a last replica at a node that is not responsible for it.
+//! A record should be at the first nodes of its order (`holders.rs`) that hold it or would accept
+//! it, as after a put. So the census finds what no node fetches by itself: the replica that a full
+//! node cannot take, the records of a node that leaves, and a last replica at a node that is not
+//! responsible for it.
 //!
-//! If nothing is missing, it costs three requests for each node of a region, whatever the number of records. It
-//! descends only where this node has records, so peers cannot prolong it by claiming to have more.
+//! If nothing is missing, it costs three requests for each node of a region, whatever the number of
+//! records. It descends only where this node has records, so peers cannot prolong it by claiming to
+//! have more.
 
 mod part;
 
@@ -34,7 +37,8 @@ use crate::{Address, Contact, NodeId, QueryError, holders};
 /// Segments in one COMPARE: the lists of 32 fit into its response.
 const MAX_BATCH: usize = crate::summary::MAX_MARKS / LISTED;
 
-/// Regions that a count of pins examines. Pins lie anywhere in the key space, and a region costs about 120 requests.
+/// Regions that a count of pins examines. Pins lie anywhere in the key space, and a region costs
+/// about 120 requests.
 const MAX_SAMPLED_REGIONS: usize = 16;
 
 /// A region with more nodes than its lookup finds is halved, up to this number of times.
@@ -79,9 +83,11 @@ pub(crate) struct Census<A> {
     regions: usize,
     /// The storing nodes of the current region that have answered every request.
     peers: Vec<Peer<A>>,
-    /// Parts of the current region that wait to be compared, at most 16 times [`MAX_BATCH`] of each length.
+    /// Parts of the current region that wait to be compared, at most 16 times [`MAX_BATCH`] of each
+    /// length.
     segments: Vec<Segment>,
-    /// Segments to compare at once: one after records were sent, because that takes long enough for others to change.
+    /// Segments to compare at once: one after records were sent, because that takes long enough for
+    /// others to change.
     batch: usize,
     /// Compared segments whose records are counted one by one, at most [`MAX_BATCH`].
     listings: Vec<Listing>,
@@ -251,9 +257,11 @@ impl<A: Address> Census<A> {
         self.rng.shuffle(&mut self.listings);
     }
 
-    /// The tally that holds for each record of a segment, if there is one and no record has to be sent.
+    /// The tally that holds for each record of a segment, if there is one and no record has to be
+    /// sent.
     fn tally_of_all(&self, segment: Segment, differences: &[Difference]) -> Option<Tally> {
-        // If one node comes before another at both ends of a prefix, it does so for all keys in between.
+        // If one node comes before another at both ends of a prefix, it does so for all keys in
+        // between.
         let [first, last] = [segment.prefix.first(), segment.prefix.last()].map(|key| {
             let order = part::order(&self.peers, key, &self.policy);
             let holds = |peer: usize| differences[peer] == Difference::Same;

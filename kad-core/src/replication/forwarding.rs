@@ -1,15 +1,16 @@
 //! Limits the values that a holder sends because of OFFERs to other nodes.
 //!
-//! An OFFER of 70 bytes makes its recipient fetch up to 256 KiB from the holder that it names. So a holder passes on only
-//! values that it was sent in a STORE, and each of them once for each replica. The bytes that a publisher causes are
-//! then at most k times the bytes that it has sent, whatever the number of its ids and addresses.
+//! An OFFER of 70 bytes makes its recipient fetch up to 256 KiB from the holder that it names. So a
+//! holder passes on only values that it was sent in a STORE, and each of them once for each
+//! replica. The bytes that a publisher causes are then at most k times the bytes that it has sent,
+//! whatever the number of its ids and addresses.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
 use crate::Key;
 
-/// Values that can be passed on: 1 GiB of chunks, in 300 kB of memory. Full: the oldest value is no longer passed on, and
-/// its publisher sends it to the next node itself.
+/// Values that can be passed on: 1 GiB of chunks, in 300 kB of memory. Full: the oldest value is no
+/// longer passed on, and its publisher sends it to the next node itself.
 const MAX_VALUES: usize = 4096;
 
 /// How often each value that was sent to this node may still be passed on.
@@ -21,7 +22,8 @@ pub(crate) struct ForwardingCredit {
 }
 
 impl ForwardingCredit {
-    /// A peer has sent a value with this number of replicas. That covers the other holders, and one replacement.
+    /// A peer has sent a value with this number of replicas. That covers the other holders, and one
+    /// replacement.
     pub(crate) fn grant(&mut self, key: Key, replicas: usize) {
         if self.remaining.insert(key, replicas).is_none() {
             self.order.push_back(key);

@@ -1,4 +1,5 @@
-//! Answers an OFFER: extends the lifetime of the values that this node has, and fetches the others from their holders.
+//! Answers an OFFER: extends the lifetime of the values that this node has, and fetches the others
+//! from their holders.
 //!
 //! ```text
 //!   renew all values in the local store ───► it is there ───────────────────────────────────► Stored, Unchanged
@@ -19,7 +20,8 @@ use crate::{Address, Contact, Key, Kind, NodeId, Record, UnixTime, Verdict};
 /// Values that are fetched at a time.
 const PARALLEL_FETCHES: usize = 3;
 
-/// Bytes of values that wait in memory to be stored together. Exceeded by at most [`PARALLEL_FETCHES`] values.
+/// Bytes of values that wait in memory to be stored together. Exceeded by at most
+/// [`PARALLEL_FETCHES`] values.
 const MAX_BUFFERED_BYTES: usize = MAX_RECORD_BYTES;
 
 /// An OFFER that has yet to be answered.
@@ -116,7 +118,8 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
             State::Fetching(id) => Some(id),
             _ => None,
         };
-        // A response without the value does not name its key, so no holder is asked for two at a time.
+        // A response without the value does not name its key, so no holder is asked for two at a
+        // time.
         let asked: Vec<NodeId> = self.values.iter().filter_map(fetching).collect();
         let publisher = self.from.id;
         let is_free = |holder: &Contact<A>| !asked.contains(&holder.id);

@@ -1,8 +1,9 @@
 //! Placement: which nodes of a region store which records, in as few STOREs as possible.
 //!
-//! Keys with a common prefix have the same holders, so one lookup serves many records. Each record is assigned to the
-//! first of these nodes in its order (`holders.rs`), and each node is sent its records, one STORE at a time. If a node
-//! fails or refuses a record, the next one replaces it. `replicas.rs` decides what a node is sent.
+//! Keys with a common prefix have the same holders, so one lookup serves many records. Each record
+//! is assigned to the first of these nodes in its order (`holders.rs`), and each node is sent its
+//! records, one STORE at a time. If a node fails or refuses a record, the next one replaces it.
+//! `replicas.rs` decides what a node is sent.
 
 use alloc::vec::Vec;
 
@@ -16,9 +17,9 @@ use crate::{Address, Contact, Key, NodeId, Verdict, holders};
 /// Bytes of values that a node is offered at a time: two seconds over an uplink of 1 Mbit/s.
 const MAX_OFFERED_BYTES: usize = MAX_RECORD_BYTES;
 
-/// Limit on the failed nodes that are remembered from earlier regions; the oldest is dropped first. Failed nodes get no
-/// further records, because a late response must not count for another STORE. The limit is twice the number of requests
-/// that can be abandoned at a time.
+/// Limit on the failed nodes that are remembered from earlier regions; the oldest is dropped first.
+/// Failed nodes get no further records, because a late response must not count for another STORE.
+/// The limit is twice the number of requests that can be abandoned at a time.
 const MAX_FAILED_NODES: usize = 256;
 
 /// Parameters for the placement of records.
@@ -31,8 +32,8 @@ pub(crate) struct PlacementPolicy {
     pub(crate) holder_id: Option<NodeId>,
     /// The estimated size of the network, to detect Sybil clusters.
     pub(crate) network_size: Option<NetworkSize>,
-    /// No further STORE is sent while this number of bytes is in flight to the nodes of a region, because they fill the
-    /// queue of a slow uplink and delay everything else.
+    /// No further STORE is sent while this number of bytes is in flight to the nodes of a region,
+    /// because they fill the queue of a slow uplink and delay everything else.
     pub(crate) bytes_in_flight: usize,
     /// Immutable records of at least this size are offered before they are sent.
     pub(crate) offer_threshold: usize,
@@ -86,7 +87,8 @@ pub(super) enum Progress {
     Assigned,
     /// The local store has written it, with its next due time.
     Written,
-    /// It needs a lookup of its own: its closest nodes look like a Sybil cluster, or were not found.
+    /// It needs a lookup of its own: its closest nodes look like a Sybil cluster, or were not
+    /// found.
     NeedsLookup,
 }
 
@@ -124,8 +126,9 @@ impl<A: Address> Recipient<A> {
         Some(Request::Store { entries })
     }
 
-    /// Marks the waiting records for which there is an `entry` as sent, and returns these entries; `None` if there are
-    /// none. The node is to receive or fetch at most `max_bytes`, which fits a record of any size.
+    /// Marks the waiting records for which there is an `entry` as sent, and returns these entries;
+    /// `None` if there are none. The node is to receive or fetch at most `max_bytes`, which fits a
+    /// record of any size.
     fn take_batch<T>(
         &mut self,
         records: &mut [PlacedRecord<A>],
@@ -179,7 +182,8 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// Starts with the nodes of a region: the 2 k closest to one of its points, which a lookup has found.
+    /// Starts with the nodes of a region: the 2 k closest to one of its points, which a lookup has
+    /// found.
     pub(super) fn begin(&mut self, lookup: &Lookup<A>, region: Prefix) {
         self.known = lookup.known_part(region, holders::reach(self.policy.k));
         self.nodes.retain(|node| node.has_failed);
@@ -238,7 +242,8 @@ impl<A: Address> RegionPlacement<A> {
             if self.known.contains(self.records[index].payload.key()) {
                 self.assign(index);
             } else if is_first {
-                // The lookup went to the first record. If its holders are not known now, they never will be.
+                // The lookup went to the first record. If its holders are not known now, they never
+                // will be.
                 self.records[index].progress = Progress::NeedsLookup;
             }
             is_first = false;
@@ -267,7 +272,8 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// The order of holders for a key: indexes of the nodes that have not failed, and `None` for this node.
+    /// The order of holders for a key: indexes of the nodes that have not failed, and `None` for
+    /// this node.
     fn order(&self, key: Key) -> Vec<Option<usize>> {
         let peers = self
             .nodes
@@ -296,8 +302,8 @@ impl<A: Address> RegionPlacement<A> {
             .add(self.nodes[node].contact.clone());
     }
 
-    /// The next OFFER or STORE, with as many records of one node as fit. No node gets two at a time, and all STOREs in
-    /// flight have [`PlacementPolicy::bytes_in_flight`] together.
+    /// The next OFFER or STORE, with as many records of one node as fit. No node gets two at a
+    /// time, and all STOREs in flight have [`PlacementPolicy::bytes_in_flight`] together.
     pub(super) fn next(&mut self) -> Option<(Contact<A>, Request)> {
         while self.give_up_renewal() {}
         let may_store = self.bytes_in_flight() < self.policy.bytes_in_flight;
@@ -326,8 +332,8 @@ impl<A: Address> RegionPlacement<A> {
         })
     }
 
-    /// Replaces a node that needs the bytes of a renewed value, because no holder could send them. False if there is
-    /// no such node.
+    /// Replaces a node that needs the bytes of a renewed value, because no holder could send them.
+    /// False if there is no such node.
     fn give_up_renewal(&mut self) -> bool {
         let found = self.nodes.iter().enumerate().find_map(|(node, recipient)| {
             let needs_bytes = |&index: &usize| {
@@ -358,7 +364,8 @@ impl<A: Address> RegionPlacement<A> {
         self.records.iter().map(bytes).sum()
     }
 
-    /// Whether at least half of the nodes that were sent records have answered. Fewer than four do not count.
+    /// Whether at least half of the nodes that were sent records have answered. Fewer than four do
+    /// not count.
     pub(super) fn is_mostly_answered(&self) -> bool {
         let count = |wanted: fn(&&Recipient<A>) -> bool| self.nodes.iter().filter(wanted).count();
         let answered = count(|node| node.has_answered);

@@ -1,10 +1,11 @@
-//! Publishes many records, region by region: those of the application, and the node's own ones when they are
-//! due.
+//! Publishes many records, region by region: those of the application, and the node's own ones when
+//! they are due.
 //!
-//! A node with a hundred thousand keys cannot look up each of them every day. But keys with a common prefix have the
-//! same holders. So the key space is divided into *regions* with k/2 to k nodes each. One lookup of a random point
-//! finds the 2 k nodes around it, which include the k closest to nearly every key of the region. Each of them gets its
-//! records in as few STOREs as possible (`placement.rs`).
+//! A node with a hundred thousand keys cannot look up each of them every day. But keys with a
+//! common prefix have the same holders. So the key space is divided into *regions* with k/2 to k
+//! nodes each. One lookup of a random point finds the 2 k nodes around it, which include the k
+//! closest to nearly every key of the region. Each of them gets its records in as few STOREs as
+//! possible (`placement.rs`).
 //!
 //! ```text
 //!   look up a region ─► assign its records to the closest nodes ─► OFFERs and STOREs, k nodes for each record ─┐
@@ -12,10 +13,11 @@
 //!        └── next region    └── next page of due records ◄─────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The application gives records of one or more regions. Due records are those of one region, read page by page from
-//! the local store, which is sorted by key: the memory is that of one page, whatever the number of keys. Progress is
-//! written to the store, so that no record is sent twice if the query ends early. Immutable values are offered by their
-//! keys, and read only for a node that lacks them.
+//! The application gives records of one or more regions. Due records are those of one region, read
+//! page by page from the local store, which is sorted by key: the memory is that of one page,
+//! whatever the number of keys. Progress is written to the store, so that no record is sent twice
+//! if the query ends early. Immutable values are offered by their keys, and read only for a node
+//! that lacks them.
 
 use alloc::vec::Vec;
 
@@ -32,18 +34,21 @@ use crate::task::{
 };
 use crate::{Address, Contact, Duration, Key, Kind, NodeId, Record, UnixTime, outcome};
 
-/// Signed records of one region that are reported to the application as expiring; further ones are reported next time.
+/// Signed records of one region that are reported to the application as expiring; further ones are
+/// reported next time.
 const MAX_EXPIRING: usize = 64;
 
-/// Records of one region of which holders have newer versions than this node; further ones are found next time.
+/// Records of one region of which holders have newer versions than this node; further ones are
+/// found next time.
 const MAX_OUTDATED: usize = 64;
 
-/// Bytes of the records of a page, which is in memory until its holders have answered. Sent once, they take a second
-/// over an uplink of 10 Mbit/s.
+/// Bytes of the records of a page, which is in memory until its holders have answered. Sent once,
+/// they take a second over an uplink of 10 Mbit/s.
 const MAX_PAGE_BYTES: usize = 1 << 20;
 
-/// Pages that are stored at the nodes that one lookup has found: up to 16 MiB, which take 14 seconds over an uplink of
-/// 10 Mbit/s. Then the region is looked up again, because it may have new nodes.
+/// Pages that are stored at the nodes that one lookup has found: up to 16 MiB, which take 14
+/// seconds over an uplink of 10 Mbit/s. Then the region is looked up again, because it may have new
+/// nodes.
 const MAX_PAGES: usize = 16;
 
 /// Many records on the way to their holders.
@@ -75,8 +80,8 @@ enum Origin {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// The local store pins the records of the application. They are due again soon, until enough nodes have
-    /// accepted them, even if the query ends early.
+    /// The local store pins the records of the application. They are due again soon, until enough
+    /// nodes have accepted them, even if the query ends early.
     Pinning,
     LookingUp,
     /// The local store is asked for a page next.
@@ -99,8 +104,8 @@ pub(crate) struct Republish {
     pages: usize,
     /// Records that need a lookup of their own.
     pub(crate) unplaced: Vec<Record>,
-    /// Signed records that expire before they are due again and that only their owner can renew, at most
-    /// [`MAX_EXPIRING`].
+    /// Signed records that expire before they are due again and that only their owner can renew, at
+    /// most [`MAX_EXPIRING`].
     pub(crate) expiring: Vec<Record>,
     /// Mutable records of which most holders have a newer version, at most [`MAX_OUTDATED`].
     pub(crate) outdated: Vec<Key>,
@@ -113,8 +118,8 @@ pub(crate) struct Republish {
 }
 
 impl Republish {
-    /// Whether a signed record has less than its original lifetime left, because its owner did not renew it. One with a
-    /// longer lifetime than others need not be signed each time.
+    /// Whether a signed record has less than its original lifetime left, because its owner did not
+    /// renew it. One with a longer lifetime than others need not be signed each time.
     fn is_expiring(&self, record: &Record) -> bool {
         record.issued().is_some_and(|issued| {
             let lifetime = Duration::from_secs(record.expiry().secs_since(issued));
@@ -364,7 +369,8 @@ impl<A: Address> Publish<A> {
         QueryAction::Store(StoreOp::Get { query })
     }
 
-    /// The local store has read a value. A value that it has lost can still be renewed at its holders.
+    /// The local store has read a value. A value that it has lost can still be renewed at its
+    /// holders.
     fn on_read(&mut self, value: UnreadValue, record: Option<Record>) {
         let UnreadValue {
             key,
@@ -424,7 +430,8 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                         Origin::Due(_) => State::Loading,
                     };
                     self.placement.assign_all();
-                    // A Sybil cluster at a key leaves only other parts of the region known, where no page has the key.
+                    // A Sybil cluster at a key leaves only other parts of the region known, where
+                    // no page has the key.
                     if let Origin::Due(due) = &mut self.origin {
                         let known = self.placement.known;
                         match due

@@ -1,12 +1,13 @@
 //! Chooses the peers with which this node compares its records (`anti_entropy.rs`).
 //!
-//! Holders do not republish the records of others. Instead, each node compares the records for whose keys it is
-//! responsible (`table/responsibility.rs`) with a few other holders, and fetches the missing ones. So a node that is
-//! new, returns, or replaces a dead holder gets each record once, from one peer and not from k. If nothing has changed,
-//! a repair costs a hundred bytes for each peer, whatever the number of records.
+//! Holders do not republish the records of others. Instead, each node compares the records for
+//! whose keys it is responsible (`table/responsibility.rs`) with a few other holders, and fetches
+//! the missing ones. So a node that is new, returns, or replaces a dead holder gets each record
+//! once, from one peer and not from k. If nothing has changed, a repair costs a hundred bytes for
+//! each peer, whatever the number of records.
 //!
-//! Among one's own machines a node compares with all of its neighbours, because a few machines may differ in any way,
-//! and `healthy` promises that nothing is left to fetch.
+//! Among one's own machines a node compares with all of its neighbours, because a few machines may
+//! differ in any way, and `healthy` promises that nothing is left to fetch.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -32,7 +33,8 @@ pub(crate) struct Planner<'a, A> {
 }
 
 impl<A: Address> Planner<'_, A> {
-    /// The segments for which this node is responsible: fewer nodes come before it than there are replicas.
+    /// The segments for which this node is responsible: fewer nodes come before it than there are
+    /// replicas.
     fn responsibilities(&self) -> Vec<Segment> {
         let of_class = |replicas: ReplicaClass| {
             let prefixes = self
@@ -47,8 +49,8 @@ impl<A: Address> Planner<'_, A> {
             .collect()
     }
 
-    /// Fetches missing records from other holders. A `thorough` repair tries up to k of them, because the first peers
-    /// of a new node may lie, or have no records either.
+    /// Fetches missing records from other holders. A `thorough` repair tries up to k of them,
+    /// because the first peers of a new node may lie, or have no records either.
     pub(crate) fn repair(&mut self, thorough: bool) -> AntiEntropy<A> {
         let segments = self.responsibilities();
         let mut chosen = BTreeSet::new();
@@ -58,7 +60,8 @@ impl<A: Address> Planner<'_, A> {
             return AntiEntropy::new(self.kind, vec![round.collect()], true);
         }
         let count = REPAIR_PEERS.max(if thorough { self.k } else { 0 });
-        // The ids of one address group can lie in every segment, and would each claim to cover some of them.
+        // The ids of one address group can lie in every segment, and would each claim to cover some
+        // of them.
         let contacts = self.table.contacts().map(|entry| entry.contact);
         let is_wide = thorough && holders::count(contacts, self.kind) < self.table.len();
         let mut rounds: Vec<_> = (0..count)
@@ -68,9 +71,9 @@ impl<A: Address> Planner<'_, A> {
         AntiEntropy::new(self.kind, rounds, thorough).or_else(spare)
     }
 
-    /// A few peers that together should hold all records of these segments (a greedy set cover), without those `chosen`
-    /// before. A peer is chosen once, so in a wide round it gets every segment that it may hold, even if another
-    /// peer has covered the segment: that peer may lie.
+    /// A few peers that together should hold all records of these segments (a greedy set cover),
+    /// without those `chosen` before. A peer is chosen once, so in a wide round it gets every
+    /// segment that it may hold, even if another peer has covered the segment: that peer may lie.
     fn round(
         &mut self,
         segments: &[Segment],
@@ -80,7 +83,8 @@ impl<A: Address> Planner<'_, A> {
         let mut uncovered: Vec<(Segment, Vec<Contact<A>>)> = Vec::with_capacity(segments.len());
         for &segment in segments {
             let key = self.rng.key_in(segment.prefix);
-            // A holder of this key may not be one of the other keys of the segment; the closer half likely is.
+            // A holder of this key may not be one of the other keys of the segment; the closer half
+            // likely is.
             let replicas = segment.replicas.count(self.k, self.chunk_replicas);
             let mut holders = self.holders(
                 key,

@@ -1,15 +1,15 @@
-//! How the replicas of one record get to their nodes, and what the verdicts mean. Single writes, bulk writes and
-//! republishing share these rules.
+//! How the replicas of one record get to their nodes, and what the verdicts mean. Single writes,
+//! bulk writes and republishing share these rules.
 //!
-//! Signed and small records are sent to each node. The bytes of a large immutable value leave this node about once, and
-//! not once for each replica:
+//! Signed and small records are sent to each node. The bytes of a large immutable value leave this
+//! node about once, and not once for each replica:
 //!
 //! ```text
 //!   OFFER to all ─► STORE at the first node that wants it ─► OFFER to the others, naming that node ─► they fetch it
 //! ```
 //!
-//! A node passes on only values that it was sent, once for each replica (`forwarding.rs`). A node that could not fetch a
-//! value gets its bytes, and can then pass it on too.
+//! A node passes on only values that it was sent, once for each replica (`forwarding.rs`). A node
+//! that could not fetch a value gets its bytes, and can then pass it on too.
 
 use alloc::vec::Vec;
 
@@ -186,7 +186,8 @@ pub(crate) enum Next {
 }
 
 impl<A: Address> Replicas<A> {
-    /// No replicas yet. Immutable records of at least `offer_threshold` bytes are offered before they are sent.
+    /// No replicas yet. Immutable records of at least `offer_threshold` bytes are offered before
+    /// they are sent.
     pub(crate) fn new(payload: &Payload, policy: &PlacementPolicy, offer_threshold: usize) -> Self {
         let kind = payload
             .record()
@@ -219,7 +220,8 @@ impl<A: Address> Replicas<A> {
         }
     }
 
-    /// A node has answered. It counts for the group of this address, and not for those that other peers have named.
+    /// A node has answered. It counts for the group of this address, and not for those that other
+    /// peers have named.
     pub(crate) fn set_verified(&mut self, node: &Contact<A>) {
         if let Some(replica) = self.get_mut(node.id) {
             replica.node = node.clone();
@@ -258,7 +260,8 @@ impl<A: Address> Replicas<A> {
             .is_some_and(|verdict| verdict.is_acknowledgement())
     }
 
-    /// The local store has replied. A pinned record stays pinned, even if the store fails to write its next due time.
+    /// The local store has replied. A pinned record stays pinned, even if the store fails to write
+    /// its next due time.
     pub(crate) fn on_local_verdict(&mut self, verdict: Option<Verdict>) {
         if !self.is_stored_locally() {
             self.local_verdict = verdict;
@@ -269,8 +272,8 @@ impl<A: Address> Replicas<A> {
         self.is_local_holder && self.is_stored_locally()
     }
 
-    /// The replicas that count, and the number that the record should have. `storing_nodes` is the number that is known
-    /// among one's own machines.
+    /// The replicas that count, and the number that the record should have. `storing_nodes` is the
+    /// number that is known among one's own machines.
     pub(crate) fn count(&self, kind: NetworkKind, storing_nodes: usize) -> (usize, usize) {
         let is_storing = |verdict: Verdict| match kind {
             NetworkKind::Own => !verdict.declines_key(),
@@ -290,8 +293,9 @@ impl<A: Address> Replicas<A> {
         (counted, storing.clamp(1, self.target.max(1)))
     }
 
-    /// When to republish the record, if it is pinned. The policy's quorum of answers is needed for k replicas, and fewer in
-    /// proportion for fewer replicas. A permanent refusal counts as well, because it would be the same in ten minutes.
+    /// When to republish the record, if it is pinned. The policy's quorum of answers is needed for
+    /// k replicas, and fewer in proportion for fewer replicas. A permanent refusal counts as well,
+    /// because it would be the same in ten minutes.
     pub(crate) fn next_republish(&self, policy: &PlacementPolicy) -> NextRepublish {
         let declined = self
             .verdicts()
@@ -319,7 +323,8 @@ impl<A: Address> Replicas<A> {
         self.is_mutable && newer.count() > self.holders().count()
     }
 
-    /// The result for the application, which may have asked to `pin` the record, with that of [`count`](Self::count).
+    /// The result for the application, which may have asked to `pin` the record, with that of
+    /// [`count`](Self::count).
     pub(crate) fn outcome(
         &self,
         pin: bool,
@@ -390,7 +395,8 @@ impl<A: Address> Replicas<A> {
         self.replicas.iter().filter(is_counted)
     }
 
-    /// What a node that waits for the record is sent next. If nothing is in flight, it is not [`Next::Wait`].
+    /// What a node that waits for the record is sent next. If nothing is in flight, it is not
+    /// [`Next::Wait`].
     pub(crate) fn next_for(&self, node: NodeId) -> Next {
         let sent = self.get(node).map_or(Sent::Nothing, |replica| replica.sent);
         if !self.is_offered || sent == Sent::Holders {
@@ -415,7 +421,8 @@ impl<A: Address> Replicas<A> {
                 let adds_source = self.has_bytes && are_slow && self.stores_in_flight() == 0;
                 return if adds_source { Next::Store } else { Next::Wait };
             }
-            // A node asks the first holder first. A later source exists because an earlier one was slow or has failed.
+            // A node asks the first holder first. A later source exists because an earlier one was
+            // slow or has failed.
             if self.has_bytes {
                 sources.reverse();
             }

@@ -4,10 +4,11 @@ use crate::Duration;
 
 /// An estimate of a percentile.
 ///
-/// Frugal estimation (Ma, Muthukrishnan and Sandler 2013): a step up for each larger sample and one down for each
-/// smaller one, weighted by the percentile. Steps are a share of the value, so that it follows a change of scale. Steps
-/// down grow while more consecutive samples are smaller than chance explains: otherwise a node would use the long
-/// timeouts from joining for an hour. Steps up do not, because a few slow links are no change.
+/// Frugal estimation (Ma, Muthukrishnan and Sandler 2013): a step up for each larger sample and one
+/// down for each smaller one, weighted by the percentile. Steps are a share of the value, so that
+/// it follows a change of scale. Steps down grow while more consecutive samples are smaller than
+/// chance explains: otherwise a node would use the long timeouts from joining for an hour. Steps up
+/// do not, because a few slow links are no change.
 #[derive(Debug, Default)]
 pub(super) struct Percentile<const PERCENT: u32> {
     /// In microseconds, 0 before the first sample.
@@ -61,7 +62,8 @@ mod tests {
     use super::*;
     use crate::rng::Rng;
 
-    /// The mean of an estimate over the second half of the samples: a single one is a step or two off.
+    /// The mean of an estimate over the second half of the samples: a single one is a step or two
+    /// off.
     fn settled<const PERCENT: u32>(samples: u64, mut sample: impl FnMut() -> u64) -> u64 {
         let mut estimate = Percentile::<PERCENT>::default();
         let mut sum = 0;

@@ -13,14 +13,14 @@ pub(crate) struct Deadlines {
     pub(crate) hedge: Duration,
     /// The query continues without the response.
     pub(crate) abandon: Duration,
-    /// The peer has failed. Later than `abandon`: a query must not wait for slow peers, and slow peers must not count
-    /// as dead.
+    /// The peer has failed. Later than `abandon`: a query must not wait for slow peers, and slow
+    /// peers must not count as dead.
     pub(crate) fail: Duration,
 }
 
 impl Deadlines {
-    /// Extends the deadlines for a request that may wait in the queue of this node's uplink. That wait says nothing
-    /// about the peer.
+    /// Extends the deadlines for a request that may wait in the queue of this node's uplink. That
+    /// wait says nothing about the peer.
     pub(crate) fn with_queue_delay(self) -> Self {
         Self {
             hedge: self.hedge + UPLINK_QUEUE_DELAY,
@@ -39,8 +39,8 @@ impl Deadlines {
         }
     }
 
-    /// Shortens the deadlines for an unresponsive peer: another peer is asked at once, and the request is abandoned
-    /// when a request to a healthy peer would be hedged.
+    /// Shortens the deadlines for an unresponsive peer: another peer is asked at once, and the
+    /// request is abandoned when a request to a healthy peer would be hedged.
     pub(crate) fn for_unresponsive(self) -> Self {
         Self {
             hedge: MIN_DELAY,
@@ -50,29 +50,32 @@ impl Deadlines {
     }
 }
 
-/// How long a packet waits in the buffer of a home router at most, if the sender keeps its queue short: four packets at
-/// 500 kbit/s take 80 ms.
+/// How long a packet waits in the buffer of a home router at most, if the sender keeps its queue
+/// short: four packets at 500 kbit/s take 80 ms.
 const UPLINK_QUEUE_DELAY: Duration = Duration::from_millis(100);
 
 /// The shortest deadline: a timer never fires at the instant at which it is set.
 const MIN_DELAY: Duration = Duration::from_micros(1);
 
-/// After this time without a response, a contact may have to be dialled again, so its round-trip time no longer
-/// predicts the response time. QUIC closes idle connections after five minutes by default, but a full connection pool
-/// closes them sooner.
+/// After this time without a response, a contact may have to be dialled again, so its round-trip
+/// time no longer predicts the response time. QUIC closes idle connections after five minutes by
+/// default, but a full connection pool closes them sooner.
 const RTT_LIFETIME: Duration = Duration::from_secs(60);
 
-/// A peer that fetches offered values answers within this time: its own limit, and two seconds for the network.
+/// A peer that fetches offered values answers within this time: its own limit, and two seconds for
+/// the network.
 const OFFER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(OFFER_TIMEOUT.as_secs() + 2);
 
-/// Responses of unknown peers that are needed to predict further ones: by then the 95th percentile has settled.
+/// Responses of unknown peers that are needed to predict further ones: by then the 95th percentile
+/// has settled.
 const MIN_SAMPLES: u32 = 32;
 
-/// A request to an unknown peer is hedged after 8 times the median, even if the slowest took longer before: joining,
-/// with its many handshakes, does not predict later response times.
+/// A request to an unknown peer is hedged after 8 times the median, even if the slowest took longer
+/// before: joining, with its many handshakes, does not predict later response times.
 const HEDGE_FACTOR: u32 = 8;
 
-/// A large value that is still arriving is requested from another peer as well after 4 times the usual duration.
+/// A large value that is still arriving is requested from another peer as well after 4 times the
+/// usual duration.
 const LARGE_READ_FACTOR: u32 = 4;
 
 /// How long the largest excess extends the timeout of PINGs.
@@ -83,13 +86,14 @@ const INITIAL_LARGE_READ: Duration = Duration::from_secs(4);
 
 /// Estimates from recent response times when a response is late, and when it will not come.
 ///
-/// Contacts with a known round trip are measured against it. Unknown peers are measured against each other, dialling
-/// included.
+/// Contacts with a known round trip are measured against it. Unknown peers are measured against
+/// each other, dialling included.
 #[derive(Debug, Default)]
 pub(crate) struct TimeoutEstimator {
     /// By how much responses of known contacts exceeded their smoothed round trip.
     excess: Percentile<95>,
-    /// The largest recent excess, and when it expires. A percentile takes a hundred responses to notice an overload.
+    /// The largest recent excess, and when it expires. A percentile takes a hundred responses to
+    /// notice an overload.
     peak: (Duration, Instant),
     /// Response times of known contacts.
     known: Percentile<95>,
@@ -100,7 +104,8 @@ pub(crate) struct TimeoutEstimator {
     samples: u32,
     /// The smoothed time in which large values have arrived.
     large_read: Option<Duration>,
-    /// The longest time for which a large value was arriving. It stands in until the first has arrived.
+    /// The longest time for which a large value was arriving. It stands in until the first has
+    /// arrived.
     longest_wait: Duration,
 }
 
@@ -123,10 +128,12 @@ impl TimeoutEstimator {
         }
     }
 
-    /// Adds the time in which a large value has arrived. The estimate follows slower transfers faster than faster ones,
-    /// because the values that are in flight together share the link, and the first of them arrives early.
+    /// Adds the time in which a large value has arrived. The estimate follows slower transfers
+    /// faster than faster ones, because the values that are in flight together share the link, and
+    /// the first of them arrives early.
     pub(crate) fn sample_large_read(&mut self, elapsed: Duration, bytes: usize) {
-        // The root of a file and its last chunk may be small, and say nothing about the other chunks.
+        // The root of a file and its last chunk may be small, and say nothing about the other
+        // chunks.
         if bytes < MAX_VALUE / 8 {
             return;
         }
@@ -142,8 +149,9 @@ impl TimeoutEstimator {
         self.longest_wait = self.longest_wait.max(elapsed);
     }
 
-    /// How long a healthy peer may be silent while large values arrive. On a slow link they fill its queue, and a
-    /// connection that loses several packets in a row stalls for seconds (RFC 9002, section 6.2.1).
+    /// How long a healthy peer may be silent while large values arrive. On a slow link they fill
+    /// its queue, and a connection that loses several packets in a row stalls for seconds (RFC
+    /// 9002, section 6.2.1).
     pub(crate) fn download_stall(&self, config: &RequestTimeouts) -> Duration {
         (self.large_read.unwrap_or(self.longest_wait) / 2).min(config.cap)
     }
@@ -153,7 +161,8 @@ impl TimeoutEstimator {
         elapsed > LARGE_READ_FACTOR * self.large_read.unwrap_or(INITIAL_LARGE_READ)
     }
 
-    /// Adds the time by which the response of a known contact exceeded its round trip, for the timeout of PINGs.
+    /// Adds the time by which the response of a known contact exceeded its round trip, for the
+    /// timeout of PINGs.
     pub(crate) fn sample_peak(&mut self, excess: Duration, now: Instant) {
         if excess >= self.peak(now) {
             self.peak = (excess, now + PEAK_LIFETIME);
@@ -203,8 +212,8 @@ impl TimeoutEstimator {
                 let hedge = rtt + margin.max(config.hedge_floor);
                 let abandon = (rtt + 4 * entry.deviation).max(4 * rtt) + slack;
                 let ping_hedge = rtt + self.excess.get().max(config.hedge_floor / 2);
-                // A round trip that was measured once, while joining, is no reason to wait longer than most responses
-                // take.
+                // A round trip that was measured once, while joining, is no reason to wait longer
+                // than most responses take.
                 let (max_hedge, max_abandon) = match self.known.get() {
                     Duration::ZERO => (Duration::MAX, Duration::MAX),
                     p95 => (2 * p95 + config.hedge_floor, 4 * p95 + slack),
@@ -241,8 +250,8 @@ impl TimeoutEstimator {
                     fail: abandon,
                 }
             }
-            // A PING follows another late response, so that half of the usual time is enough. No query waits for
-            // it, so it is never abandoned before it fails.
+            // A PING follows another late response, so that half of the usual time is enough. No
+            // query waits for it, so it is never abandoned before it fails.
             RequestKind::Ping => {
                 let under_load = self.peak(now).saturating_mul(8).min(config.initial);
                 let fail = abandon.max(config.store_floor / 8).max(under_load);
@@ -252,8 +261,8 @@ impl TimeoutEstimator {
                     fail,
                 }
             }
-            // One value is enough, and another peer may have it sooner: a hedge costs a request only if the value has
-            // not come by then.
+            // One value is enough, and another peer may have it sooner: a hedge costs a request
+            // only if the value has not come by then.
             RequestKind::FindValue => {
                 let twice = (2 * self.median_rtt(config)).max(config.hedge_floor);
                 Deadlines {
@@ -277,8 +286,8 @@ impl TimeoutEstimator {
         slack: Duration,
     ) -> (Duration, Duration) {
         if self.is_warming_up() {
-            // A hedge costs one request, so a few responses are enough to choose when; to continue without the response
-            // takes more evidence.
+            // A hedge costs one request, so a few responses are enough to choose when; to continue
+            // without the response takes more evidence.
             let median_rtt = match self.samples {
                 0 => Duration::MAX,
                 _ => HEDGE_FACTOR * self.unknown_median.get() + config.hedge_floor,
@@ -288,8 +297,8 @@ impl TimeoutEstimator {
         let p95 = self.unknown.get();
         (
             p95.min(HEDGE_FACTOR * self.unknown_median.get()) + config.hedge_floor,
-            // With twice as much, one lookup in a hundred missed one of the closest that had to be dialled across the
-            // world.
+            // With twice as much, one lookup in a hundred missed one of the closest that had to be
+            // dialled across the world.
             (3 * p95 + slack).min(config.initial),
         )
     }

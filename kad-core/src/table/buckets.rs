@@ -9,8 +9,9 @@ use crate::raw::ID_BITS;
 
 /// The non-empty buckets among 0 to 255, one after another in one array.
 ///
-/// A bitmap says which exist; the number of bits set below that of a bucket is its index in `ends`. An empty bucket
-/// takes no memory, and the arrays grow by [`GROWTH_STEP`] items instead of doubling.
+/// A bitmap says which exist; the number of bits set below that of a bucket is its index in `ends`.
+/// An empty bucket takes no memory, and the arrays grow by [`GROWTH_STEP`] items instead of
+/// doubling.
 #[derive(Debug, Clone)]
 pub(super) struct Buckets<A> {
     exists: [u64; 4],
@@ -22,8 +23,8 @@ pub(super) struct Buckets<A> {
 /// Items by which a full array grows.
 const GROWTH_STEP: usize = 8;
 
-/// The most items of all buckets together, whose positions have 16 bits. A network of a million nodes fills
-/// 1/200 of that with buckets of 20.
+/// The most items of all buckets together, whose positions have 16 bits. A network of a million
+/// nodes fills 1/200 of that with buckets of 20.
 pub(super) const MAX_ITEMS: usize = 65_535;
 
 impl<A> Buckets<A> {

@@ -1,10 +1,11 @@
 //! The contacts closest to a key, without sorting the table.
 //!
-//! Seen from the target, the buckets of a table lie in a fixed order. Bucket `i` holds ids that differ from the local
-//! one first in bit `i`, so its distance from the target has the bits above `i` in common with `local XOR target` and
-//! bit `i` flipped. Where that bit of `local XOR target` is set, the bucket lies closer to the target than the local id
-//! does, and the lower `i` is the closer; where it is clear, it lies farther, and the higher `i` is the closer. So two
-//! scans over the bitmap give all buckets closest first, and only contacts of one bucket have to be sorted.
+//! Seen from the target, the buckets of a table lie in a fixed order. Bucket `i` holds ids that
+//! differ from the local one first in bit `i`, so its distance from the target has the bits above
+//! `i` in common with `local XOR target` and bit `i` flipped. Where that bit of `local XOR target`
+//! is set, the bucket lies closer to the target than the local id does, and the lower `i` is the
+//! closer; where it is clear, it lies farther, and the higher `i` is the closer. So two scans over
+//! the bitmap give all buckets closest first, and only contacts of one bucket have to be sorted.
 
 use alloc::vec::Vec;
 
@@ -14,12 +15,14 @@ use crate::{Address, Key};
 /// A reusable buffer for [`RoutingTable::closest`].
 #[derive(Debug, Default, Clone)]
 pub struct ClosestScratch {
-    /// The upper 32 bits of a distance, which nearly always decide, and the position of the contact in the table.
+    /// The upper 32 bits of a distance, which nearly always decide, and the position of the contact
+    /// in the table.
     found: Vec<(u32, u16)>,
 }
 
 impl<A: Address> RoutingTable<A> {
-    /// The contacts closest to a key, closest first, at most `n`. Allocates nothing once `scratch` has grown.
+    /// The contacts closest to a key, closest first, at most `n`. Allocates nothing once `scratch`
+    /// has grown.
     pub fn closest<'t>(
         &'t self,
         target: Key,

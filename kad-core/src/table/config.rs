@@ -6,38 +6,42 @@
 pub struct TableConfig {
     /// Contacts of each bucket. Default k (paper, section 2.2).
     pub bucket_size: usize,
-    /// The number of contacts closest to this node's id that are kept even if their bucket is full: see
-    /// `table/neighbourhood.rs`. Default k, so that a node knows the holders of keys near its id; 0 turns it off.
-    /// Buckets grow up to this number.
+    /// The number of contacts closest to this node's id that are kept even if their bucket is full:
+    /// see `table/neighbourhood.rs`. Default k, so that a node knows the holders of keys near its
+    /// id; 0 turns it off. Buckets grow up to this number.
     pub neighbourhood: usize,
-    /// Percentage of a far bucket that is open to faster contacts and to those from subranges without contacts: see
-    /// `table/proximity.rs` and `table/gap_filling.rs`. Default 50, so that an attacker with fast machines or chosen
-    /// ids gets at most half of a bucket; 0 turns both off.
+    /// Percentage of a far bucket that is open to faster contacts and to those from subranges
+    /// without contacts: see `table/proximity.rs` and `table/gap_filling.rs`. Default 50, so that
+    /// an attacker with fast machines or chosen ids gets at most half of a bucket; 0 turns both
+    /// off.
     pub proximity_share: u8,
-    /// Whether contacts from subranges of a far bucket without contacts replace others: see `table/gap_filling.rs`.
-    /// Default true: it saves a fifth of the hops.
+    /// Whether contacts from subranges of a far bucket without contacts replace others: see
+    /// `table/gap_filling.rs`. Default true: it saves a fifth of the hops.
     pub fill_gaps: bool,
     /// Size of the replacement cache of a bucket (paper, section 4.1).
     /// Default 4: a bucket rarely loses more between two refreshes.
     pub replacements: usize,
-    /// Consecutive failed requests that remove a contact, at most 127. Default 2, which allows for a lost packet.
+    /// Consecutive failed requests that remove a contact, at most 127. Default 2, which allows for
+    /// a lost packet.
     pub failures: u8,
     /// Limits for the contacts of one address group, in global scope.
     pub groups: GroupLimits,
 }
 
-/// Limits for contacts of one address group. Small networks whose nodes share a provider need [`GroupLimits::NONE`];
-/// addresses outside of global scope are never limited.
+/// Limits for contacts of one address group. Small networks whose nodes share a provider need
+/// [`GroupLimits::NONE`]; addresses outside of global scope are never limited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupLimits {
-    /// Contacts of one IPv4 /24 or IPv6 /48 in a bucket. Default 2, as in Ethereum's discv4 and discv5.
+    /// Contacts of one IPv4 /24 or IPv6 /48 in a bucket. Default 2, as in Ethereum's discv4 and
+    /// discv5.
     pub narrow_per_bucket: usize,
-    /// Contacts of one IPv4 /24 or IPv6 /48 in the table. Default 10, as in Ethereum's discv4 and discv5.
+    /// Contacts of one IPv4 /24 or IPv6 /48 in the table. Default 10, as in Ethereum's discv4 and
+    /// discv5.
     pub narrow_per_table: usize,
     /// Contacts of one IPv4 /16 or IPv6 /32 in a bucket. Default 5: a quarter of a bucket of 20.
     pub wide_per_bucket: usize,
-    /// Contacts of one IPv4 /16 or IPv6 /32 in the table. Default 30: a tenth of the table in a network of 100,000
-    /// nodes.
+    /// Contacts of one IPv4 /16 or IPv6 /32 in the table. Default 30: a tenth of the table in a
+    /// network of 100,000 nodes.
     pub wide_per_table: usize,
 }
 

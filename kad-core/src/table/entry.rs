@@ -11,8 +11,8 @@ pub(super) struct TableEntry<A> {
     rtt: u32,
     /// Its mean deviation in microseconds.
     deviation: Micros24,
-    /// The number of consecutive failed requests, and [`PROTECTED`]. In one byte, because a second would cost eight for
-    /// each contact.
+    /// The number of consecutive failed requests, and [`PROTECTED`]. In one byte, because a second
+    /// would cost eight for each contact.
     flags: u8,
 }
 
@@ -22,7 +22,8 @@ const PROTECTED: u8 = 1 << 7;
 /// The largest number of failures that fits.
 pub(super) const FAILURES_MASK: u8 = PROTECTED - 1;
 
-/// Up to 16.7 s in microseconds, big-endian. In three bytes, because a fourth would cost eight for each contact.
+/// Up to 16.7 s in microseconds, big-endian. In three bytes, because a fourth would cost eight for
+/// each contact.
 #[derive(Debug, Clone, Copy, Default)]
 struct Micros24([u8; 3]);
 

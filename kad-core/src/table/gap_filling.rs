@@ -1,24 +1,26 @@
 //! Gap filling: a far bucket has contacts from all over its part of the key space.
 //!
-//! A far bucket helps a lookup by how near its closest contact is to the target. Among k random ids of a part
-//! of the key space that is `m_k` bits on average beyond those of the bucket itself (4.7 for k = 20). But a joining
-//! node fills a bucket by looking up one random point, which finds twenty nodes close together that are worth little
-//! more than one. In simulations (`hop-law`) such buckets had contacts in 3 of 16 subranges, and a lookup among 10,000
-//! nodes took 3.1 hops instead of 2.5.
+//! A far bucket helps a lookup by how near its closest contact is to the target. Among k random ids
+//! of a part of the key space that is `m_k` bits on average beyond those of the bucket itself (4.7
+//! for k = 20). But a joining node fills a bucket by looking up one random point, which finds
+//! twenty nodes close together that are worth little more than one. In simulations (`hop-law`) such
+//! buckets had contacts in 3 of 16 subranges, and a lookup among 10,000 nodes took 3.1 hops instead
+//! of 2.5.
 //!
-//! So a bucket is divided into *subranges*, by the bits of the distance that follow the bucket's own: as many as its
-//! capacity, rounded down to a power of two. A contact from a subrange without contacts replaces one from a subrange
-//! that has several. Such contacts appear while the network is used, and each replacement fills a subrange and empties
-//! none.
+//! So a bucket is divided into *subranges*, by the bits of the distance that follow the bucket's
+//! own: as many as its capacity, rounded down to a power of two. A contact from a subrange without
+//! contacts replaces one from a subrange that has several. Such contacts appear while the network
+//! is used, and each replacement fills a subrange and empties none.
 //!
 //! # Limits
 //!
-//! An attacker who chooses ids for empty subranges enters although the bucket is full. So this rule has the limits
-//! of `proximity.rs` and shares its budget: it replaces only contacts that are not protected, at most
-//! [`proximity_share`](super::TableConfig::proximity_share) of a bucket, and its contacts are not protected. In a
-//! bucket without gaps it replaces none. It replaces contacts that failed lately first, then the slowest, then those
-//! of the subrange with the most contacts, and of these the last that answered, so that frequent requests are no
-//! advantage. Limits of address groups apply before, and the neighbourhood is not changed.
+//! An attacker who chooses ids for empty subranges enters although the bucket is full. So this rule
+//! has the limits of `proximity.rs` and shares its budget: it replaces only contacts that are not
+//! protected, at most [`proximity_share`](super::TableConfig::proximity_share) of a bucket, and its
+//! contacts are not protected. In a bucket without gaps it replaces none. It replaces contacts that
+//! failed lately first, then the slowest, then those of the subrange with the most contacts, and of
+//! these the last that answered, so that frequent requests are no advantage. Limits of address
+//! groups apply before, and the neighbourhood is not changed.
 
 use super::{RoutingTable, TableEntry};
 use crate::{Address, Distance, NodeId};
@@ -27,7 +29,8 @@ use crate::{Address, Distance, NodeId};
 const MAX_SUBRANGE_BITS: u32 = 6;
 
 impl<A: Address> RoutingTable<A> {
-    /// The position in its full bucket of the contact that a new one from an empty subrange replaces.
+    /// The position in its full bucket of the contact that a new one from an empty subrange
+    /// replaces.
     pub(super) fn replaced_by_gap_filler(&self, index: u32, newcomer: NodeId) -> Option<usize> {
         if !self.config.fill_gaps || !self.is_far(index) {
             return None;

@@ -1,22 +1,24 @@
 //! The neighbourhood: the contacts closest to this node's id, without gaps.
 //!
-//! A node returns the holders of keys near its id, is one of them, and compares its records with the others. So it must
-//! know all of its k closest nodes. Plain buckets do not ensure that: the k closest fill the deepest buckets and a part
-//! of one that may be full of farther nodes that came first. Of the nodes of IPFS, 61 % knew all of their 20 closest in
-//! 2022.
+//! A node returns the holders of keys near its id, is one of them, and compares its records with
+//! the others. So it must know all of its k closest nodes. Plain buckets do not ensure that: the k
+//! closest fill the deepest buckets and a part of one that may be full of farther nodes that came
+//! first. Of the nodes of IPFS, 61 % knew all of their 20 closest in 2022.
 //!
-//! The paper keeps "all valid contacts in a subtree of size at least k nodes" and splits further buckets for it
-//! (section 2.4); S/Kademlia keeps a list of siblings beside the buckets. Here, a contact that is one of the
-//! [`neighbourhood`](super::TableConfig::neighbourhood) closest in the table is a *neighbour*, and a new neighbour
-//! enters even if its bucket is full:
+//! The paper keeps "all valid contacts in a subtree of size at least k nodes" and splits further
+//! buckets for it (section 2.4); S/Kademlia keeps a list of siblings beside the buckets. Here, a
+//! contact that is one of the [`neighbourhood`](super::TableConfig::neighbourhood) closest in the
+//! table is a *neighbour*, and a new neighbour enters even if its bucket is full:
 //!
-//! - It replaces the farthest contact of the bucket that is not a neighbour, preferably one that failed lately.
-//! - If the bucket has neighbours only, it grows. So no bucket is larger than its configured size or the neighbourhood,
-//!   whichever is larger. With the defaults, both are k and no bucket grows.
+//! - It replaces the farthest contact of the bucket that is not a neighbour, preferably one that
+//!   failed lately.
+//! - If the bucket has neighbours only, it grows. So no bucket is larger than its configured size
+//!   or the neighbourhood, whichever is larger. With the defaults, both are k and no bucket grows.
 //!
-//! While no node leaves, the table has exactly the closest of all nodes that ever answered. When a neighbour leaves,
-//! the next closest node may be unknown until it sends a request or a refresh finds it; a neighbourhood larger than k
-//! has it already. The limits of address groups apply to neighbours too.
+//! While no node leaves, the table has exactly the closest of all nodes that ever answered. When a
+//! neighbour leaves, the next closest node may be unknown until it sends a request or a refresh
+//! finds it; a neighbourhood larger than k has it already. The limits of address groups apply to
+//! neighbours too.
 
 use super::RoutingTable;
 use crate::{Address, Distance, NodeId};
@@ -29,8 +31,8 @@ impl<A: Address> RoutingTable<A> {
             && self.closer(index, self.distance(id)) < neighbourhood
     }
 
-    /// The position in its bucket of the contact that a new neighbour replaces; `None` if all contacts there remain
-    /// neighbours.
+    /// The position in its bucket of the contact that a new neighbour replaces; `None` if all
+    /// contacts there remain neighbours.
     pub(super) fn replaced_by_neighbour(&self, index: u32, newcomer: NodeId) -> Option<usize> {
         let newcomer = self.distance(newcomer);
         let farthest = |flagged: bool| {

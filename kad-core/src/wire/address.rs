@@ -1,4 +1,5 @@
-//! Addresses in messages. A transport defines the encoding of its own; IP sockets have the one of the public network:
+//! Addresses in messages. A transport defines the encoding of its own; IP sockets have the one of
+//! the public network:
 //!
 //! ```text
 //! sockets  count  (0 ipv4:4 port | 1 ipv6:16 port | kind length bytes…) …
@@ -30,8 +31,9 @@ const FIRST_USER_PORT: u16 = 1024;
 
 /// An address that messages can carry.
 ///
-/// All nodes of a network use the same encoding, of 1 to [`MAX_ADDRESS_BYTES`] bytes. A transport whose addresses are
-/// names writes and reads them with [`BodyWriter::bytes`] and [`BodyReader::bytes`].
+/// All nodes of a network use the same encoding, of 1 to [`MAX_ADDRESS_BYTES`] bytes. A transport
+/// whose addresses are names writes and reads them with [`BodyWriter::bytes`] and
+/// [`BodyReader::bytes`].
 ///
 /// ```
 /// use kad_core::wire::body::{BodyReader, BodyWriter};
@@ -80,8 +82,9 @@ impl EncodeAddress for u32 {
 /// Which IP addresses a node accepts from peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Scope {
-    /// Addresses that any internet host can reach. Private, loopback, link-local, multicast and unspecified addresses
-    /// and ports below 1024 are dropped when decoding, so that peers cannot direct this node at a victim.
+    /// Addresses that any internet host can reach. Private, loopback, link-local, multicast and
+    /// unspecified addresses and ports below 1024 are dropped when decoding, so that peers cannot
+    /// direct this node at a victim.
     #[default]
     Global,
     /// All unicast addresses, for private networks, loopback and tests.
@@ -151,7 +154,8 @@ pub fn write_sockets(body: &mut BodyWriter, sockets: &[SocketAddr]) -> Result<()
     body.list("sockets", MAX_SOCKETS, sockets, write)
 }
 
-/// Reads what [`write_sockets`] wrote, without the sockets of unknown kinds or outside of the scope.
+/// Reads what [`write_sockets`] wrote, without the sockets of unknown kinds or outside of the
+/// scope.
 ///
 /// # Errors
 /// If the bytes are not a list of at most [`MAX_SOCKETS`] sockets.
@@ -194,7 +198,8 @@ pub(super) fn read<A: EncodeAddress>(
     }
 }
 
-/// Whether any internet host can reach this address: it is not special (RFC 6890), and the port is not a system port.
+/// Whether any internet host can reach this address: it is not special (RFC 6890), and the port is
+/// not a system port.
 fn is_global(socket: SocketAddr) -> bool {
     if socket.port() < FIRST_USER_PORT {
         return false;
@@ -203,7 +208,8 @@ fn is_global(socket: SocketAddr) -> bool {
         IpAddr::V4(ip) => {
             let [first, second, ..] = ip.octets();
             let carrier_shared = first == 100 && second & 0xc0 == 64;
-            // 0/8 is "this network"; 224/4 and above are multicast, reserved and broadcast addresses.
+            // 0/8 is "this network"; 224/4 and above are multicast, reserved and broadcast
+            // addresses.
             let out_of_range = first == 0 || first >= 224;
             !(out_of_range
                 || carrier_shared

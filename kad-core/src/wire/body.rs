@@ -1,9 +1,10 @@
-//! Reads and writes frame bodies value by value; public for messages that a transport adds. Except for derives, only
-//! this file uses bincode.
+//! Reads and writes frame bodies value by value; public for messages that a transport adds. Except
+//! for derives, only this file uses bincode.
 //!
-//! bincode defines the encoding of integers, options and list lengths. This file protects the decoder: it reads lists
-//! in its own loop, after it has checked their length against a limit and against the rest of the frame, so bincode
-//! never allocates. All reads count against a total limit, and trailing bytes are an error.
+//! bincode defines the encoding of integers, options and list lengths. This file protects the
+//! decoder: it reads lists in its own loop, after it has checked their length against a limit and
+//! against the rest of the frame, so bincode never allocates. All reads count against a total
+//! limit, and trailing bytes are an error.
 
 use alloc::vec::Vec;
 
@@ -62,7 +63,8 @@ impl<'a> BodyReader<'a> {
         Self(DecoderImpl::new(Unread(body), CONFIG, ()))
     }
 
-    /// Reads a byte, an integer, a fixed array, an option of these, or a tuple or struct that has bincode's `Decode`.
+    /// Reads a byte, an integer, a fixed array, an option of these, or a tuple or struct that has
+    /// bincode's `Decode`.
     ///
     /// # Errors
     /// If the bytes are not such a value.
@@ -81,7 +83,8 @@ impl<'a> BodyReader<'a> {
     /// Reads the length of a list whose elements have at least `min_size` bytes each.
     ///
     /// # Errors
-    /// If there are more than `max` elements, or more than fit into the body. `name` appears in the error.
+    /// If there are more than `max` elements, or more than fit into the body. `name` appears in the
+    /// error.
     pub fn count(
         &mut self,
         name: &'static str,
@@ -119,7 +122,8 @@ impl<'a> BodyReader<'a> {
         self.finish_with([]).map(drop)
     }
 
-    /// Like [`finish`](Self::finish), but returns the payloads of the extensions with the numbers `known`.
+    /// Like [`finish`](Self::finish), but returns the payloads of the extensions with the numbers
+    /// `known`.
     ///
     /// # Errors
     /// As [`finish`](Self::finish), and if a known extension occurs twice.

@@ -1,16 +1,18 @@
-//! Authenticated datagrams, for transports that do not authenticate their peers: UDP, radio, local sockets.
+//! Authenticated datagrams, for transports that do not authenticate their peers: UDP, radio, local
+//! sockets.
 //!
 //! ```text
 //! public-key:32  signature:64  nonce:16  frame…
 //! ```
 //!
-//! The hash of the public key is the id of the sender. The signature covers the network, the recipient, the nonce and
-//! the frame, so a datagram is valid for one recipient in one network. A response repeats the nonce of its request, so
-//! a peer can answer a request only once, and only the peer that was asked can.
+//! The hash of the public key is the id of the sender. The signature covers the network, the
+//! recipient, the nonce and the frame, so a datagram is valid for one recipient in one network. A
+//! response repeats the nonce of its request, so a peer can answer a request only once, and only
+//! the peer that was asked can.
 //!
-//! Datagrams are not encrypted. Their source address is not proven before a response comes from there: an attacker can
-//! have a response sent to a victim. On the public internet, use a transport that proves addresses first, as QUIC and
-//! [`Endpoint`](crate::Endpoint) do.
+//! Datagrams are not encrypted. Their source address is not proven before a response comes from
+//! there: an attacker can have a response sent to a victim. On the public internet, use a transport
+//! that proves addresses first, as QUIC and [`Endpoint`](crate::Endpoint) do.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -31,7 +33,8 @@ pub struct Datagrams<A> {
     codec: Codec,
     keypair: Keypair,
     session: u64,
-    /// Whether the node is in client mode; set it before [`Input::SetMode`] changes that of the core.
+    /// Whether the node is in client mode; set it before [`Input::SetMode`] changes that of the
+    /// core.
     pub client_mode: bool,
     /// The core ends each of these by a response or a cancellation.
     requests: BTreeMap<RequestId, (NodeId, Request, Instant)>,
@@ -41,7 +44,8 @@ pub struct Datagrams<A> {
 }
 
 impl<A: EncodeAddress> Datagrams<A> {
-    /// For the node with this key pair. `session` is a random number, which makes responses to an earlier run invalid.
+    /// For the node with this key pair. `session` is a random number, which makes responses to an
+    /// earlier run invalid.
     #[must_use]
     pub const fn new(keypair: Keypair, codec: Codec, session: u64) -> Self {
         Self {
@@ -55,7 +59,8 @@ impl<A: EncodeAddress> Datagrams<A> {
         }
     }
 
-    /// The datagram for an output of the core, and its destination; `None` if the output is no message.
+    /// The datagram for an output of the core, and its destination; `None` if the output is no
+    /// message.
     pub fn encode(&mut self, now: Now, output: Output<A>) -> Option<(A, Vec<u8>)> {
         let (to, nonce, frame) = match output {
             Output::Request { id, to, request } => {
@@ -83,7 +88,8 @@ impl<A: EncodeAddress> Datagrams<A> {
     /// The message in a datagram that came from this address.
     ///
     /// # Errors
-    /// If the datagram is invalid or unexpected. The error may hold a refusal to send to the same address.
+    /// If the datagram is invalid or unexpected. The error may hold a refusal to send to the same
+    /// address.
     pub fn decode(
         &mut self,
         now: Now,

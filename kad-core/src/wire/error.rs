@@ -52,7 +52,8 @@ pub enum DecodeError {
     /// Records of more than [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES) bytes together.
     #[error("too many bytes of records")]
     TooManyRecordBytes,
-    /// Extensions of more than [`MAX_EXTENSION_BYTES`](crate::wire::MAX_EXTENSION_BYTES) bytes together.
+    /// Extensions of more than [`MAX_EXTENSION_BYTES`](crate::wire::MAX_EXTENSION_BYTES) bytes
+    /// together.
     #[error("too many bytes of extensions")]
     TooManyExtensionBytes,
     /// An unknown number in an enumerated field; the field names it.
@@ -82,7 +83,8 @@ pub enum DecodeError {
     /// A version older than the requested minimum.
     #[error("an older version than requested")]
     OldVersion,
-    /// Providers out of order, or a next page that does not follow this one, which could make paging endless.
+    /// Providers out of order, or a next page that does not follow this one, which could make
+    /// paging endless.
     #[error("providers are out of order")]
     WrongPage,
     /// A prefix of more than 64 bits, or with bits set beyond its length.
@@ -97,7 +99,8 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// The response to a request with this error: unsupported if a later version may define it, otherwise malformed.
+    /// The response to a request with this error: unsupported if a later version may define it,
+    /// otherwise malformed.
     #[must_use]
     pub const fn rejection(&self) -> Rejection {
         match self {

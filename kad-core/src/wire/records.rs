@@ -1,4 +1,5 @@
-//! Encoded records: the remaining lifetime in seconds, and the canonical bytes, which share the memory of the frame.
+//! Encoded records: the remaining lifetime in seconds, and the canonical bytes, which share the
+//! memory of the frame.
 //!
 //! ```text
 //! record  remaining  length  bytes…
@@ -63,7 +64,8 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Reads and verifies a record. The outer result concerns the frame, the inner one only this record.
+    /// Reads and verifies a record. The outer result concerns the frame, the inner one only this
+    /// record.
     pub(super) fn read_record(
         &mut self,
         body: &mut BodyReader<'_>,

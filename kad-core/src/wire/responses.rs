@@ -16,8 +16,8 @@ const FOUND_DIGEST: u8 = 1;
 /// Smallest size of an encoded verdict.
 const SMALLEST_VERDICT: usize = 2;
 
-/// Writes a code and a detail: the current version, the reason of a refusal, or zero. All verdicts have both fields, so
-/// that unknown ones can be skipped.
+/// Writes a code and a detail: the current version, the reason of a refusal, or zero. All verdicts
+/// have both fields, so that unknown ones can be skipped.
 fn write_verdict(body: &mut BodyWriter, verdict: &Verdict) -> Result<(), EncodeError> {
     body.value::<(u8, u64)>(&match *verdict {
         Verdict::Stored => (0, 0),
@@ -288,7 +288,8 @@ fn read_values<A: EncodeAddress>(
     let found = body.elements(count, |body| match (body.value::<u8>()?, request.want) {
         (FOUND_RECORD, Want::Record | Want::Replica) => {
             let record = match cx.read_record(body)? {
-                // All holders may have the same bad provider, which must not hide the other providers.
+                // All holders may have the same bad provider, which must not hide the other
+                // providers.
                 Err(error) if counts_as_absent(error) || request.kind == Kind::Provider => {
                     return Ok(None);
                 }
@@ -332,7 +333,8 @@ fn read_values<A: EncodeAddress>(
     })
 }
 
-/// Whether an honest peer with another clock, or of a later release, may send a record with this error.
+/// Whether an honest peer with another clock, or of a later release, may send a record with this
+/// error.
 const fn counts_as_absent(error: RecordError) -> bool {
     matches!(
         error,

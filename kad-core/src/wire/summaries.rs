@@ -6,8 +6,9 @@
 //! difference   0 | 1 fingerprint×16 | 2 count mark:12 …
 //! ```
 //!
-//! Marks are big-endian. Prefix bits are encoded as a number, so segments with short prefixes take three bytes. The
-//! hash of a fingerprint is omitted for no records, and is the mark for a single record.
+//! Marks are big-endian. Prefix bits are encoded as a number, so segments with short prefixes take
+//! three bytes. The hash of a fingerprint is omitted for no records, and is the mark for a single
+//! record.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

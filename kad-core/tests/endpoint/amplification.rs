@@ -1,4 +1,5 @@
-//! An unproven address gets at most three times the bytes that it sent. All datagrams to it count, from every node.
+//! An unproven address gets at most three times the bytes that it sent. All datagrams to it count,
+//! from every node.
 
 use kad_core::{Duration, PutOptions};
 
@@ -7,7 +8,8 @@ use super::medium::{Datagram, MINUTE, Medium, config, contact};
 const READER: u8 = 3;
 const VICTIM: u8 = 99;
 
-/// Three nodes with large records, and all datagrams of a fourth node that has fetched the records and stopped.
+/// Three nodes with large records, and all datagrams of a fourth node that has fetched the records
+/// and stopped.
 fn eavesdrop() -> (Medium, Vec<Datagram>) {
     let mut medium = Medium::new(config(), 1).with_nodes(3);
     let record = medium.mutable(0, 1, &[0; 829]);
@@ -24,7 +26,8 @@ fn eavesdrop() -> (Medium, Vec<Datagram>) {
     (medium, captured)
 }
 
-/// Delivers a datagram, and returns the bytes that its source address gets before any request to it would time out.
+/// Delivers a datagram, and returns the bytes that its source address gets before any request to it
+/// would time out.
 fn reflect(medium: &mut Medium, datagram: &Datagram) -> usize {
     medium.sent.clear();
     medium.deliver(datagram);

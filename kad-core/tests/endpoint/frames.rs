@@ -1,4 +1,5 @@
-//! All messages fit into datagrams of the smallest size. The medium checks the size of each datagram.
+//! All messages fit into datagrams of the smallest size. The medium checks the size of each
+//! datagram.
 
 use kad_core::{ConfigError, Duration, Event, Key, PutError, PutOptions, RecordError};
 
@@ -71,7 +72,8 @@ fn a_read_pages_through_all_providers_and_a_new_node_gets_them() {
     }
     medium.start(2);
     assert_eq!(medium.get(2, &providers[0]).len(), 150);
-    // The marks of 150 providers do not fit into a datagram, so the last replicas come with a census.
+    // The marks of 150 providers do not fit into a datagram, so the last replicas come with a
+    // census.
     medium.run(13 * 60 * MINUTE);
     assert!(providers.iter().all(|record| medium.copies(record) == 3));
 }

@@ -4,7 +4,8 @@ use kad_core::PutOptions;
 
 use super::medium::{MINUTE, Medium, config};
 
-/// Kills one of 30 nodes each minute and starts a new node, with 5 % loss. No record is pinned, so only repair keeps it.
+/// Kills one of 30 nodes each minute and starts a new node, with 5 % loss. No record is pinned, so
+/// only repair keeps it.
 fn replace_all_nodes(seed: u64, records_per_kind: u8) {
     let mut medium = Medium::new(config().max_frame(1200), seed).with_nodes(30);
     medium.loss = 0.05;

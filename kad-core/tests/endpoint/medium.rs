@@ -1,4 +1,5 @@
-//! A medium that delays, reorders, loses and duplicates datagrams by a seed, and checks the size of every datagram.
+//! A medium that delays, reorders, loses and duplicates datagrams by a seed, and checks the size of
+//! every datagram.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, SocketAddr};

@@ -1,6 +1,6 @@
-//! A driver that runs one machine under arbitrary inputs: commands, requests, answers to live and stale ids, wrong
-//! kinds of answers, jumps of both clocks. [`Checked`] checks the outputs; this file only makes the inputs. The fuzzer
-//! includes this file.
+//! A driver that runs one machine under arbitrary inputs: commands, requests, answers to live and
+//! stale ids, wrong kinds of answers, jumps of both clocks. [`Checked`] checks the outputs; this
+//! file only makes the inputs. The fuzzer includes this file.
 
 use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
@@ -19,8 +19,9 @@ use kad_core::{
 
 const STEPS: usize = 120;
 
-/// Inputs after which a machine that gets no more commands must have ended all of its queries: each ends by its
-/// timeout, a minute away at most, and only responses could keep the clock from getting there.
+/// Inputs after which a machine that gets no more commands must have ended all of its queries: each
+/// ends by its timeout, a minute away at most, and only responses could keep the clock from getting
+/// there.
 const MAX_STEPS_TO_REST: usize = 2_000;
 
 pub(crate) static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
@@ -53,8 +54,8 @@ pub(crate) static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
     records
 });
 
-/// Generates one variant of an enum. The patterns form an exhaustive `match`, so a new variant does not compile until
-/// it has a generator here.
+/// Generates one variant of an enum. The patterns form an exhaustive `match`, so a new variant does
+/// not compile until it has a generator here.
 macro_rules! any_variant {
     ($choices:expr, { $($pattern:pat => $generator:expr,)+ }) => {{
         let patterns = [$(stringify!($pattern)),+];
@@ -344,7 +345,8 @@ impl Choices<'_> {
         })
     }
 
-    /// A response of the kind and length that the request expects, so that queries reach their later stages.
+    /// A response of the kind and length that the request expects, so that queries reach their
+    /// later stages.
     fn response_to(&mut self, request: &Request) -> Response<u32> {
         match request {
             Request::Ping => self.pong(),
@@ -595,8 +597,8 @@ impl Driven {
                 return;
             }
             let at = self.machine.deadline();
-            // Some of the configurations want something done every microsecond; a real clock does not stand still for
-            // them.
+            // Some of the configurations want something done every microsecond; a real clock does
+            // not stand still for them.
             self.now.monotonic = at.max(self.now.monotonic + Duration::from_millis(200));
             self.feed(Input::Timeout);
         }

@@ -1,4 +1,5 @@
-//! Background work ends on slow links and with failing stores, and starts no more queries than needed.
+//! Background work ends on slow links and with failing stores, and starts no more queries than
+//! needed.
 
 use kad_core::raw::{
     Command, Config, Event, FindValue, Origin, Rejection, Request, Response, Source, StoreOp,
@@ -72,7 +73,8 @@ fn a_store_that_lost_replies_is_asked_again_and_keeps_no_peer_waiting() {
     let mut world = Simulation::joined(802, 30, &config);
     let pinned = immutable(b"kept", world.unix(), DAY);
     put(&mut world, 5, &pinned, true);
-    // It loses what it is asked for ten minutes: scans for due records, and more reads than may wait.
+    // It loses what it is asked for ten minutes: scans for due records, and more reads than may
+    // wait.
     world.nodes[5].has_mute_store = true;
     let ask = FindValue {
         key: pinned.key(),
@@ -134,7 +136,8 @@ fn a_store_that_refuses_each_write_is_asked_for_due_records_once_a_minute() {
     assert!(sent <= 8 * 20 * content as u64, "{sent} bytes in an hour");
 }
 
-/// A worker that announces itself with this lifetime and renews the announcement, in a network of 30 nodes.
+/// A worker that announces itself with this lifetime and renews the announcement, in a network of
+/// 30 nodes.
 fn worker(seed: u64, lifetime: Duration) -> (Simulation, Record) {
     let mut world = Simulation::joined(seed, 30, &Config::default());
     world.run_for(Duration::from_secs(60));

@@ -1,4 +1,5 @@
-//! Many records of a region are stored together: with fewer requests, at the same holders, and with a result for each.
+//! Many records of a region are stored together: with fewer requests, at the same holders, and with
+//! a result for each.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ fn region_of(world: &Simulation, node: u32, key: Key) -> Prefix {
     world.nodes[node as usize].machine.machine().region_of(key)
 }
 
-/// Stores records region by region; what became of each, in the order in which they were given, and what it took.
+/// Stores records region by region; what became of each, in the order in which they were given, and
+/// what it took.
 fn put_many(
     world: &mut Simulation,
     node: u32,
@@ -73,7 +75,8 @@ fn many_records_take_a_tenth_of_the_requests_and_lie_as_well_as_those_stored_one
         put(&mut alone, 7, record, false);
     }
     let one_by_one = alone.nodes[7].machine.machine().stats().requests_sent - before;
-    // Twenty holders each and the way there, against two batches to each of forty nodes and one way for all.
+    // Twenty holders each and the way there, against two batches to each of forty nodes and one way
+    // for all.
     let each_alone = one_by_one as f64 / 100.0;
     let each_together = f64::from(together) / 1200.0;
     assert!(each_alone > 20.0, "{each_alone} requests for each");
@@ -363,7 +366,8 @@ fn republishing_in_a_network_that_has_grown_since_reaches_all_holders() {
         origin: Origin::Pin { due: now },
     };
     world.nodes[3].store.carry_out(op, now);
-    // Due records are checked once a minute, and apparent Sybil clusters need some more lookups after that.
+    // Due records are checked once a minute, and apparent Sybil clusters need some more lookups
+    // after that.
     world.run_for(Duration::from_secs(240));
     let copies: usize = records
         .iter()
@@ -413,7 +417,8 @@ fn a_bulk_that_is_cancelled_stores_no_more() {
     assert!(copies(&world) < 200 * 20, "all were stored all the same");
 }
 
-/// How often a node of ten stores each of its records in a day after the first time, if some others are of this kind.
+/// How often a node of ten stores each of its records in a day after the first time, if some others
+/// are of this kind.
 fn repetitions(seed: u64, odd: &[u32], config: &Config, full: bool) -> u64 {
     let mut world = Simulation::new(seed);
     let median_rtt = Arc::new(Config::default());

@@ -7,8 +7,9 @@ use kad_core::{Duration, outcome};
 
 use crate::network::simulation::Simulation;
 
-/// Which of the true k closest were found. The ten closest must all be there. Responses also list dead nodes, which
-/// displace nodes at the edge of the result, so a few of the other ten may be missing.
+/// Which of the true k closest were found. The ten closest must all be there. Responses also list
+/// dead nodes, which displace nodes at the edge of the result, so a few of the other ten may be
+/// missing.
 fn found_of_closest(world: &mut Simulation, requester: u32) -> (usize, Duration) {
     let target = world.rng.key();
     let closest = world.closest(target).into_iter();
@@ -59,7 +60,8 @@ fn tables_lose_the_dead() {
             .count()
     };
     assert!(held(&world) > 0);
-    // Refreshes ask the k closest to random points, so each dead contact is met within a few of them.
+    // Refreshes ask the k closest to random points, so each dead contact is met within a few of
+    // them.
     world.run_for(Duration::from_secs(12 * 3600));
     assert_eq!(held(&world), 0);
 }
@@ -117,7 +119,8 @@ fn refresh_fills_the_buckets_of_the_earliest_nodes() {
                 .filter(|&other| world.id(other).distance(own).leading_zeros() == bucket);
             let full = there.count().min(table.bucket_capacity());
             let holds = table.bucket_len(bucket);
-            // A bucket with more candidates than slots is full; one with few holds nearly all of them.
+            // A bucket with more candidates than slots is full; one with few holds nearly all of
+            // them.
             assert!(
                 holds + full / 8 >= full,
                 "node {node}, bucket {bucket}: {holds} of {full}"
@@ -158,7 +161,8 @@ fn one_lookup_of_the_own_id_refreshes_the_whole_neighbourhood() {
     let before = refreshes(&world);
     world.run_for(Duration::from_secs(10 * 3600));
     for (node, (after, before)) in refreshes(&world).into_iter().zip(before).enumerate() {
-        // Four checks in an hour, and a sample of the network size: about one lookup an hour, not one for each bucket.
+        // Four checks in an hour, and a sample of the network size: about one lookup an hour, not
+        // one for each bucket.
         assert!(
             (7..=14).contains(&(after - before)),
             "node {node}: {before} to {after}"

@@ -53,7 +53,8 @@ fn only_the_node_whose_clock_is_15_minutes_off_reports_an_offset() {
         world.nodes[5].clock_offset = 0;
         world.run_for(Duration::from_secs(600));
         assert_eq!(clock_events(&mut world, 5), [Event::ClockRecovered]);
-        // Clock readings are sent in whole seconds, so the median is accurate to one second, as above.
+        // Clock readings are sent in whole seconds, so the median is accurate to one second, as
+        // above.
         let offset = offset(&world, 5).expect("it knows enough others");
         assert!(offset.abs() <= 1, "{offset} s");
     }
@@ -80,8 +81,8 @@ fn a_node_whose_clock_is_a_quarter_of_an_hour_off_stores_and_reads_values() {
                 "{node}"
             );
         }
-        // A signed one is refused by the right clocks if it was issued by one that is too far ahead, and lives until
-        // its date if by one that is behind.
+        // A signed one is refused by the right clocks if it was issued by one that is too far
+        // ahead, and lives until its date if by one that is behind.
         let signed = version(3, 1, b"signed", its_now);
         let verified = Record::verify(signed.as_raw().clone(), &rules(), world.unix());
         if ahead > 0 {
@@ -108,7 +109,8 @@ fn a_node_whose_clock_is_ahead_removes_nothing_before_its_contacts_do() {
     assert!(!holds(&world, 5, &record) && !holds(&world, 6, &record));
 }
 
-/// The clock is wrong for longer than the hour of distrust, so only the clock of the contact saves the record.
+/// The clock is wrong for longer than the hour of distrust, so only the clock of the contact saves
+/// the record.
 #[test]
 fn the_only_replica_of_a_record_survives_a_clock_that_is_years_ahead_for_hours() {
     let mut world = Simulation::new(714);
@@ -200,7 +202,8 @@ fn a_clock_that_jumps_back_is_noticed_within_a_minute_or_so_and_one_that_jumps_a
 fn a_node_that_slept_while_its_monotonic_clock_stood_still_does_not_take_its_clock_for_wrong() {
     let mut world = Simulation::joined(710, 30, &Config::default());
     world.run_for(Duration::from_secs(2 * 3600));
-    // To every node it looks as if the clocks of the others had continued and its own monotonic one had stopped.
+    // To every node it looks as if the clocks of the others had continued and its own monotonic one
+    // had stopped.
     world.clock_offset = 8 * 3600;
     for _ in 0..10 {
         world.run_for(Duration::from_secs(30));

@@ -1,5 +1,5 @@
-//! No silent contact stays in a table. An oracle checks every contact of every table once a minute, while nodes join,
-//! leave without notice, switch to client mode and run lookups.
+//! No silent contact stays in a table. An oracle checks every contact of every table once a minute,
+//! while nodes join, leave without notice, switch to client mode and run lookups.
 
 use std::sync::Arc;
 
@@ -40,8 +40,8 @@ fn random_node(world: &mut Simulation) -> u32 {
     living[world.rng.below(living.len() as u64) as usize]
 }
 
-/// Runs a network of the given size for three hours. Of `churn` hundredths one comes or goes each minute, and as
-/// many look something up.
+/// Runs a network of the given size for three hours. Of `churn` hundredths one comes or goes each
+/// minute, and as many look something up.
 fn run(seed: u64, nodes: usize, churn: u64) {
     let config = Config::default();
     let mut world = Simulation::joined(seed, nodes, &config);

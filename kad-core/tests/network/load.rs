@@ -1,5 +1,5 @@
-//! Networks that are larger than the connection pool, or have too little processor time: joining is cheap, and background
-//! work yields.
+//! Networks that are larger than the connection pool, or have too little processor time: joining is
+//! cheap, and background work yields.
 
 use std::sync::Arc;
 

@@ -15,7 +15,8 @@ fn config_of(k: u16) -> Config {
     })
 }
 
-/// Looks up random points and ids from random nodes, and compares each result with the true closest nodes.
+/// Looks up random points and ids from random nodes, and compares each result with the true closest
+/// nodes.
 fn all_lookups_are_exact(world: &mut Simulation, lookups: usize) {
     for _ in 0..lookups {
         let requester = world.rng.below(world.nodes.len() as u64) as u32;
@@ -75,7 +76,8 @@ fn every_lookup_is_exact_with_small_buckets() {
 fn every_lookup_is_exact_in_a_small_keyspace() {
     let mut world = Simulation::new(21);
     let config = Arc::new(config_of(3));
-    // Ids that differ in their last six bits only: every bucket that can exist does, and all distances are small.
+    // Ids that differ in their last six bits only: every bucket that can exist does, and all
+    // distances are small.
     for number in [
         0, 1, 2, 3, 7, 8, 12, 17, 21, 30, 31, 32, 33, 40, 47, 51, 55, 60, 62, 63,
     ] {
@@ -285,7 +287,8 @@ fn a_lookup_reports_when_the_closest_had_answered() {
         let target = world.rng.key();
         let closest = world.closest(target);
         let requester = closest[30];
-        // In every second round the closest peer is slow; in the other rounds, all other peers that must answer are.
+        // In every second round the closest peer is slow; in the other rounds, all other peers that
+        // must answer are.
         let slow = if round % 2 == 0 {
             &closest[..1]
         } else {

@@ -29,8 +29,8 @@ fn knows(world: &Simulation, node: u32, id: NodeId) -> bool {
         .is_some()
 }
 
-/// A node of many that changes its mode ten times, now and then while answers are on their way, and ends as one or the
-/// other.
+/// A node of many that changes its mode ten times, now and then while answers are on their way, and
+/// ends as one or the other.
 fn with_mode_changes(seed: u64, ends_as_client: bool) -> (Simulation, u32) {
     let mut world = Simulation::joined(seed, 50, &Config::default());
     let node = world.rng.below(50) as u32;

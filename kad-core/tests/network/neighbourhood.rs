@@ -54,8 +54,8 @@ fn every_node_knows_all_of_its_k_closest_soon_after_it_joined() {
     }
 }
 
-/// Replaces one node a minute, a hundred in all, and looks each minute at what the others know. How many
-/// of a hundred know all of their k closest, and how many lack at most one.
+/// Replaces one node a minute, a hundred in all, and looks each minute at what the others know. How
+/// many of a hundred know all of their k closest, and how many lack at most one.
 fn under_churn(config: &Config) -> (usize, usize) {
     let mut nodes = 0;
     let mut all = 0;

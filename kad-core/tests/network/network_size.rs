@@ -38,7 +38,8 @@ fn every_node_knows_how_many_there_are_soon_after_it_joined() {
             let [least, middle, most] =
                 [nodes / 20, nodes / 2, nodes - nodes / 20 - 1].map(|rank| all[rank].nodes);
             eprintln!(
-                "{nodes} nodes: {held} intervals hold that, estimates from {least} to {most}, half below {middle}"
+                "{nodes} nodes: {held} intervals hold that, estimates from {least} to {most}, half \
+                 below {middle}"
             );
             assert!(held * 10 >= nodes * 9, "{held} of {nodes}");
             assert!(

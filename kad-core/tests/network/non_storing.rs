@@ -93,8 +93,8 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
             .filter(|&other| other != node);
         assert_eq!(found, closest.take(K).collect::<Vec<_>>());
     }
-    // Where most of the closest store nothing, the k and a quarter that are named may not reach as far as the fifth
-    // that does.
+    // Where most of the closest store nothing, the k and a quarter that are named may not reach as
+    // far as the fifth that does.
     assert!(
         found_holders >= 60 * K * 95 / 100,
         "{found_holders} of {}",

@@ -57,7 +57,8 @@ fn many_large_values_are_sent_about_once_each() {
             "seed {seed}: {sent:.2} times their size in {:?}",
             stats.elapsed
         );
-        // One holder passes on each value. If its uplink is too slow for that, the publisher sends the value again.
+        // One holder passes on each value. If its uplink is too slow for that, the publisher sends
+        // the value again.
         assert!(sent <= 2.0, "sent {sent} times their size, seed {seed}");
         for (record, placement) in records.iter().zip(placements) {
             let holders = placement.stored.holders.len() + usize::from(placement.stored.local);
@@ -70,7 +71,8 @@ fn many_large_values_are_sent_about_once_each() {
                 "seed {seed}"
             );
         }
-        // They may be asked for once more, by the same publisher or another: only values that lack a replica are sent.
+        // They may be asked for once more, by the same publisher or another: only values that lack
+        // a replica are sent.
         let lacking = records
             .iter()
             .filter(|record| replicas(&world, record) < 20)

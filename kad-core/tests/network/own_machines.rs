@@ -1,4 +1,5 @@
-//! A few machines of one operator: full and unreachable nodes, the count of copies, repair, and leaving.
+//! A few machines of one operator: full and unreachable nodes, the count of copies, repair, and
+//! leaving.
 
 use std::sync::Arc;
 
@@ -308,7 +309,8 @@ fn a_machine_that_returns_gets_the_next_put_whenever_it_was_last_pinged() {
     }
 }
 
-/// Reads 60 values of 60,000 bytes through a new client, six at a time. Returns the values that each machine has sent.
+/// Reads 60 values of 60,000 bytes through a new client, six at a time. Returns the values that
+/// each machine has sent.
 fn read_large_values(world: &mut Simulation, prepare: impl Fn(&mut Simulation)) -> Vec<u64> {
     let content = Content::CHUNK;
     let now = world.unix();

@@ -1,4 +1,5 @@
-//! Nodes that cannot be dialled are found by their peer records, stored at the nodes closest to their ids.
+//! Nodes that cannot be dialled are found by their peer records, stored at the nodes closest to
+//! their ids.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! One processor for all nodes, and their connection pools: requests wait in one queue, and most of the work is for
-//! handshakes.
+//! One processor for all nodes, and their connection pools: requests wait in one queue, and most of
+//! the work is for handshakes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,7 +29,8 @@ impl Processor {
         }
     }
 
-    /// The time until the work for a request is done. A request that is cancelled meanwhile costs as much.
+    /// The time until the work for a request is done. A request that is cancelled meanwhile costs
+    /// as much.
     pub(crate) fn request(&mut self, now: Instant, from: u32, to: u32) -> Duration {
         let mut work = self.handshake_time / REQUESTS_PER_HANDSHAKE;
         if [self.touch(from, to), self.touch(to, from)].contains(&false) {

@@ -7,8 +7,9 @@ use kad_core::{Duration, Parameters, outcome};
 
 use crate::network::simulation::Simulation;
 
-/// A network of 200 in which every other node answers 150 ms later than the rest, after 20 lookups by each. How many of
-/// a hundred contacts of far buckets are fast, how long a lookup took in all, and how many swaps there were.
+/// A network of 200 in which every other node answers 150 ms later than the rest, after 20 lookups
+/// by each. How many of a hundred contacts of far buckets are fast, how long a lookup took in all,
+/// and how many swaps there were.
 fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
     let mut config = Config::for_network(&Parameters {
         k: 8,
@@ -49,7 +50,8 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
         elapsed += stats.elapsed;
     }
     eprintln!(
-        "share {share}: {fast} of {all} far contacts are fast, {swaps} swaps, 200 lookups took {elapsed:?}"
+        "share {share}: {fast} of {all} far contacts are fast, {swaps} swaps, 200 lookups took \
+         {elapsed:?}"
     );
     (100 * fast / all, elapsed, swaps)
 }
@@ -63,8 +65,8 @@ fn far_buckets_fill_with_fast_peers() {
         with >= 90 && without <= 75,
         "{with} of 100 far contacts are fast, {without} without proximity"
     );
-    // A lookup waits for all of the closest nodes, also slow ones, so proximity gains little here. It must not slow
-    // lookups down.
+    // A lookup waits for all of the closest nodes, also slow ones, so proximity gains little here.
+    // It must not slow lookups down.
     assert!(
         quickly < slowly + slowly / 50,
         "lookups took {quickly:?}, {slowly:?} without proximity"

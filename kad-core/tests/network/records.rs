@@ -166,7 +166,8 @@ fn more_providers_than_fit_in_an_answer_are_read_page_by_page() {
     assert_eq!(find(&mut world, 4, &any, Read::Providers(1000)).len(), 100);
 }
 
-/// How many providers of a file a read finds if only one node holds them, and that node answers 400 ms late.
+/// How many providers of a file a read finds if only one node holds them, and that node answers
+/// 400 ms late.
 fn found_at_a_late_holder(seed: u64, providers: u8) -> usize {
     let mut world = Simulation::joined(seed, 60, &Config::default());
     world.run_for(Duration::from_secs(60));
@@ -413,7 +414,8 @@ fn a_signed_record_that_is_not_renewed_is_not_republished_ever_more_often_and_ta
     // Until the signed one has ended.
     world.run_for(DAY);
     let stats = world.nodes[5].machine.machine().stats();
-    // It is stored again after 12, 18, 21 and nearly 24 hours, the others once each at the end of the day.
+    // It is stored again after 12, 18, 21 and nearly 24 hours, the others once each at the end of
+    // the day.
     assert!(
         (3..=6 + 20).contains(&stats.records_republished),
         "{stats:?}"

@@ -54,7 +54,8 @@ fn the_results_of_a_lookup_never_refuse_its_record_as_not_near() {
             let copies = holders.len() + usize::from(local);
             assert!(copies >= K, "round {round}: {copies} copies");
         }
-        // Leaving nodes hand over their records; the others repair, move misplaced records and republish.
+        // Leaving nodes hand over their records; the others repair, move misplaced records and
+        // republish.
         for leaving in 290 - 10 * round..300 - 10 * round {
             given += u64::from(world.leave(leaving).sent > 0);
             world.kill(leaving);
@@ -105,8 +106,8 @@ fn a_node_takes_what_is_near_and_names_closer_nodes_for_what_is_not() {
         }
     }
     eprintln!("{taken} taken, {refused} refused; {too_far} of 4,000 taken beyond rank 300");
-    // Eight times k are 64 at least here, and the least likely size after few samples of five nodes is half of the true
-    // one.
+    // Eight times k are 64 at least here, and the least likely size after few samples of five nodes
+    // is half of the true one.
     assert!(
         taken > 40 * 50 && refused > 40 * 150 && too_far < 1_000,
         "{taken}, {refused}, {too_far}"
@@ -227,7 +228,8 @@ fn a_record_takes_a_burst_of_versions_and_then_one_a_second() {
     let verdicts = sent(&mut world, 0, &versions(1, 20));
     assert_eq!(verdicts[..16], [Verdict::Stored; 16]);
     assert_eq!(verdicts[16..], [Verdict::RateLimited; 4]);
-    // Replaying current or old versions uses none of the owner's tokens. Nor does a full bucket delay others.
+    // Replaying current or old versions uses none of the owner's tokens. Nor does a full bucket
+    // delay others.
     world.run_for(Duration::from_secs(1));
     for _ in 0..50 {
         let verdicts = sent(&mut world, 0, &[version(8, 1, b"value", start)]);

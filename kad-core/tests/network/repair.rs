@@ -1,4 +1,5 @@
-//! Records stay at the nodes that are responsible for them, and move no more often than they have to.
+//! Records stay at the nodes that are responsible for them, and move no more often than they have
+//! to.
 
 use std::sync::Arc;
 
@@ -148,7 +149,8 @@ fn fetched_and_pushed_records_count_against_the_peer_that_sent_them() {
     let store = &world.nodes[newcomer as usize].store;
     assert!(store.len() > 10, "{} were fetched", store.len());
     assert!(store.all().all(|held| peers.contains(&held.source)));
-    // What was sent to the others counts for the sender, but for the copies of those that have put it.
+    // What was sent to the others counts for the sender, but for the copies of those that have put
+    // it.
     let others = world.nodes[..newcomer as usize].iter();
     let mut sent = 0;
     for held in others
@@ -222,8 +224,8 @@ fn of_versions_the_newest_spreads_to_all_holders_and_so_does_a_deletion() {
     put(&mut world, 5, &first, false);
     let closest = world.closest(first.key());
     insert_directly(&mut world, closest[7], &second);
-    // The number of nodes that have it doubles about once an hour, after the first has found it. A census
-    // reaches the rest.
+    // The number of nodes that have it doubles about once an hour, after the first has found it. A
+    // census reaches the rest.
     world.run_for(13 * HOUR);
     let newest = closest[..20].iter().filter(|&&node| {
         let held = world.nodes[node as usize].store.get(&first.slot());

@@ -23,7 +23,8 @@ fn record(world: &Simulation, class: ReplicaClass, number: usize) -> Record {
     .expect("a fair record")
 }
 
-/// All nodes that live and hold a record, in the order of their distances: each is given by its rank.
+/// All nodes that live and hold a record, in the order of their distances: each is given by its
+/// rank.
 fn ranks(world: &Simulation, record: &Record) -> Vec<usize> {
     let closest = world.closest(record.key()).into_iter().enumerate();
     closest
@@ -50,8 +51,9 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
         for number in 0..20 {
             let record = record(&world, class, number);
             put(&mut world, 7, &record, false);
-            // The record is sent to nodes within the result radius before the closest of them are known. That
-            // radius rests on an estimate of the network size, which may be a third too small.
+            // The record is sent to nodes within the result radius before the closest of them are
+            // known. That radius rests on an estimate of the network size, which may be a third too
+            // small.
             let ranks = ranks(&world, &record);
             let replicas = Config::default().replicas(class);
             let closest = ranks.iter().filter(|&&rank| rank < replicas).count();
@@ -112,7 +114,8 @@ fn more_replicas_of_chunks_keep_their_keys_and_come_from_repair() {
     let node = world.add(id, &Arc::new(config));
     let contacts = vec![world.contact(0)];
     let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
-    // Each repair compares with a few random peers, and each of these holds a quarter of the records.
+    // Each repair compares with a few random peers, and each of these holds a quarter of the
+    // records.
     world.run_for(24 * HOUR);
     assert!(records.iter().all(|record| holds(&world, node, record)));
 }

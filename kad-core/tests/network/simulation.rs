@@ -1,4 +1,5 @@
-//! Many machines in one thread, in virtual time: a heap of events, delays from a seed, nodes that can die.
+//! Many machines in one thread, in virtual time: a heap of events, delays from a seed, nodes that
+//! can die.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -207,8 +208,8 @@ impl Simulation {
         world
     }
 
-    /// A joined network in one data centre. The answers of all nodes except those that `but` returns are then 400 ms
-    /// late, as over a stalled link.
+    /// A joined network in one data centre. The answers of all nodes except those that `but`
+    /// returns are then 400 ms late, as over a stalled link.
     pub(crate) fn stalled(seed: u64, nodes: usize, but: impl Fn(&Self) -> Vec<u32>) -> Self {
         let mut world = Self::new(seed);
         world.longest_way = Duration::from_millis(2);

@@ -52,7 +52,8 @@ fn only_the_given_contact_is_asked_and_it_returns_the_closest_of_its_table() {
         let mut closest = contacts_of(&mut world, requester, contact, target);
         closest.sort_by_key(|known| known.id.distance(target));
         assert_eq!(closest, expected);
-        // Like any peer that answers, it is in the table now, with its round trip, unless its bucket was full.
+        // Like any peer that answers, it is in the table now, with its round trip, unless its
+        // bucket was full.
         let table = world.nodes[requester as usize].machine.machine().table();
         let bucket = contact
             .id
@@ -95,7 +96,8 @@ fn bucket_by_bucket_a_contact_returns_its_whole_table() {
                 break; // All that share more bits were closer.
             }
         }
-        // Contacts replace each other meanwhile, and a new one may be in a bucket that was read already.
+        // Contacts replace each other meanwhile, and a new one may be in a bucket that was read
+        // already.
         let after = known(&world);
         let stayed: BTreeSet<_> = &before & &after;
         assert!(

@@ -195,7 +195,8 @@ impl TestStore {
         }
     }
 
-    /// An own value with a lifetime of a day, or an announcement of the owner with the lifetime that it had at first.
+    /// An own value with a lifetime of a day, or an announcement of the owner with the lifetime
+    /// that it had at first.
     fn renewed(&self, Held { record, own, .. }: &Held, now: UnixTime) -> Record {
         if *own && record.issued().is_none() {
             return record.with_expiry(record.expiry().max(now + Duration::from_secs(86_400)));

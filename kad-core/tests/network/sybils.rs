@@ -5,8 +5,8 @@ use kad_core::{Duration, Kind, outcome};
 
 use crate::network::simulation::Simulation;
 
-/// Reads random keys from the given number of nodes in turn, and counts the reads that went beyond the k closest
-/// although all nodes are honest.
+/// Reads random keys from the given number of nodes in turn, and counts the reads that went beyond
+/// the k closest although all nodes are honest.
 fn false_alarms(world: &mut Simulation, nodes: u32, reads: u32) -> u64 {
     for read in 0..reads {
         let key = world.rng.key();

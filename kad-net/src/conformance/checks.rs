@@ -20,11 +20,12 @@ const CONCURRENT_REQUESTS: usize = 64;
 /// Futures of `accept` that are dropped at most: many for each request.
 const DROPPED_ACCEPTS: usize = 4096;
 
-/// How long the peer delays an answer whose round-trip time is checked: far above clock differences, but short.
+/// How long the peer delays an answer whose round-trip time is checked: far above clock
+/// differences, but short.
 const ANSWER_DELAY: Duration = Duration::from_millis(20);
 
-/// Pairs of nodes whose round-trip times are checked. One whose time excludes the dial is sufficient, because the
-/// others may have been delayed by load.
+/// Pairs of nodes whose round-trip times are checked. One whose time excludes the dial is
+/// sufficient, because the others may have been delayed by load.
 const PAIRS: usize = 4;
 
 impl<F: Factory> Fixture<'_, F> {
@@ -156,8 +157,9 @@ impl<F: Factory> Fixture<'_, F> {
     pub(super) async fn cancelled_request(&self) -> Outcome {
         let to = self.b.local();
         let client = async {
-            // Cancels after a number of yields, then after some time: before or during the handshake, while the frame
-            // is sent, or while the answer is pending. The largest frame takes many steps to send.
+            // Cancels after a number of yields, then after some time: before or during the
+            // handshake, while the frame is sent, or while the answer is pending. The largest frame
+            // takes many steps to send.
             for round in 0..24 {
                 let cancel = async {
                     match round {
@@ -285,7 +287,8 @@ impl<F: Factory> Fixture<'_, F> {
         )
     }
 
-    /// Checks the round-trip time of a delayed answer. Returns the time of the exchange that it excludes.
+    /// Checks the round-trip time of a delayed answer. Returns the time of the exchange that it
+    /// excludes.
     async fn delayed_exchange(&self) -> Outcome<Duration> {
         let to = self.b.local();
         let client = async {

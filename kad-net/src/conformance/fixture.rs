@@ -48,8 +48,8 @@ impl<'a, F: Factory> Fixture<'a, F> {
         result.map_err(|_| format!("{what} timed out"))
     }
 
-    /// Checks that one request from `client` arrives unchanged at `server` and is answered. Returns the sender that
-    /// `server` reports.
+    /// Checks that one request from `client` arrives unchanged at `server` and is answered. Returns
+    /// the sender that `server` reports.
     pub(super) async fn exchange<T: Transport>(
         &self,
         client: &T,
@@ -112,7 +112,8 @@ pub(super) fn failed(
     }
 }
 
-/// A frame that reveals truncation, extension and mixing with others: each byte depends on number and length.
+/// A frame that reveals truncation, extension and mixing with others: each byte depends on number
+/// and length.
 pub(super) fn numbered(number: usize, length: usize) -> Bytes {
     let seed = number.wrapping_mul(31) ^ length.wrapping_mul(7) ^ (length >> 8);
     (0..length)

@@ -1,4 +1,5 @@
-//! The two statements that an authority signs. Neither contains a time, so neither depends on a clock.
+//! The two statements that an authority signs. Neither contains a time, so neither depends on a
+//! clock.
 
 use blake3::derive_key;
 use kad_core::crypto::SIGNATURE_BYTES;
@@ -11,10 +12,11 @@ const ATTRIBUTES_CONTEXT: &str = "nautilus-kad 2026-12 member attributes";
 const CERTIFICATE_CONTEXT: &str = "nautilus-kad 2026-12 member certificate";
 const REVOCATION_CONTEXT: &str = "nautilus-kad 2026-12 member revocation";
 
-/// The authority's statement that a key belongs to a member with a name. It is useless without the private key.
+/// The authority's statement that a key belongs to a member with a name. It is useless without the
+/// private key.
 ///
-/// The signature covers the key and a salted hash of the other attributes. So a member can prove its membership before
-/// it reveals its name: see [`Certificate::concealed`].
+/// The signature covers the key and a salted hash of the other attributes. So a member can prove
+/// its membership before it reveals its name: see [`Certificate::concealed`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
     key: PublicKey,
@@ -22,7 +24,8 @@ pub struct Certificate {
     salt: [u8; 32],
     stores: bool,
     name: MemberName,
-    /// The attributes of later releases, at most 255 bytes. They are signed and passed on, but not read.
+    /// The attributes of later releases, at most 255 bytes. They are signed and passed on, but not
+    /// read.
     extension: Vec<u8>,
 }
 
@@ -80,13 +83,15 @@ impl Certificate {
         Self::verify_concealed(&self.concealed(), &self.key, authority)
     }
 
-    /// The signature and the hash of the attributes. They reveal neither the name nor the authority.
+    /// The signature and the hash of the attributes. They reveal neither the name nor the
+    /// authority.
     #[must_use]
     pub fn concealed(&self) -> Vec<u8> {
         [&self.signature[..], &self.attributes_hash()].concat()
     }
 
-    /// Whether the bytes are a [concealed](Self::concealed) certificate of this authority for this key.
+    /// Whether the bytes are a [concealed](Self::concealed) certificate of this authority for this
+    /// key.
     #[must_use]
     pub fn verify_concealed(bytes: &[u8], key: &PublicKey, authority: &PublicKey) -> bool {
         let parts = bytes.split_first_chunk();
@@ -106,7 +111,8 @@ impl Certificate {
         .concat()
     }
 
-    /// Parses a certificate, and returns it with the bytes that follow it. It does not check the signature.
+    /// Parses a certificate, and returns it with the bytes that follow it. It does not check the
+    /// signature.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (&key, rest) = bytes.split_first_chunk()?;
@@ -158,7 +164,8 @@ fn signed_message(key: &PublicKey, attributes_hash: &[u8]) -> [u8; 32] {
     )
 }
 
-/// The authority's statement that a node is no longer a member. It is final for the key; the name can be given again.
+/// The authority's statement that a node is no longer a member. It is final for the key; the name
+/// can be given again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Revocation {
     id: NodeId,

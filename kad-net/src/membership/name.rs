@@ -6,15 +6,16 @@ use std::str::FromStr;
 /// The longest name, as for a DNS label. A node id has 64 digits, so no id is a name.
 const MAX_LENGTH: usize = 63;
 
-/// The name of a member, or of its network: 1 to 63 lower-case ASCII letters, digits, `-` and `_`. It begins with a
-/// letter or a digit.
+/// The name of a member, or of its network: 1 to 63 lower-case ASCII letters, digits, `-` and `_`.
+/// It begins with a letter or a digit.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberName(String);
 
 /// A text is not a [`MemberName`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a name has 1 to {MAX_LENGTH} lower-case letters, digits, '-' or '_', and begins with a letter or a digit"
+    "a name has 1 to {MAX_LENGTH} lower-case letters, digits, '-' or '_', and begins with a letter \
+     or a digit"
 )]
 #[non_exhaustive]
 pub struct InvalidMemberName;

@@ -11,7 +11,8 @@ use crate::line::{Line, Queues};
 use crate::mutex::Mutex;
 use crate::{Inbound, TransportStats};
 
-/// Peers that count as connected, as many as in the pool of a real transport. When full, the oldest one is dropped.
+/// Peers that count as connected, as many as in the pool of a real transport. When full, the oldest
+/// one is dropped.
 const MAX_CONNECTIONS: usize = 128;
 
 /// Whether a node can be reached.

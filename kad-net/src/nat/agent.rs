@@ -1,5 +1,5 @@
-//! The NAT agent of a node: finds out where peers see this node and whether they can reach it, and holds reservations
-//! at relays if they cannot.
+//! The NAT agent of a node: finds out where peers see this node and whether they can reach it, and
+//! holds reservations at relays if they cannot.
 //!
 //! ```text
 //!   peers ─► HELLO ─► observation ─► reachability ─► mode ─► reservations ─► RESERVE, REFRESH
@@ -7,9 +7,9 @@
 //!                                         └─► CHECK          dial_back ◄── CHECK, DIAL_BACK of other nodes
 //! ```
 //!
-//! It joins the state machines of [`nat`](super) as an ICE agent joins candidates and checks (RFC 8445). `peers.rs`
-//! chooses the peers to ask, `addresses.rs` tracks the addresses of this node, `relays.rs` refreshes its reservations,
-//! and `relay_server.rs` relays for others.
+//! It joins the state machines of [`nat`](super) as an ICE agent joins candidates and checks (RFC
+//! 8445). `peers.rs` chooses the peers to ask, `addresses.rs` tracks the addresses of this node,
+//! `relays.rs` refreshes its reservations, and `relay_server.rs` relays for others.
 
 mod addresses;
 mod peers;
@@ -58,8 +58,8 @@ pub struct Connection {
 pub enum Event {
     /// The addresses from the operating system and the router.
     LocalNetwork(LocalNetwork),
-    /// All open connections, one for each peer. Due once per second while [`Agent::queries_peers`], and after a new
-    /// dial while [`Agent::needs_servers`].
+    /// All open connections, one for each peer. Due once per second while [`Agent::queries_peers`],
+    /// and after a new dial while [`Agent::needs_servers`].
     Connections {
         /// The connections, in the order in which equal peers are asked.
         open: Vec<Connection>,
@@ -80,7 +80,8 @@ pub enum Event {
         /// The relay.
         relay: NodeId,
     },
-    /// The connection of a peer with a reservation or circuit here is closed, and there is no other one.
+    /// The connection of a peer with a reservation or circuit here is closed, and there is no other
+    /// one.
     ClientGone {
         /// The peer.
         peer: NodeId,
@@ -103,7 +104,8 @@ pub enum Event {
     },
     /// The node has found no other member, so it is the first of its network.
     FirstNode,
-    /// A path is unresponsive, perhaps because the address of this node has changed: relays need a refresh.
+    /// A path is unresponsive, perhaps because the address of this node has changed: relays need a
+    /// refresh.
     PathSuspected,
     /// The time returned by [`Agent::poll_timeout`] has come.
     Timeout,
@@ -121,15 +123,17 @@ pub enum NoAnswer {
 /// Outputs of [`Agent`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Send a request over the open connection to this peer. [`Event::Answered`] is due, also without a connection.
+    /// Send a request over the open connection to this peer. [`Event::Answered`] is due, also
+    /// without a connection.
     Request {
         /// The peer.
         peer: NodeId,
         /// The request.
         request: NatRequest,
     },
-    /// Send RESERVE over a connection in the address family of `address`, and dial `address` if there is none. The
-    /// connection stays open while [`Agent::has_reservation_at`]. [`Event::Answered`] is due.
+    /// Send RESERVE over a connection in the address family of `address`, and dial `address` if
+    /// there is none. The connection stays open while [`Agent::has_reservation_at`].
+    /// [`Event::Answered`] is due.
     Reserve {
         /// The relay.
         relay: NodeId,
@@ -138,7 +142,8 @@ pub enum Action {
     },
     /// Send one probe.
     Probe(Probe),
-    /// A server claims this address in the other address family. It counts once a dial has reached the server there.
+    /// A server claims this address in the other address family. It counts once a dial has reached
+    /// the server there.
     Claimed {
         /// The server.
         peer: NodeId,
@@ -163,7 +168,8 @@ pub enum Action {
 pub enum Response {
     /// It can be sent at once.
     Ready(NatResponse),
-    /// Send DIAL_BACK to this target first, and then [`delegated`]. [`Event::Answered`] is due for the target.
+    /// Send DIAL_BACK to this target first, and then [`delegated`]. [`Event::Answered`] is due for
+    /// the target.
     AskTarget {
         /// The target.
         target: NodeId,
@@ -208,8 +214,8 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Begins without peers. `sockets` are the local addresses of the sockets, one for each address family, and
-    /// connections close after `idle_timeout` without traffic. The seed must be secret.
+    /// Begins without peers. `sockets` are the local addresses of the sockets, one for each address
+    /// family, and connections close after `idle_timeout` without traffic. The seed must be secret.
     #[must_use]
     pub fn new(
         config: NatConfig,
@@ -243,8 +249,8 @@ impl Agent {
         agent
     }
 
-    /// Handles one event and appends the resulting actions to `out`. `relay` is the relay of this node, if it has one:
-    /// the driver owns it, as it also forwards datagrams.
+    /// Handles one event and appends the resulting actions to `out`. `relay` is the relay of this
+    /// node, if it has one: the driver owns it, as it also forwards datagrams.
     pub fn handle(
         &mut self,
         now: Instant,
@@ -318,15 +324,16 @@ impl Agent {
         self.config.scope
     }
 
-    /// Whether this node sends HELLO to its peers. A server in a private network does not, as it needs no proof.
+    /// Whether this node sends HELLO to its peers. A server in a private network does not, as it
+    /// needs no proof.
     #[must_use]
     pub fn queries_peers(&self) -> bool {
         !self.config.is_passive
             && (!self.reachability.needs_no_proof() || self.mode() == Mode::Client)
     }
 
-    /// Whether a check of reachability needs more servers. Then newly dialled ones are asked at once, as joining waits
-    /// for the result.
+    /// Whether a check of reachability needs more servers. Then newly dialled ones are asked at
+    /// once, as joining waits for the result.
     #[must_use]
     pub fn needs_servers(&self) -> bool {
         self.is_undecided() && self.queries_peers() && self.servers() < peers::WANTED_PEERS
@@ -346,8 +353,8 @@ impl Agent {
         self.reachability.probe_progress(now)
     }
 
-    /// Answers a request of another node. `bytes` is its size. The driver itself answers INCOMING, SYNC, CANDIDATES,
-    /// and CLOSE for circuits of which this node is an end.
+    /// Answers a request of another node. `bytes` is its size. The driver itself answers INCOMING,
+    /// SYNC, CANDIDATES, and CLOSE for circuits of which this node is an end.
     pub fn answer(
         &mut self,
         now: Instant,
@@ -474,7 +481,8 @@ impl Agent {
         }
     }
 
-    /// Changes the mode if the reachability checks say so, and makes or releases reservations accordingly.
+    /// Changes the mode if the reachability checks say so, and makes or releases reservations
+    /// accordingly.
     fn update_mode(&mut self, now: Instant, out: &mut Vec<Action>) {
         if let Some(mode) = self.reachability.update_mode(now) {
             out.push(Action::Mode(mode));

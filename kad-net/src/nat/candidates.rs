@@ -48,11 +48,11 @@ pub struct PeerPair {
 }
 
 impl PeerPair {
-    /// Sorts the candidates of a peer: LAN, verified IPv6, verified IPv4, mapped, observed, relayed. Returns at most
-    /// [`MAX_CANDIDATES`], without duplicates.
+    /// Sorts the candidates of a peer: LAN, verified IPv6, verified IPv4, mapped, observed,
+    /// relayed. Returns at most [`MAX_CANDIDATES`], without duplicates.
     ///
-    /// Private addresses count only if both peers have the same observed address. Otherwise a peer could make this
-    /// node dial any host of its local network.
+    /// Private addresses count only if both peers have the same observed address. Otherwise a peer
+    /// could make this node dial any host of its local network.
     #[must_use]
     pub fn rank(&self, candidates: &[Candidate]) -> Vec<Candidate> {
         // Bounds the cost of sorting; honest peers never send this many.
@@ -73,8 +73,9 @@ impl PeerPair {
         ranked
     }
 
-    /// Addresses to punch, in the given order: those on the observed host of the peer, and those in the shared local
-    /// network. A peer can therefore not direct packets at a third party. At most [`MAX_TARGETS`].
+    /// Addresses to punch, in the given order: those on the observed host of the peer, and those in
+    /// the shared local network. A peer can therefore not direct packets at a third party. At most
+    /// [`MAX_TARGETS`].
     #[must_use]
     pub fn targets(&self, ranked: &[Candidate]) -> Vec<SocketAddr> {
         let may_be_punched = |candidate: &&Candidate| {
@@ -102,7 +103,8 @@ impl PeerPair {
     fn admits(&self, candidate: &Candidate) -> bool {
         let address = candidate.address;
         if self.scope == Scope::Global && is_local(address.ip()) {
-            // Ports below 1024 are refused, so that no peer can make this node dial the services of its router.
+            // Ports below 1024 are refused, so that no peer can make this node dial the services of
+            // its router.
             return candidate.kind == CandidateKind::Lan
                 && self.is_same_network()
                 && address.port() >= 1024;

@@ -11,8 +11,8 @@ use crate::wire::Scope;
 /// The default is for private networks and tests: every node is in server mode from the start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NatConfig {
-    /// Which addresses count. In [`Scope::Global`] a node has to prove that unsolicited packets reach it before it
-    /// enters server mode.
+    /// Which addresses count. In [`Scope::Global`] a node has to prove that unsolicited packets
+    /// reach it before it enters server mode.
     pub scope: Scope,
     /// The checks, and the choice between server and client mode.
     pub reachability: ReachabilityConfig,
@@ -22,12 +22,13 @@ pub struct NatConfig {
     pub is_first_node: bool,
     /// Whether it skips all checks and reservations, as a short-lived client should. Default no.
     pub is_passive: bool,
-    /// Whether all peers are members of one's own network. The node then keeps a path to each of up to 64 peers, sends
-    /// DHT requests over it, and relays for them without reservations and without the limits of [`relay`](Self::relay).
-    /// It has no effect without a membership. Default no.
+    /// Whether all peers are members of one's own network. The node then keeps a path to each of up
+    /// to 64 peers, sends DHT requests over it, and relays for them without reservations and
+    /// without the limits of [`relay`](Self::relay). It has no effect without a membership. Default
+    /// no.
     pub links_members: bool,
-    /// Interval of refreshes at relays. Default 15 seconds: Linux forgets an unanswered UDP flow after 30 seconds, and
-    /// routers that follow RFC 4787 (REQ-5) after at least two minutes.
+    /// Interval of refreshes at relays. Default 15 seconds: Linux forgets an unanswered UDP flow
+    /// after 30 seconds, and routers that follow RFC 4787 (REQ-5) after at least two minutes.
     pub refresh_interval: Duration,
 }
 

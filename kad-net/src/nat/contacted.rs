@@ -1,8 +1,9 @@
-//! Hosts that this node has contacted: it has dialled them, or they have proven their address to it.
+//! Hosts that this node has contacted: it has dialled them, or they have proven their address to
+//! it.
 //!
-//! Packets from them do not show that others can reach this node, as a NAT admits hosts to which it has sent packets,
-//! some from any port. Answers to addresses that may be forged do not count, so that forged packets cannot fill the
-//! list.
+//! Packets from them do not show that others can reach this node, as a NAT admits hosts to which it
+//! has sent packets, some from any port. Answers to addresses that may be forged do not count, so
+//! that forged packets cannot fill the list.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -12,12 +13,12 @@ use kad_core::{Duration, Instant};
 
 use super::prefix::host;
 
-/// Hosts in one period; a crawling node contacts some thousand. Full: all hosts count as contacted, as a forgotten one
-/// could give a wrong proof.
+/// Hosts in one period; a crawling node contacts some thousand. Full: all hosts count as contacted,
+/// as a forgotten one could give a wrong proof.
 const MAX_CONTACTED: usize = 16_384;
 
-/// Length of a period. A host counts as contacted for one to two periods. NATs forget a UDP flow after two minutes on
-/// Linux, and after five if they follow RFC 4787 (REQ-5).
+/// Length of a period. A host counts as contacted for one to two periods. NATs forget a UDP flow
+/// after two minutes on Linux, and after five if they follow RFC 4787 (REQ-5).
 const PERIOD: Duration = Duration::from_secs(600);
 
 /// The hosts of the current and the last period.

@@ -1,12 +1,13 @@
 //! Coordinates hole punching between two peers that are both connected to this node.
 //!
-//! Both peers must send before either packet arrives. Some routers accept an early packet as a connection to
-//! themselves; it occupies the port, and the host behind them gets another one. So both peers begin at the same
-//! moment, without a common clock: the one with the shorter round trip waits for half of the difference.
+//! Both peers must send before either packet arrives. Some routers accept an early packet as a
+//! connection to themselves; it occupies the port, and the host behind them gets another one. So
+//! both peers begin at the same moment, without a common clock: the one with the shorter round trip
+//! waits for half of the difference.
 //!
-//! A pair is introduced once in 35 s, because the router remembers an early packet for 30 s *per remote address*. A
-//! node is introduced at most 12 times in 35 s, so that others cannot keep it punching; a refused peer retries later
-//! or at another relay.
+//! A pair is introduced once in 35 s, because the router remembers an early packet for 30 s *per
+//! remote address*. A node is introduced at most 12 times in 35 s, so that others cannot keep it
+//! punching; a refused peer retries later or at another relay.
 
 use kad_core::{Duration, Instant, NodeId};
 
@@ -16,10 +17,12 @@ use crate::wire::nat::NatRefusal;
 /// Introductions within [`PAIR_INTERVAL`]; more are refused. Fewer than the relay's circuits.
 const MAX_INTRODUCTIONS: usize = 120;
 
-/// Least time between two introductions of one pair, longer than the 30 s for which routers remember an early packet.
+/// Least time between two introductions of one pair, longer than the 30 s for which routers
+/// remember an early packet.
 pub const PAIR_INTERVAL: Duration = Duration::from_secs(35);
 
-/// Introductions of one node within [`PAIR_INTERVAL`]: ten simultaneous connections and a few retries.
+/// Introductions of one node within [`PAIR_INTERVAL`]: ten simultaneous connections and a few
+/// retries.
 const MAX_INTRODUCTIONS_OF_PEER: usize = 12;
 
 /// Longest wait before the first punch, which covers round trips that differ by up to 1 s.
@@ -38,8 +41,8 @@ impl Coordinator {
         }
     }
 
-    /// Takes the id and round-trip time of two peers, and returns how long each waits before its first punch. Both have
-    /// to be notified at once. A refusal changes nothing.
+    /// Takes the id and round-trip time of two peers, and returns how long each waits before its
+    /// first punch. Both have to be notified at once. A refusal changes nothing.
     pub(super) fn introduce(
         &mut self,
         now: Instant,

@@ -6,12 +6,13 @@
 //!     └──────────────────── PROBE{nonce}, up to three ───────────────────────┘
 //! ```
 //!
-//! Every server acts as helper and target. The helper chooses a target in another subnet than both itself and the
-//! client or, if it knows none, on another host. Repeated probes of one address come from different subnets, each
-//! equally often however many targets it has. A helper accepts only addresses on the client's observed host, so a
-//! client cannot direct probes at others. A target cannot verify the address: a malicious helper could make it send
-//! three packets of 17 bytes, but it has to send as many bytes itself, and rate limits per helper, per probed host
-//! and in total apply. A node never sends more bytes than it received.
+//! Every server acts as helper and target. The helper chooses a target in another subnet than both
+//! itself and the client or, if it knows none, on another host. Repeated probes of one address come
+//! from different subnets, each equally often however many targets it has. A helper accepts only
+//! addresses on the client's observed host, so a client cannot direct probes at others. A target
+//! cannot verify the address: a malicious helper could make it send three packets of 17 bytes, but
+//! it has to send as many bytes itself, and rate limits per helper, per probed host and in total
+//! apply. A node never sends more bytes than it received.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -43,7 +44,8 @@ pub const DIAL_BACK_BYTES: usize = PROBE_DELAYS.len() * (PROBE_BYTES + HEADER_BY
 /// Least size of a request to a helper, equal to the request that it causes.
 pub const CHECK_BYTES: usize = DIAL_BACK_BYTES;
 
-/// Nodes that may be asked to probe, about the nearby part of a routing table. Further ones are ignored.
+/// Nodes that may be asked to probe, about the nearby part of a routing table. Further ones are
+/// ignored.
 const MAX_TARGETS: usize = 64;
 
 /// Requests of one peer that are granted per minute, as in go-libp2p. More are refused.
@@ -74,8 +76,8 @@ pub struct Probe {
 struct Target {
     id: NodeId,
     ip: IpAddr,
-    /// Whether this node opened the connection. Any node can connect to this one, so others are asked only if no
-    /// dialled server would add information.
+    /// Whether this node opened the connection. Any node can connect to this one, so others are
+    /// asked only if no dialled server would add information.
     dialled: bool,
 }
 
@@ -147,14 +149,15 @@ impl DialBack {
         self.due.front().map(|(at, _)| *at)
     }
 
-    /// Removes and returns the probes that are due: at most three for each request of the last second.
+    /// Removes and returns the probes that are due: at most three for each request of the last
+    /// second.
     pub(super) fn due_probes(&mut self, now: Instant) -> Vec<Probe> {
         let count = self.due.partition_point(|(at, _)| *at <= now);
         self.due.drain(..count).map(|(_, probe)| probe).collect()
     }
 
-    /// Answers a CHECK of `bytes` bytes as helper. The connection of the client comes from `observed`. Returns the
-    /// target to which DIAL_BACK is sent.
+    /// Answers a CHECK of `bytes` bytes as helper. The connection of the client comes from
+    /// `observed`. Returns the target to which DIAL_BACK is sent.
     pub(super) fn check(
         &mut self,
         now: Instant,
@@ -188,8 +191,8 @@ impl DialBack {
         Ok(target.id)
     }
 
-    /// Chooses a target that adds the most information about this address. The subnet is drawn first, so that the
-    /// owner of many nodes in one subnet is not asked more often.
+    /// Chooses a target that adds the most information about this address. The subnet is drawn
+    /// first, so that the owner of many nodes in one subnet is not asked more often.
     fn choose_target(
         &mut self,
         now: Instant,
@@ -208,8 +211,8 @@ impl DialBack {
                 && Family::of(target.ip) == Family::of(address.ip())
                 && ends().all(|end| host(end) != host(target.ip))
         });
-        // Most important first. If all servers are in one subnet, others there are used too; the client decides what
-        // their probes are worth.
+        // Most important first. If all servers are in one subnet, others there are used too; the
+        // client decides what their probes are worth.
         let drawbacks = |target: &Target| {
             [
                 ends().any(|end| subnet(end) == subnet(target.ip)),

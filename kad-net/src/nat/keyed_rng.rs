@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// A keyed hash over a counter. Its numbers may be sent to peers, unlike those of the generator in `kad-core`: they
-/// do not reveal each other.
+/// A keyed hash over a counter. Its numbers may be sent to peers, unlike those of the generator in
+/// `kad-core`: they do not reveal each other.
 pub(super) struct KeyedRng {
     key: [u8; 32],
     count: u64,

@@ -1,8 +1,8 @@
 //! Simulated NATs: mapping, filtering, expiry and poisoning (RFC 4787).
 //!
-//! Only tests and simulators use them, so that both mean the same by a type of NAT. A [`Nat`] stands in front of one
-//! host with one socket and translates or drops each packet in either direction. The rules were measured on Linux
-//! routers in network namespaces:
+//! Only tests and simulators use them, so that both mean the same by a type of NAT. A [`Nat`]
+//! stands in front of one host with one socket and translates or drops each packet in either
+//! direction. The rules were measured on Linux routers in network namespaces:
 //!
 //! - [`Mapping`]: the external port of a flow;
 //! - [`Filtering`]: which remote addresses may send to it;
@@ -27,7 +27,8 @@ pub enum Kind {
     Full,
     /// Endpoint-independent mapping, address-dependent filtering ("restricted cone").
     Addr,
-    /// Endpoint-independent mapping, address- and port-dependent filtering ("port-restricted cone").
+    /// Endpoint-independent mapping, address- and port-dependent filtering ("port-restricted
+    /// cone").
     Cone,
     /// As `Cone`, but unsolicited packets occupy the port for a while.
     Leaky,
@@ -117,11 +118,13 @@ const FIRST_PORT: u16 = 30_000;
 /// Number of external ports used in turn, more than any test has live flows.
 const PORT_COUNT: u16 = 30_000;
 
-/// Distance between two ports used in a row. It is coprime to [`PORT_COUNT`], so that each port is used.
+/// Distance between two ports used in a row. It is coprime to [`PORT_COUNT`], so that each port is
+/// used.
 const PORT_STEP: u16 = 7;
 
 impl Mapping {
-    /// The port of a new flow. `occupied`: another flow uses the host's own port towards this destination.
+    /// The port of a new flow. `occupied`: another flow uses the host's own port towards this
+    /// destination.
     const fn choose(self, occupied: bool, port_offset: &mut u16) -> u16 {
         match self {
             Self::None => PORT,
@@ -196,7 +199,8 @@ impl Nat {
         self.ip
     }
 
-    /// Starts or stops forwarding [`PORT`] to the host. A router that blocks UDP drops these packets as well.
+    /// Starts or stops forwarding [`PORT`] to the host. A router that blocks UDP drops these
+    /// packets as well.
     pub const fn forward(&mut self, is_forwarded: bool) {
         self.forwarded = is_forwarded;
     }

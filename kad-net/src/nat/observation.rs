@@ -1,8 +1,9 @@
 //! Observed addresses: where peers see this node, and the mapping behaviour of its NAT.
 //!
-//! Peers report at which address they see this node (HELLO, REFRESH). A single peer may lie, so each address
-//! group has one vote, and an address counts once several groups agree. An observed address may still refuse
-//! unsolicited packets, as behind a stateful firewall: [`reachability`](super::reachability) tests that.
+//! Peers report at which address they see this node (HELLO, REFRESH). A single peer may lie, so
+//! each address group has one vote, and an address counts once several groups agree. An observed
+//! address may still refuse unsolicited packets, as behind a stateful firewall:
+//! [`reachability`](super::reachability) tests that.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +18,8 @@ use crate::wire::Scope;
 /// Votes for one address family; the oldest is dropped. More observers add no information.
 const MAX_VOTES: usize = 32;
 
-/// Candidates of one address family, those with the most votes. go-libp2p keeps three external addresses for each
-/// local one as well.
+/// Candidates of one address family, those with the most votes. go-libp2p keeps three external
+/// addresses for each local one as well.
 const MAX_CANDIDATES: usize = 3;
 
 /// Address groups that must agree on an address; HyperDHT requires three, go-libp2p four.
@@ -34,7 +35,8 @@ pub enum NatMapping {
     /// Too few votes, or they contradict each other.
     #[default]
     Unknown,
-    /// One external port for all destinations, so peers can be given the address. Includes hosts without a NAT.
+    /// One external port for all destinations, so peers can be given the address. Includes hosts
+    /// without a NAT.
     EndpointIndependent,
     /// Another port for each destination, so the next port cannot be predicted.
     EndpointDependent,
@@ -66,7 +68,8 @@ struct Tally {
     host: Option<IpAddr>,
 }
 
-/// Collects the votes of peers on the addresses of this node. Each address family has its own socket and NAT.
+/// Collects the votes of peers on the addresses of this node. Each address family has its own
+/// socket and NAT.
 #[derive(Debug)]
 pub(super) struct Observations {
     scope: Scope,
@@ -74,7 +77,8 @@ pub(super) struct Observations {
 }
 
 impl Observations {
-    /// In global scope, private observers and private addresses do not count, as they belong to another network.
+    /// In global scope, private observers and private addresses do not count, as they belong to
+    /// another network.
     pub(super) const fn new(scope: Scope) -> Self {
         let tallies = BTreeMap::new();
         Self { scope, tallies }
@@ -135,7 +139,8 @@ impl Observations {
         changes
     }
 
-    /// Addresses on which a quorum agrees: IPv4 first, and within a family those with the most votes.
+    /// Addresses on which a quorum agrees: IPv4 first, and within a family those with the most
+    /// votes.
     pub(super) fn candidates(&self) -> Vec<SocketAddr> {
         let candidates = self.tallies.values().flat_map(|tally| &tally.candidates);
         candidates.copied().collect()
@@ -171,8 +176,8 @@ impl Observations {
 
 impl Tally {
     fn recount(&mut self, family: Family) -> Option<Change> {
-        // For each address: votes, whether it is the current first candidate (which wins a tie), index of its newest
-        // vote.
+        // For each address: votes, whether it is the current first candidate (which wins a tie),
+        // index of its newest vote.
         let mut scores: BTreeMap<SocketAddr, (usize, bool, usize)> = BTreeMap::new();
         for (index, vote) in self.votes.iter().enumerate() {
             let score = scores.entry(vote.observed).or_default();

@@ -31,7 +31,8 @@ impl Family {
     }
 }
 
-/// The form in which socket addresses are compared, dialled and sent to others: IPv4-mapped IPv6 addresses as IPv4.
+/// The form in which socket addresses are compared, dialled and sent to others: IPv4-mapped IPv6
+/// addresses as IPv4.
 pub(crate) const fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
@@ -53,7 +54,8 @@ pub(crate) fn address_group(ip: IpAddr) -> IpAddr {
     masked(ip, 32, 56)
 }
 
-/// One subnet: an IPv4 /24 or an IPv6 /48. In [`Scope::Any`] each host is one, as private networks share a prefix.
+/// One subnet: an IPv4 /24 or an IPv6 /48. In [`Scope::Any`] each host is one, as private networks
+/// share a prefix.
 pub(crate) fn subnet(ip: IpAddr, scope: Scope) -> IpAddr {
     match scope {
         Scope::Global => masked(ip, 24, 48),

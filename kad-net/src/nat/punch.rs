@@ -6,17 +6,18 @@
 //!      └── the initiator, after 35 s ──────── Silent ◄── nothing in 2.5 s ───────────┘
 //! ```
 //!
-//! Both peers send small packets at the same time, so that each opens its own NAT before the other's packet arrives.
-//! Then one of them dials through the opened path. The rules:
+//! Both peers send small packets at the same time, so that each opens its own NAT before the
+//! other's packet arrives. Then one of them dials through the opened path. The rules:
 //!
-//! - **The source of a punch becomes the target**, whatever address was advertised. So a NAT with endpoint-dependent
-//!   mapping can be answered (peer-reflexive candidate, RFC 8445).
-//! - **No packets between rounds**, which are 35 s apart. Some routers accept an early packet as their own and block
-//!   its port for 30 s; each further packet renews that.
-//! - **One connection stays** if both peers dial: the one whose client has the lower id. The other peer dials only if
-//!   no handshake arrives within half a second.
-//! - **Limits**: three rounds, then a pause of ten minutes. A round has about 100 packets of 17 bytes, all to the
-//!   host at which a third party sees the peer ([`candidates`](super::candidates)).
+//! - **The source of a punch becomes the target**, whatever address was advertised. So a NAT with
+//!   endpoint-dependent mapping can be answered (peer-reflexive candidate, RFC 8445).
+//! - **No packets between rounds**, which are 35 s apart. Some routers accept an early packet as
+//!   their own and block its port for 30 s; each further packet renews that.
+//! - **One connection stays** if both peers dial: the one whose client has the lower id. The other
+//!   peer dials only if no handshake arrives within half a second.
+//! - **Limits**: three rounds, then a pause of ten minutes. A round has about 100 packets of 17
+//!   bytes, all to the host at which a third party sees the peer
+//!   ([`candidates`](super::candidates)).
 //!
 //! The driver checks the MAC of each punch and the identity of each connection.
 
@@ -42,7 +43,8 @@ pub const MAX_PUNCHES: usize = 128;
 /// Failed rounds before a long pause. Nearly all successes are in the first round.
 pub const MAX_ROUNDS: u32 = 3;
 
-/// Time between the last packet of a round and the next round. Linux forgets an unanswered UDP flow after 30 s.
+/// Time between the last packet of a round and the next round. Linux forgets an unanswered UDP flow
+/// after 30 s.
 const ROUND_GAP: Duration = Duration::from_secs(35);
 
 /// How much earlier the responder may start again, as both sides stop at slightly different times.
@@ -57,15 +59,15 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Retry interval while the coordinator is busy. Nothing was sent, so [`ROUND_GAP`] does not apply.
 const BUSY_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Consecutive refusals after which another one counts as a failed round. A coordinator accepts each pair every 35 s
-/// unless it is overloaded.
+/// Consecutive refusals after which another one counts as a failed round. A coordinator accepts
+/// each pair every 35 s unless it is overloaded.
 const MAX_REFUSED: u32 = 8;
 
 /// Longest delay that a coordinator can request.
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
 
-/// Initial round-trip estimate of a dial through a punched path. With the default of 333 ms (RFC 9002, section
-/// 6.2.2), one lost packet costs a second.
+/// Initial round-trip estimate of a dial through a punched path. With the default of 333 ms (RFC
+/// 9002, section 6.2.2), one lost packet costs a second.
 pub const DIAL_RTT: Duration = Duration::from_millis(100);
 
 /// Parameters of an attempt.
@@ -81,8 +83,8 @@ pub struct PunchConfig {
     pub own_mapping: NatMapping,
     /// The mapping behaviour of the peer's NAT, as the peer reports it.
     pub peer_mapping: NatMapping,
-    /// Addresses to punch ([`PeerPair::targets`](super::candidates::PeerPair::targets)), of which the first
-    /// [`MAX_TARGETS`] are used.
+    /// Addresses to punch ([`PeerPair::targets`](super::candidates::PeerPair::targets)), of which
+    /// the first [`MAX_TARGETS`] are used.
     pub targets: Vec<SocketAddr>,
 }
 
@@ -268,7 +270,8 @@ impl HolePunch {
         self.state = State::Punching(round);
     }
 
-    /// A newer connection of the same side replaces the older one. The driver closes the connection that is not in use.
+    /// A newer connection of the same side replaces the older one. The driver closes the connection
+    /// that is not in use.
     fn on_connected(&mut self, by: Dialler) {
         if self.state != State::Direct(self.preferred()) {
             self.failed_rounds = 0;

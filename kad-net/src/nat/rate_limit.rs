@@ -1,7 +1,8 @@
 //! Exact rate limits: a log of the grants within a sliding window.
 //!
-//! A [`TokenBucket`](kad_core::raw::TokenBucket) cannot replace it. A bucket that allows a burst of 12 and 12 per minute
-//! grants up to 23 in one minute, and these limits hold in every window. Callers also read which keys had grants.
+//! A [`TokenBucket`](kad_core::raw::TokenBucket) cannot replace it. A bucket that allows a burst of
+//! 12 and 12 per minute grants up to 23 in one minute, and these limits hold in every window.
+//! Callers also read which keys had grants.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,7 +13,8 @@ use super::candidates::is_local;
 use super::prefix::{host, subnet};
 use crate::wire::Scope;
 
-/// It never holds more entries than the total limit, so a peer that asks under many keys costs no more memory.
+/// It never holds more entries than the total limit, so a peer that asks under many keys costs no
+/// more memory.
 #[derive(Debug)]
 pub(crate) struct RateLimiter<K> {
     window: Duration,
@@ -85,8 +87,8 @@ impl TargetLimiter {
         }
     }
 
-    /// Whether one more packet or dial may go to this host; if so, it counts. In [`Scope::Global`] all private
-    /// addresses are one subnet: the network of this node.
+    /// Whether one more packet or dial may go to this host; if so, it counts. In [`Scope::Global`]
+    /// all private addresses are one subnet: the network of this node.
     pub(crate) fn take(&mut self, now: Instant, to: IpAddr, scope: Scope) -> bool {
         let subnet = if scope == Scope::Global && is_local(to) {
             Ipv4Addr::UNSPECIFIED.into()

@@ -1,17 +1,20 @@
 //! Reachability of this node (AutoNAT), which decides between server and client mode.
 //!
-//! For each candidate address the node asks a *helper*, which asks a *target*, which sends a probe to the address.
-//! Only probes from hosts that this node has not contacted count: a NAT admits contacted hosts, some of them from any
-//! port (RFC 4787, section 5), and an address that only they can reach is useless to others.
+//! For each candidate address the node asks a *helper*, which asks a *target*, which sends a probe
+//! to the address. Only probes from hosts that this node has not contacted count: a NAT admits
+//! contacted hosts, some of them from any port (RFC 4787, section 5), and an address that only they
+//! can reach is useless to others.
 //!
-//! - **Reachable**: three probes from different subnets, through helpers in at least two. The node becomes a server
-//!   after [`ReachabilityConfig::server_delay`]. An unsolicited connection counts like a probe. If all servers are in
-//!   one or two subnets, hosts are counted instead (`grouping.rs`).
-//! - **Unreachable**: three consecutive checks without a probe, through helpers in at least two subnets. So no single
-//!   helper can decide the result, either way.
+//! - **Reachable**: three probes from different subnets, through helpers in at least two. The node
+//!   becomes a server after [`ReachabilityConfig::server_delay`]. An unsolicited connection counts
+//!   like a probe. If all servers are in one or two subnets, hosts are counted instead
+//!   (`grouping.rs`).
+//! - **Unreachable**: three consecutive checks without a probe, through helpers in at least two
+//!   subnets. So no single helper can decide the result, either way.
 //! - **Inconclusive**: a probe from a contacted host, or a refusal. Another helper is asked soon.
-//! - **Assumed reachable**: the first node of a network, and nodes in private networks. For the latter this ends with
-//!   the first connection to the internet, unless unsolicited connections came from there before.
+//! - **Assumed reachable**: the first node of a network, and nodes in private networks. For the
+//!   latter this ends with the first connection to the internet, unless unsolicited connections
+//!   came from there before.
 //!
 //! A change of the network discards the results at once.
 
@@ -49,7 +52,8 @@ const RATE_WINDOW: Duration = Duration::from_secs(60);
 /// Backoff of a helper that did not answer, or refused twice in a row.
 const HELPER_BACKOFF: Duration = Duration::from_secs(60);
 
-/// Backoff after a first refusal: the target may have refused, and the helper chooses another one next time.
+/// Backoff after a first refusal: the target may have refused, and the helper chooses another one
+/// next time.
 const SHORT_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Retry interval while no helper is available.
@@ -114,7 +118,8 @@ impl Reachability {
         self.mode
     }
 
-    /// Derives the mode from the results so far, and returns it if it has changed. Due after each input.
+    /// Derives the mode from the results so far, and returns it if it has changed. Due after each
+    /// input.
     pub(super) fn update_mode(&mut self, now: Instant) -> Option<Mode> {
         if self.config.mode != ModePolicy::Auto || self.needs_no_proof() {
             return None;
@@ -160,7 +165,8 @@ impl Reachability {
         progress.max().unwrap_or_default()
     }
 
-    /// Replaces the addresses under test, except those that are proven. The best address comes first.
+    /// Replaces the addresses under test, except those that are proven. The best address comes
+    /// first.
     pub(super) fn set_addresses(&mut self, now: Instant, addresses: &[SocketAddr]) {
         self.addresses
             .retain(|candidate| candidate.is_reachable() || addresses.contains(&candidate.address));
@@ -244,8 +250,8 @@ impl Reachability {
         }
     }
 
-    /// A peer has connected directly. That counts only if its family has one address under test, as the address that it
-    /// dialled is unknown.
+    /// A peer has connected directly. That counts only if its family has one address under test, as
+    /// the address that it dialled is unknown.
     pub(super) fn on_inbound_connection(
         &mut self,
         now: Instant,
@@ -279,7 +285,8 @@ impl Reachability {
         self.addresses
             .retain(|candidate| only.is_some_and(|family| candidate.family() != family));
         if only.is_none() {
-            // A first node stays alone in the new network, or is connected to peers that can test it.
+            // A first node stays alone in the new network, or is connected to peers that can test
+            // it.
             self.assumed_reachable &= self.needs_no_proof();
         }
     }

@@ -1,14 +1,16 @@
-//! The relay server: which datagrams this node forwards for others, and within which limits (Circuit Relay v2).
+//! The relay server: which datagrams this node forwards for others, and within which limits
+//! (Circuit Relay v2).
 //!
-//! A peer that cannot be dialled makes a *reservation* over its own connection, and others open *circuits* to it. A
-//! circuit has two ends, the addresses of two authenticated connections. Datagrams between them are forwarded one to
-//! one and unread.
+//! A peer that cannot be dialled makes a *reservation* over its own connection, and others open
+//! *circuits* to it. A circuit has two ends, the addresses of two authenticated connections.
+//! Datagrams between them are forwarded one to one and unread.
 //!
-//! A relay is neither an amplifier nor an open proxy. A datagram creates no state: it is forwarded if its circuit
-//! exists and it comes from one of the two ends, and otherwise dropped without an answer. The address of an end changes
-//! only with the connection of the peer. Reservations, circuits, bytes and rates are limited. Datagrams over a limit
-//! are dropped, never queued. When all reservations or all circuits are taken, the address group with the most loses
-//! one to a newcomer whose group has fewer ([`eviction_victim`]).
+//! A relay is neither an amplifier nor an open proxy. A datagram creates no state: it is forwarded
+//! if its circuit exists and it comes from one of the two ends, and otherwise dropped without an
+//! answer. The address of an end changes only with the connection of the peer. Reservations,
+//! circuits, bytes and rates are limited. Datagrams over a limit are dropped, never queued. When
+//! all reservations or all circuits are taken, the address group with the most loses one to a
+//! newcomer whose group has fewer ([`eviction_victim`]).
 
 mod config;
 
@@ -32,22 +34,26 @@ const MAX_RESERVATIONS: usize = 1024;
 /// Upper limit of circuits for any configuration, as each datagram looks up its circuit.
 const MAX_CIRCUITS: usize = 256;
 
-/// The largest datagram that is forwarded, without the header of the relay. Larger ones are dropped, as they do not
-/// pass the internet.
+/// The largest datagram that is forwarded, without the header of the relay. Larger ones are
+/// dropped, as they do not pass the internet.
 pub const MAX_DATAGRAM: usize = 1500;
 
-/// Circuits that all peers may open per minute: 16 concurrent ones of four seconds each. More are refused.
+/// Circuits that all peers may open per minute: 16 concurrent ones of four seconds each. More are
+/// refused.
 const MAX_OPENED: usize = 240;
 
-/// Circuits that one peer may open per minute. A connection needs one, and another one when that is lost.
+/// Circuits that one peer may open per minute. A connection needs one, and another one when that is
+/// lost.
 const MAX_OPENED_BY_PEER: usize = 20;
 
-/// Circuits that all others may open to one peer per minute, as each costs that peer a notification.
+/// Circuits that all others may open to one peer per minute, as each costs that peer a
+/// notification.
 const MAX_OPENED_TO_PEER: usize = 60;
 
 const RATE_WINDOW: Duration = Duration::from_secs(60);
 
-/// Time without a datagram after which a circuit between members is closed. Paths have keep-alives every 5 s.
+/// Time without a datagram after which a circuit between members is closed. Paths have keep-alives
+/// every 5 s.
 const MEMBER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Counters of a relay.
@@ -126,7 +132,8 @@ struct Circuit {
     bucket: TokenBucket,
 }
 
-/// The relay of a node. The [`Agent`](super::agent::Agent) passes requests to it, and the driver datagrams.
+/// The relay of a node. The [`Agent`](super::agent::Agent) passes requests to it, and the driver
+/// datagrams.
 ///
 /// Each request first ends expired reservations and circuits, however late the timer is.
 #[derive(Debug)]
@@ -162,8 +169,9 @@ impl Relay {
         }
     }
 
-    /// A relay for the members of one's own network. It limits the number of circuits, but not their bytes or rates,
-    /// and closes a circuit only after a minute without a datagram. The seed must be secret.
+    /// A relay for the members of one's own network. It limits the number of circuits, but not
+    /// their bytes or rates, and closes a circuit only after a minute without a datagram. The seed
+    /// must be secret.
     #[must_use]
     pub fn for_members(seed: &[u8; 32]) -> Self {
         let config = RelayConfig {
@@ -257,8 +265,8 @@ impl Relay {
         std::mem::take(&mut self.closed)
     }
 
-    /// Grants or renews a reservation, and returns its lifetime. `address` and `is_relayed` describe the connection of
-    /// the peer.
+    /// Grants or renews a reservation, and returns its lifetime. `address` and `is_relayed`
+    /// describe the connection of the peer.
     pub(crate) fn reserve(
         &mut self,
         now: Instant,
@@ -285,14 +293,15 @@ impl Relay {
             .inspect_err(|_| self.stats.refused += 1)
     }
 
-    /// Ends a reservation. Its circuits continue, as they may carry connections without a better path.
+    /// Ends a reservation. Its circuits continue, as they may carry connections without a better
+    /// path.
     pub(super) fn release(&mut self, now: Instant, peer: NodeId) {
         self.expire(now);
         self.reservations.remove(&peer);
     }
 
-    /// The target has no place for a circuit, which then does not count against the rates. Otherwise peers that the target
-    /// does not admit could use up the rate of its admitted peers.
+    /// The target has no place for a circuit, which then does not count against the rates.
+    /// Otherwise peers that the target does not admit could use up the rate of its admitted peers.
     pub(super) fn refund(&mut self, circuit: CircuitId) {
         let peers = self.peers_of(circuit);
         self.opened.refund(|(opened, _)| Some(*opened) == peers);
@@ -321,7 +330,8 @@ impl Relay {
         }
         for circuit in self.circuits.values_mut() {
             for (end, old) in circuit.peers.iter().zip(&mut circuit.addresses) {
-                // An end exchanges datagrams with one address of this relay, so it cannot change its address family.
+                // An end exchanges datagrams with one address of this relay, so it cannot change
+                // its address family.
                 if *end == peer && old.is_ipv4() == address.is_ipv4() {
                     *old = address;
                 }
@@ -383,8 +393,8 @@ impl Relay {
         Ok(circuit.addresses[1 - side])
     }
 
-    /// Refuses relayed peers, as a chain of relays would turn one datagram into several. Returns the address of others,
-    /// which may have another connection than before.
+    /// Refuses relayed peers, as a chain of relays would turn one datagram into several. Returns
+    /// the address of others, which may have another connection than before.
     fn admit(
         &mut self,
         now: Instant,
@@ -464,14 +474,16 @@ impl Relay {
             && is_within_share(recent().map(|(_, host)| *host), host, MAX_OPENED)
     }
 
-    /// Checks the limits on concurrent circuits, and evicts a circuit if the target or this relay is full.
+    /// Checks the limits on concurrent circuits, and evicts a circuit if the target or this relay
+    /// is full.
     fn free_circuit_slot(
         &mut self,
         [peer, to]: [NodeId; 2],
         address: SocketAddr,
     ) -> Result<(), NatRefusal> {
         let pairs = || self.circuits.values().map(|circuit| circuit.peers);
-        // Openers and targets have separate limits, so that circuits to a peer do not keep it from opening its own.
+        // Openers and targets have separate limits, so that circuits to a peer do not keep it from
+        // opening its own.
         if pairs().filter(|pair| *pair == [peer, to]).count() >= self.config.circuits_per_pair
             || pairs().filter(|pair| pair[0] == peer).count() >= self.config.circuits_per_opener
         {
@@ -515,8 +527,8 @@ impl Circuit {
     }
 }
 
-/// The entry that a newcomer replaces: of the address group with the most entries, the one with the earliest time. The
-/// newcomer is refused if no group has more than its own would have.
+/// The entry that a newcomer replaces: of the address group with the most entries, the one with the
+/// earliest time. The newcomer is refused if no group has more than its own would have.
 fn choose_eviction<T: Clone>(
     entries: impl Iterator<Item = (T, SocketAddr, Instant)> + Clone,
     newcomer: SocketAddr,

@@ -1,11 +1,12 @@
 //! Relay reservations of a node in client mode (Circuit Relay v2).
 //!
-//! A node reserves at the few relays with the lowest round-trip time, in different subnets. Distance of ids does not count:
-//! ids can be chosen, and a relay learns which peers connect to its clients. Reservations are renewed at half of their
-//! lifetime. A relay that disconnects or refuses is replaced. A busy relay is asked again after a short backoff while
-//! the next one is tried, and its reservation stays valid until it expires. If relays of both IP families are known,
-//! one reservation is in each, because callers may have only one family. For the same reason, a node with reservations in
-//! one family only makes one of them at a dual-stack relay.
+//! A node reserves at the few relays with the lowest round-trip time, in different subnets.
+//! Distance of ids does not count: ids can be chosen, and a relay learns which peers connect to its
+//! clients. Reservations are renewed at half of their lifetime. A relay that disconnects or refuses
+//! is replaced. A busy relay is asked again after a short backoff while the next one is tried, and
+//! its reservation stays valid until it expires. If relays of both IP families are known, one
+//! reservation is in each, because callers may have only one family. For the same reason, a node
+//! with reservations in one family only makes one of them at a dual-stack relay.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -26,14 +27,16 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backoff after a relay refused or did not answer.
 const RELAY_BACKOFF: Duration = Duration::from_secs(600);
 
-/// First backoff after a busy answer. The causes pass soon: a full request queue, rate limits per minute, or a
-/// pending check of this node's address, which takes 4 s.
+/// First backoff after a busy answer. The causes pass soon: a full request queue, rate limits per
+/// minute, or a pending check of this node's address, which takes 4 s.
 const BUSY_BACKOFF: Duration = Duration::from_secs(10);
 
-/// The backoff doubles with each consecutive busy answer, this often at most, and never exceeds [`RELAY_BACKOFF`].
+/// The backoff doubles with each consecutive busy answer, this often at most, and never exceeds
+/// [`RELAY_BACKOFF`].
 const BACKOFF_DOUBLINGS: u32 = 6;
 
-/// Shortest lifetime that is assumed of a reservation, so that no relay can make this node renew constantly.
+/// Shortest lifetime that is assumed of a reservation, so that no relay can make this node renew
+/// constantly.
 const SHORTEST_LIFETIME: Duration = Duration::from_secs(120);
 
 /// Longest lifetime that is assumed, so that a relay that lost the reservation is noticed.
@@ -45,7 +48,8 @@ const REPLACEMENT_RTT_FACTOR: u32 = 2;
 /// A request to send to a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Request {
-    /// Its result is passed to [`Reservations::on_granted`], [`Reservations::on_busy`] or [`Reservations::on_refused`].
+    /// Its result is passed to [`Reservations::on_granted`], [`Reservations::on_busy`] or
+    /// [`Reservations::on_refused`].
     Reserve {
         relay: NodeId,
     },
@@ -75,7 +79,8 @@ enum State {
 #[derive(Debug)]
 struct Relay {
     id: NodeId,
-    /// The address to which the reservation connects. It does not change while there is a reservation.
+    /// The address to which the reservation connects. It does not change while there is a
+    /// reservation.
     address: SocketAddr,
     /// Its address in the other family.
     other_address: Option<SocketAddr>,
@@ -115,7 +120,8 @@ impl Relay {
     }
 }
 
-/// The known relays of a node, and its reservations at them. [`Self::poll_requests`] is due after each input.
+/// The known relays of a node, and its reservations at them. [`Self::poll_requests`] is due after
+/// each input.
 #[derive(Debug)]
 pub(super) struct Reservations {
     scope: Scope,
@@ -136,7 +142,8 @@ impl Reservations {
         }
     }
 
-    /// Returns the requests that make missing reservations, renew due ones, and release those that are not needed.
+    /// Returns the requests that make missing reservations, renew due ones, and release those that
+    /// are not needed.
     pub(super) fn poll_requests(&mut self, now: Instant) -> Vec<Request> {
         if self.needed {
             self.release_for_other_family(now);
@@ -149,7 +156,8 @@ impl Reservations {
         std::mem::take(&mut self.requests)
     }
 
-    /// When a request times out, or a renewal is due, or a backoff ends while reservations are missing.
+    /// When a request times out, or a renewal is due, or a backoff ends while reservations are
+    /// missing.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let is_missing = self.needed && self.in_use().count() < MAX_RESERVED;
         let due = |relay: &Relay| match relay.state {
@@ -175,8 +183,8 @@ impl Reservations {
         Some((relay.address, relay.other_address))
     }
 
-    /// Whether reservations are needed, but each known relay of this family is in backoff or none is known. A relay
-    /// in backoff may have announced an address that is not its own.
+    /// Whether reservations are needed, but each known relay of this family is in backoff or none
+    /// is known. A relay in backoff may have announced an address that is not its own.
     pub(super) fn lacks_family(&self, now: Instant, family: Family) -> bool {
         let mut of_family = self.relays.iter().filter(|relay| relay.family() == family);
         self.needed && of_family.all(|relay| relay.is_idle() && !relay.is_available(now))
@@ -237,7 +245,8 @@ impl Reservations {
         self.relays.retain(|relay| relay.id != id);
     }
 
-    /// The node has connected from a private network to the internet, where peers cannot dial private relays.
+    /// The node has connected from a private network to the internet, where peers cannot dial
+    /// private relays.
     pub(super) fn enter_global_scope(&mut self) {
         self.scope = Scope::Global;
         self.relays.retain_mut(|relay| {
@@ -271,7 +280,8 @@ impl Reservations {
                 };
                 relay.busy = 0;
             }
-            // The request has timed out or the relay was removed, so the relay holds an unused reservation.
+            // The request has timed out or the relay was removed, so the relay holds an unused
+            // reservation.
             _ => self.requests.push(Request::Release { relay: id }),
         }
     }
@@ -352,8 +362,8 @@ impl Reservations {
         self.in_use().any(|relay| relay.family() == family)
     }
 
-    /// Whether a reservation at this relay would be the first in its IP family, or the first that callers of the other
-    /// family can use.
+    /// Whether a reservation at this relay would be the first in its IP family, or the first that
+    /// callers of the other family can use.
     fn adds_family(&self, relay: &Relay) -> bool {
         let serves_other =
             |used: &Relay| used.family() != relay.family() || used.other_address.is_some();
@@ -386,7 +396,8 @@ impl Reservations {
             .extend(slowest.map(|relay| relay.release(now + RELAY_BACKOFF)));
     }
 
-    /// Asks the fastest available relays, each in another subnet. Relays that add an IP family come first.
+    /// Asks the fastest available relays, each in another subnet. Relays that add an IP family come
+    /// first.
     fn reserve_missing(&mut self, now: Instant) {
         while self.in_use().count() < MAX_RESERVED {
             let fastest = self

@@ -1,4 +1,5 @@
-//! Combines observation, reachability and dial-back behind each type of NAT: does the node choose the right mode?
+//! Combines observation, reachability and dial-back behind each type of NAT: does the node choose
+//! the right mode?
 
 mod joining;
 
@@ -122,7 +123,8 @@ impl World {
             self.reachability.add_helper(self.now, helper, ip);
             self.observations.vote(self.now, ip, observed);
         }
-        // An address with endpoint-dependent mapping is checked too, as its filtering may be endpoint-independent.
+        // An address with endpoint-dependent mapping is checked too, as its filtering may be
+        // endpoint-independent.
         let mut candidates = self.observations.candidates();
         candidates.extend(self.nat.send(self.now, server(0)));
         self.reachability.set_addresses(self.now, &candidates);

@@ -1,7 +1,7 @@
 //! Congestion control that restarts on each path (RFC 9000, section 9.4).
 //!
-//! quinn restarts it at the server when the client moves, but not at the client. Packets that were lost with an earlier
-//! path do not count in the window of the new one.
+//! quinn restarts it at the server when the client moves, but not at the client. Packets that were
+//! lost with an earlier path do not count in the window of the new one.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -35,7 +35,8 @@ struct PerPathCubic {
     path_counter: Arc<AtomicU64>,
     /// Unacknowledged bytes.
     in_flight: u64,
-    /// The part of them that was sent on earlier paths, until the first acknowledgement on this one.
+    /// The part of them that was sent on earlier paths, until the first acknowledgement on this
+    /// one.
     in_flight_on_old_paths: u64,
     mtu: u16,
 }

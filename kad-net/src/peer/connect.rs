@@ -9,13 +9,14 @@
 //!                                   hole punching, both at once ─────────────────► path (punched)
 //! ```
 //!
-//! Direct and relayed paths are tried at the same time. The first one is used, and better ones replace it later. When
-//! no healthy path is left or the network has changed, the end that dialled searches again.
+//! Direct and relayed paths are tried at the same time. The first one is used, and better ones
+//! replace it later. When no healthy path is left or the network has changed, the end that dialled
+//! searches again.
 //!
-//! Peer records and relays can name addresses of third parties, so dials and hole-punching attempts to each host are
-//! limited. Only the host at which the relay sees the peer is punched. Private addresses are dialled only if a third
-//! party confirms that the peer is in the local network ([`AddressHints`]), and punched only if a relay sees both ends
-//! at one host.
+//! Peer records and relays can name addresses of third parties, so dials and hole-punching attempts
+//! to each host are limited. Only the host at which the relay sees the peer is punched. Private
+//! addresses are dialled only if a third party confirms that the peer is in the local network
+//! ([`AddressHints`]), and punched only if a relay sees both ends at one host.
 
 mod candidates;
 
@@ -57,14 +58,15 @@ use crate::wire::peer_record::PeerRecord;
 /// Concurrent candidate exchanges that peers have started. Full: refused as busy.
 const MAX_EXCHANGES: usize = 64;
 
-/// Addresses of a peer from third parties. Its own record could name any address in the reader's network.
+/// Addresses of a peer from third parties. Its own record could name any address in the reader's
+/// network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AddressHints {
-    /// Local addresses at which the peer was discovered, for example over mDNS. They are dialled whatever its record
-    /// says. Only the first four private addresses count.
+    /// Local addresses at which the peer was discovered, for example over mDNS. They are dialled
+    /// whatever its record says. Only the first four private addresses count.
     pub local: Vec<SocketAddr>,
-    /// Hosts at which other nodes see the peer. If this node is seen at one of them too, both are behind one NAT, and
-    /// private addresses in the peer record are dialled.
+    /// Hosts at which other nodes see the peer. If this node is seen at one of them too, both are
+    /// behind one NAT, and private addresses in the peer record are dialled.
     pub hosts: Vec<IpAddr>,
 }
 
@@ -114,7 +116,8 @@ impl Connector {
         self.public.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a host that another node named may be dialled now. If so, the dial counts against the rate limits.
+    /// Whether a host that another node named may be dialled now. If so, the dial counts against
+    /// the rate limits.
     pub(crate) fn may_dial(&self, now: Instant, to: IpAddr) -> bool {
         let scope = self.scope();
         // Private networks need no protection.
@@ -136,8 +139,8 @@ pub(crate) fn candidates_handler(network: Weak<PeerNetwork>) -> NatHandler {
     })
 }
 
-/// A member has sent its candidates. Its link dials them, as hole punching fails if the relay does not see the public
-/// addresses of both ends.
+/// A member has sent its candidates. Its link dials them, as hole punching fails if the relay does
+/// not see the public addresses of both ends.
 fn on_candidates(network: &Arc<PeerNetwork>, peer: NodeId, candidates: &[Candidate]) {
     let addresses: Vec<_> = candidates
         .iter()
@@ -150,7 +153,8 @@ fn on_candidates(network: &Arc<PeerNetwork>, peer: NodeId, candidates: &[Candida
 pub(crate) fn inbound_path(network: &PeerNetwork, from: SocketAddr) -> PathInfo {
     match network.circuits.get(from) {
         Some(circuit) => relayed::path_info(&circuit, false),
-        // The worst direct kind until the peer reports its own, so that no stream moves to it and back.
+        // The worst direct kind until the peer reports its own, so that no stream moves to it and
+        // back.
         None => PathInfo::direct(
             PathKind::Punched,
             canonical(from),

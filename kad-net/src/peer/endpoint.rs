@@ -75,20 +75,22 @@ pub(crate) fn application_transport(path_counter: Arc<AtomicU64>) -> TransportCo
 /// Streams that a peer may open on a dialled path.
 const PATH_STREAMS: u32 = 64;
 
-/// Idle timeout of a path in milliseconds: three keep-alives. The smaller value of both ends applies, so that of the
-/// dialling end.
+/// Idle timeout of a path in milliseconds: three keep-alives. The smaller value of both ends
+/// applies, so that of the dialling end.
 const PATH_IDLE_TIMEOUT_MS: u32 = 15_000;
 
 /// Keep-alive interval of the dialling end. NATs keep a UDP mapping for at least 30 s.
 const PATH_KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// Streams that a peer may open: a quarter more than it uses, as quinn grants new ones only in steps of an eighth.
+/// Streams that a peer may open: a quarter more than it uses, as quinn grants new ones only in
+/// steps of an eighth.
 const APPLICATION_STREAMS: u32 = 80;
 
 /// Unacknowledged bytes kept for one peer.
 const APPLICATION_SEND_WINDOW: u64 = 4 * 1024 * 1024;
 
-/// Idle timeout of application connections in milliseconds. The session ends them earlier if they have no path.
+/// Idle timeout of application connections in milliseconds. The session ends them earlier if they
+/// have no path.
 const APPLICATION_IDLE_TIMEOUT_MS: u32 = 180_000;
 
 /// Keep-alive interval of application connections. The path has keep-alives of its own.

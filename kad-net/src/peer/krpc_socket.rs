@@ -8,9 +8,11 @@ use tokio::sync::mpsc;
 
 use super::sideband::Sideband;
 
-/// Sends and receives KRPC datagrams (BEP 5) on the UDP port of a [`QuicTransport`](crate::quic::QuicTransport).
+/// Sends and receives KRPC datagrams (BEP 5) on the UDP port of a
+/// [`QuicTransport`](crate::quic::QuicTransport).
 ///
-/// Mainline nodes thus see the port that a NAT maps for QUIC, and their traffic keeps that mapping open.
+/// Mainline nodes thus see the port that a NAT maps for QUIC, and their traffic keeps that mapping
+/// open.
 pub struct KrpcSocket {
     sideband: Arc<Sideband>,
     received: mpsc::Receiver<(SocketAddr, Vec<u8>)>,

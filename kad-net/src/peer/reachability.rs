@@ -6,8 +6,8 @@
 //!                                      └──► NetworkReport ──► the peer record
 //! ```
 //!
-//! One task, the `service`, drives the [`Agent`](crate::nat::agent::Agent), which makes all decisions.
-//! [`ReachabilityHandle`] is the handle of that task.
+//! One task, the `service`, drives the [`Agent`](crate::nat::agent::Agent), which makes all
+//! decisions. [`ReachabilityHandle`] is the handle of that task.
 
 pub(crate) mod circuits;
 mod client;
@@ -59,15 +59,15 @@ impl ReachabilityHandle {
         self.network_report.subscribe()
     }
 
-    /// Sets the addresses that routers forward to this node, at most 16. They count once unsolicited packets have
-    /// arrived there.
+    /// Sets the addresses that routers forward to this node, at most 16. They count once
+    /// unsolicited packets have arrived there.
     pub fn set_mapped(&self, mut mapped: Vec<SocketAddr>) {
         mapped.truncate(MAX_LOCAL_ADDRESSES);
         self.update(|network| network.mapped = mapped);
     }
 
-    /// Sets the interface addresses, at most 16. From the second call on, observed addresses, proofs and the mode are
-    /// checked again.
+    /// Sets the interface addresses, at most 16. From the second call on, observed addresses,
+    /// proofs and the mode are checked again.
     pub fn network_changed(&self, mut lan: Vec<IpAddr>) {
         lan.truncate(MAX_LOCAL_ADDRESSES);
         self.update(|network| {
@@ -76,9 +76,10 @@ impl ReachabilityHandle {
         });
     }
 
-    /// Presumes that this node is reachable, as [`is_first_node`](crate::nat::NatConfig::is_first_node) does at the
-    /// start: it is a server until checks show that it is unreachable, or its network changes. Has no effect with a
-    /// fixed mode.
+    /// Presumes that this node is reachable, as
+    /// [`is_first_node`](crate::nat::NatConfig::is_first_node) does at the start: it is a server
+    /// until checks show that it is unreachable, or its network changes. Has no effect with a fixed
+    /// mode.
     pub fn assume_reachable(&self) {
         self.is_first_node.store(true, Ordering::Relaxed);
         self.wakeup.notify_one();

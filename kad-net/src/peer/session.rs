@@ -8,12 +8,13 @@
 //! ```
 //!
 //! Each path is a QUIC connection of its own, which either end has dialled. `connect` adds paths
-//! ([`PeerSession::add_path`]); they are removed when they die or a better one is in use. Connections follow the best
-//! path ([`PeerSession::best`]).
+//! ([`PeerSession::add_path`]); they are removed when they die or a better one is in use.
+//! Connections follow the best path ([`PeerSession::best`]).
 //!
-//! Both ends choose the best path by the same rule: by its kind, which the dialling end reports; of two paths of one
-//! kind, the newer one. If both ends dialled at the same time, the dial of the lower id wins. Only the lower id closes
-//! unused paths at once, so that the two ends do not close each other's choice.
+//! Both ends choose the best path by the same rule: by its kind, which the dialling end reports; of
+//! two paths of one kind, the newer one. If both ends dialled at the same time, the dial of the
+//! lower id wins. Only the lower id closes unused paths at once, so that the two ends do not close
+//! each other's choice.
 
 pub(crate) mod accept;
 pub(crate) mod admission;
@@ -52,8 +53,8 @@ pub(crate) use self::windows::Window;
 /// Connections with one peer, inbound ones included. Full: a further one is refused.
 pub(crate) const MAX_CONNECTIONS: usize = 32;
 
-/// Concurrent paths to one peer: one of each kind, and replacements. Full: the oldest unused one is closed, or the new
-/// one.
+/// Concurrent paths to one peer: one of each kind, and replacements. Full: the oldest unused one is
+/// closed, or the new one.
 const MAX_PATHS: usize = 8;
 
 /// Two dials in opposite directions within this time count as simultaneous, as in the pool.
@@ -65,9 +66,11 @@ pub(crate) type Best = watch::Receiver<Option<Arc<Path>>>;
 /// The session with one peer.
 pub(crate) struct PeerSession {
     pub(crate) peer: NodeId,
-    /// The host or relay from which the peer has opened the session, and when; `None` if this node has.
+    /// The host or relay from which the peer has opened the session, and when; `None` if this node
+    /// has.
     inbound: Option<(Source, Instant)>,
-    /// The admission of the peer at its latest path or connection, which decides whom a new peer displaces.
+    /// The admission of the peer at its latest path or connection, which decides whom a new peer
+    /// displaces.
     admission: Mutex<Admission>,
     pub(crate) all: Arc<SessionTable>,
     inner: Mutex<Inner>,
@@ -145,7 +148,8 @@ impl PeerSession {
         Some(SessionGuard(self.clone()))
     }
 
-    /// Whether it accepts no more paths. [`best`](Self::best) signals a change when a session with a guard ends.
+    /// Whether it accepts no more paths. [`best`](Self::best) signals a change when a session with
+    /// a guard ends.
     pub(crate) fn is_ended(&self) -> bool {
         self.inner.lock().ended
     }
@@ -160,8 +164,8 @@ impl PeerSession {
         self.needs_path.subscribe()
     }
 
-    /// Whether there is a path that is not suspect. While there is none, another one is searched. Changes are reported
-    /// within a second.
+    /// Whether there is a path that is not suspect. While there is none, another one is searched.
+    /// Changes are reported within a second.
     pub(crate) fn healthy(&self) -> watch::Receiver<bool> {
         self.healthy.subscribe()
     }
@@ -178,8 +182,8 @@ impl PeerSession {
         self.report.subscribe()
     }
 
-    /// Adds a path on which the peer is authenticated, and serves it. Returns whether it was accepted; if not, it is
-    /// closed.
+    /// Adds a path on which the peer is authenticated, and serves it. Returns whether it was
+    /// accepted; if not, it is closed.
     pub(crate) fn add_path(
         self: &Arc<Self>,
         connection: quinn::Connection,
@@ -331,7 +335,8 @@ impl PeerSession {
         }
     }
 
-    /// A peer requests a connection. It takes nothing from other peers until its handshake is complete.
+    /// A peer requests a connection. It takes nothing from other peers until its handshake is
+    /// complete.
     pub(crate) fn on_connect_request(
         self: &Arc<Self>,
         id: ConnectionId,

@@ -1,5 +1,5 @@
-//! Packets that share the UDP port with the DHT transport: hole punching, relayed datagrams, reachability probes, and
-//! QUIC packets of paths and application connections.
+//! Packets that share the UDP port with the DHT transport: hole punching, relayed datagrams,
+//! reachability probes, and QUIC packets of paths and application connections.
 //!
 //! ```text
 //!   UDP ─► DemuxSocket ─► received ─┬─ QUIC, by its connection id ─► an inbox, or the DHT transport
@@ -9,12 +9,12 @@
 //!                                   └─ KRPC ──► a client of the Mainline DHT, if there is one
 //! ```
 //!
-//! RELAY, PUNCH and PROBE have the *fixed bit* clear, which is set in every QUIC packet (RFC 9000, section 17.2) and
-//! which these endpoints do not grease. A RELAY packet causes at most one other packet, and the others none. No packet
-//! creates state; unexpected ones are counted and dropped.
+//! RELAY, PUNCH and PROBE have the *fixed bit* clear, which is set in every QUIC packet (RFC 9000,
+//! section 17.2) and which these endpoints do not grease. A RELAY packet causes at most one other
+//! packet, and the others none. No packet creates state; unexpected ones are counted and dropped.
 //!
-//! All packets of the node pass here, so it also records the hosts that were contacted: a packet from such a host does
-//! not prove that the node is reachable.
+//! All packets of the node pass here, so it also records the hosts that were contacted: a packet
+//! from such a host does not prove that the node is reachable.
 
 mod demux;
 pub(crate) mod inboxes;
@@ -50,8 +50,8 @@ use crate::quic::counters::{Count, SocketCounters};
 use crate::quic::extension::SendNow;
 use crate::quic::rate_limit::RateLimit;
 
-/// Queued probes and inbound connections. A node requests 60 probes per minute and gets three for each. Full: dropped
-/// and counted; the check is repeated.
+/// Queued probes and inbound connections. A node requests 60 probes per minute and gets three for
+/// each. Full: dropped and counted; the check is repeated.
 const MAX_PROBES: usize = 256;
 
 /// A received probe.
@@ -128,7 +128,8 @@ impl Sideband {
         self.clock.now()
     }
 
-    /// The transport has opened a socket. The first one of each address family is used. `quic` sends batches.
+    /// The transport has opened a socket. The first one of each address family is used. `quic`
+    /// sends batches.
     pub(crate) fn socket_opened(&self, send_now: &Arc<SendNow>, quic: &Arc<dyn AsyncUdpSocket>) {
         if let Ok(local) = quic.local_addr() {
             let family = usize::from(local.is_ipv6());
@@ -137,7 +138,8 @@ impl Sideband {
         }
     }
 
-    /// Removes the datagrams that are not for the DHT transport from a received batch. Returns the bytes that remain.
+    /// Removes the datagrams that are not for the DHT transport from a received batch. Returns the
+    /// bytes that remain.
     pub(crate) fn received(&self, batch: &mut [u8], meta: &RecvMeta) -> usize {
         let from = meta.addr;
         #[cfg(test)]
@@ -238,7 +240,8 @@ impl Sideband {
         self.probes.lock().take()
     }
 
-    /// Resolves to the source address of the probe with this nonce. A later call cancels an earlier one.
+    /// Resolves to the source address of the probe with this nonce. A later call cancels an earlier
+    /// one.
     pub(crate) fn expect_probe(&self, nonce: [u8; 16]) -> oneshot::Receiver<SocketAddr> {
         let (sender, arrival) = oneshot::channel();
         *self.expected_probe.lock() = Some((nonce, sender));
@@ -256,7 +259,8 @@ impl Sideband {
         self.krpc.set(sender).ok().map(|()| received)
     }
 
-    /// Reports an inbound connection. `is_unsolicited` has to be determined before the first answer.
+    /// Reports an inbound connection. `is_unsolicited` has to be determined before the first
+    /// answer.
     pub(crate) fn report_connection(&self, from: SocketAddr, is_unsolicited: bool) {
         let from = canonical(from);
         if self
@@ -311,7 +315,8 @@ impl Sideband {
         }
     }
 
-    /// Forwards a datagram unchanged to the other end of the circuit, if the relay server allows it.
+    /// Forwards a datagram unchanged to the other end of the circuit, if the relay server allows
+    /// it.
     fn forward(&self, circuit: CircuitId, from: SocketAddr, size: usize, whole: &[u8]) {
         let now = self.now();
         let verdict = self

@@ -7,9 +7,10 @@
 //!                          Inbox ◄── by the destination connection id ◄────────┘
 //! ```
 //!
-//! The client chooses the path for both directions (RFC 9000, section 9): it sends from another address, and the server
-//! follows after a path validation. For the client the server never moves, as all packets with a connection id of its
-//! endpoint seem to come from one address. So each dialled connection has an endpoint of its own.
+//! The client chooses the path for both directions (RFC 9000, section 9): it sends from another
+//! address, and the server follows after a path validation. For the client the server never moves,
+//! as all packets with a connection id of its endpoint seem to come from one address. So each
+//! dialled connection has an endpoint of its own.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -129,8 +130,8 @@ impl fmt::Debug for VirtualSocket {
     }
 }
 
-/// Waits for the UDP sockets only if one was full, as an application may keep a connection for longer than the
-/// transport keeps its ports.
+/// Waits for the UDP sockets only if one was full, as an application may keep a connection for
+/// longer than the transport keeps its ports.
 #[derive(Debug)]
 struct Poller {
     socket: Arc<VirtualSocket>,
@@ -183,9 +184,10 @@ impl EndpointFactory {
             .endpoint_over(socket, Some(config), Some(SERVER_ENDPOINT))
     }
 
-    /// The endpoint that dials paths through relays. A client accepts packets only from the address that it dialled, so
-    /// it cannot share the endpoint whose source addresses change after an outage. Among members it also dials DHT
-    /// connections through relays, and accepts them with the configuration `dht`.
+    /// The endpoint that dials paths through relays. A client accepts packets only from the address
+    /// that it dialled, so it cannot share the endpoint whose source addresses change after an
+    /// outage. Among members it also dials DHT connections through relays, and accepts them with
+    /// the configuration `dht`.
     pub(crate) fn relayed(&self, dht: Option<ServerConfig>) -> io::Result<Endpoint> {
         let inbox = self.sideband.inboxes.relayed();
         let socket = VirtualSocket::new(inbox, self.sideband.clone(), None);
@@ -239,7 +241,8 @@ impl MigratingEndpoint {
         );
         self.socket = socket.clone();
         self.path_counter.fetch_add(1, Ordering::Relaxed);
-        // quinn sends a PING then. It shows the new path to the server, and its acknowledgement ends an outage at once.
+        // quinn sends a PING then. It shows the new path to the server, and its acknowledgement
+        // ends an outage at once.
         let _ = self.endpoint.rebind_abstract(socket);
     }
 

@@ -18,15 +18,16 @@ use super::tasks::TaskToken;
 use super::{admission, rpc, tls};
 use crate::semaphore::Permit;
 
-/// Concurrent handshakes from one host above which a Retry must validate the address. A node opens one or two at once,
-/// so a spoofed address costs no more than these.
+/// Concurrent handshakes from one host above which a Retry must validate the address. A node opens
+/// one or two at once, so a spoofed address costs no more than these.
 const MAX_UNVALIDATED_PER_HOST: usize = 2;
 
-/// How long a draining connection stays open without requests, as some of the peer may be in flight: a few round trips.
+/// How long a draining connection stays open without requests, as some of the peer may be in
+/// flight: a few round trips.
 const DRAIN_LINGER: Duration = Duration::from_secs(1);
 
-/// Accepts connections of peers until the endpoint is closed. While few connections are open, `probing` replaces the
-/// endpoint's configuration.
+/// Accepts connections of peers until the endpoint is closed. While few connections are open,
+/// `probing` replaces the endpoint's configuration.
 pub(crate) async fn listen(
     state: Arc<TransportState>,
     endpoint: Endpoint,
@@ -98,7 +99,8 @@ fn admit(state: &TransportState, incoming: Incoming) -> Option<(Incoming, Permit
     Some((incoming, permit))
 }
 
-/// Completes the handshake within its timeout and authenticates the peer. A stranger gets no further.
+/// Completes the handshake within its timeout and authenticates the peer. A stranger gets no
+/// further.
 async fn handshake(
     state: &TransportState,
     incoming: Incoming,
@@ -197,8 +199,8 @@ pub(super) async fn serve(
         if guard.is_closed() {
             break;
         }
-        // A small request arrives with the packet that opens its stream and needs no task. The limit on open streams
-        // bounds the number of tasks.
+        // A small request arrives with the packet that opens its stream and needs no task. The
+        // limit on open streams bounds the number of tasks.
         let mut receive = Box::pin(rpc::receive(state.clone(), guard, send, recv));
         if receive.as_mut().now_or_never().is_none() {
             state.tasks.spawn(receive);

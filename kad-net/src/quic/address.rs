@@ -16,15 +16,15 @@ use crate::wire::{DecodeError, EncodeAddress, EncodeError, Scope, read_sockets, 
 
 /// One to four socket addresses of one node, shared and cheap to clone.
 ///
-/// Always in canonical form, so that equal addresses compare equal: sorted (IPv4 first), without repetitions,
-/// IPv4-mapped IPv6 addresses as IPv4, flow labels and scope ids zero. So link-local IPv6 addresses cannot be dialled.
-/// Port zero and unspecified addresses are dropped.
+/// Always in canonical form, so that equal addresses compare equal: sorted (IPv4 first), without
+/// repetitions, IPv4-mapped IPv6 addresses as IPv4, flow labels and scope ids zero. So link-local
+/// IPv6 addresses cannot be dialled. Port zero and unspecified addresses are dropped.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct QuicAddress(Arc<[SocketAddr]>);
 
 impl QuicAddress {
-    /// Creates an address from any number of socket addresses; `None` if none of them is usable. It keeps the first
-    /// four in canonical order.
+    /// Creates an address from any number of socket addresses; `None` if none of them is usable. It
+    /// keeps the first four in canonical order.
     #[must_use]
     pub fn new(sockets: &[SocketAddr]) -> Option<Self> {
         if let [one] = sockets {
@@ -48,14 +48,15 @@ impl QuicAddress {
         SocketAddr::from((Ipv6Addr::from_bits(VIRTUAL_PREFIX), 1)).into()
     }
 
-    /// Whether this is the placeholder for a member that is known only through a relay. Requests to such a contact
-    /// reach the member by its id, but the address cannot be dialled.
+    /// Whether this is the placeholder for a member that is known only through a relay. Requests to
+    /// such a contact reach the member by its id, but the address cannot be dialled.
     #[must_use]
     pub fn is_relayed(&self) -> bool {
         self.0.iter().all(|socket| is_virtual(socket.ip()))
     }
 
-    /// The order in which they are dialled: address families alternate (RFC 8305, section 4), beginning with `first`.
+    /// The order in which they are dialled: address families alternate (RFC 8305, section 4),
+    /// beginning with `first`.
     pub(crate) fn dial_order(&self, first: Family) -> Vec<SocketAddr> {
         let is_first = |socket: &SocketAddr| Family::of(socket.ip()) == first;
         let (first, second): (Vec<_>, Vec<_>) = self.0.iter().copied().partition(is_first);
@@ -115,7 +116,8 @@ impl From<SocketAddr> for QuicAddress {
     }
 }
 
-/// The socket addresses, separated by commas, unless the address [is relayed](QuicAddress::is_relayed).
+/// The socket addresses, separated by commas, unless the address
+/// [is relayed](QuicAddress::is_relayed).
 impl fmt::Display for QuicAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_relayed() {
@@ -159,10 +161,12 @@ impl FromStr for QuicAddress {
     }
 }
 
-/// The /64 of virtual addresses: unique local (RFC 4193) and randomly generated, so that it is in no network.
+/// The /64 of virtual addresses: unique local (RFC 4193) and randomly generated, so that it is in
+/// no network.
 pub(crate) const VIRTUAL_PREFIX: u128 = 0xfd37_c2a8_91e5_0001 << 64;
 
-/// Whether an address exists only inside of this node, where it stands for a path that is not one UDP address.
+/// Whether an address exists only inside of this node, where it stands for a path that is not one
+/// UDP address.
 pub(crate) fn is_virtual(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V6(ip) if ip.to_bits() >> 64 == VIRTUAL_PREFIX >> 64)
 }

@@ -1,4 +1,5 @@
-//! Admits only members: the exchange of certificates on the first stream of each connection, after the TLS handshake.
+//! Admits only members: the exchange of certificates on the first stream of each connection, after
+//! the TLS handshake.
 //!
 //! ```text
 //!   caller                                   callee
@@ -7,8 +8,9 @@
 //!     │ ── certificate, version ─────────────► │   leaves with the first request
 //! ```
 //!
-//! The certificates are not in the TLS handshake, where the callee would present its own first. TLS has proven both keys,
-//! so a copied certificate is useless. The exchange takes one round trip; the callers bound its time.
+//! The certificates are not in the TLS handshake, where the callee would present its own first. TLS
+//! has proven both keys, so a copied certificate is useless. The exchange takes one round trip; the
+//! callers bound its time.
 
 use kad_core::wire::parse_software_version;
 use kad_core::{NodeId, PublicKey};
@@ -21,7 +23,8 @@ use crate::membership::{Certificate, Membership, Revocation};
 /// The first byte of the stream.
 const STREAM_ADMISSION: u8 = 0x04;
 
-/// The longest introduction in bytes. A certificate and a version take less than half; the rest is for later releases.
+/// The longest introduction in bytes. A certificate and a version take less than half; the rest is
+/// for later releases.
 const MAX_INTRODUCTION: usize = 1024;
 
 /// Exchanges the certificates. Closes the connection unless both ends are members.
@@ -123,7 +126,8 @@ pub(crate) async fn revoked(membership: Option<&Membership>, peer: NodeId) -> Re
     }
 }
 
-/// Closes an admitted connection when one of its ends is revoked. Returns once the connection is closed.
+/// Closes an admitted connection when one of its ends is revoked. Returns once the connection is
+/// closed.
 pub(crate) async fn close_on_revocation(
     membership: Membership,
     connection: Connection,
@@ -135,7 +139,8 @@ pub(crate) async fn close_on_revocation(
     }
 }
 
-/// Accepts the revocation with which a peer has closed a connection. It is signed, so no peer can invent it.
+/// Accepts the revocation with which a peer has closed a connection. It is signed, so no peer can
+/// invent it.
 fn read_close_reason(membership: &Membership, connection: &Connection) {
     if let Some(ConnectionError::ApplicationClosed(close)) = connection.close_reason()
         && close.error_code == code::REVOKED

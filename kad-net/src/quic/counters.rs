@@ -103,8 +103,8 @@ pub struct SocketStats {
     pub blackholed: u64,
     /// Errors of the operating system that were ignored.
     pub errors: u64,
-    /// Hole-punching packets, probes and relayed datagrams that could not be sent: the socket buffer was full, or there
-    /// was no socket or route for the address family.
+    /// Hole-punching packets, probes and relayed datagrams that could not be sent: the socket
+    /// buffer was full, or there was no socket or route for the address family.
     pub lost: u64,
     /// Expected hole-punching packets of peers.
     pub punches: u64,

@@ -10,13 +10,16 @@ use std::task::{Context, Poll, ready};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
-/// Carries datagrams in place of a UDP socket, for example over WebSocket, Bluetooth or a serial line.
+/// Carries datagrams in place of a UDP socket, for example over WebSocket, Bluetooth or a serial
+/// line.
 ///
-/// QUIC runs on top, and adds identities, encryption, retransmission and congestion control. So the medium may lose,
-/// duplicate and reorder datagrams. It must carry those of up to 1,500 bytes in one piece.
+/// QUIC runs on top, and adds identities, encryption, retransmission and congestion control. So the
+/// medium may lose, duplicate and reorder datagrams. It must carry those of up to 1,500 bytes in
+/// one piece.
 ///
-/// Socket addresses are only names here. Map the addresses of the medium to private ones, such as those of
-/// `10.0.0.0/8` or `fd00::/8`, in the same way on all nodes: nodes pass them on to each other.
+/// Socket addresses are only names here. Map the addresses of the medium to private ones, such as
+/// those of `10.0.0.0/8` or `fd00::/8`, in the same way on all nodes: nodes pass them on to each
+/// other.
 pub trait DatagramSocket: fmt::Debug + Send + Sync + 'static {
     /// The address at which other nodes reach this socket. It never changes.
     fn local_addr(&self) -> SocketAddr;
@@ -27,10 +30,12 @@ pub trait DatagramSocket: fmt::Debug + Send + Sync + 'static {
     /// If the medium is busy or has no such address. The datagram then counts as lost.
     fn try_send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()>;
 
-    /// Copies the next datagram into `buffer`, and returns its length and its sender. One task calls it.
+    /// Copies the next datagram into `buffer`, and returns its length and its sender. One task
+    /// calls it.
     ///
     /// # Errors
-    /// Errors are counted, and the call is repeated. A medium that is down returns [`Poll::Pending`].
+    /// Errors are counted, and the call is repeated. A medium that is down returns
+    /// [`Poll::Pending`].
     fn poll_recv(
         &self,
         cx: &mut Context<'_>,

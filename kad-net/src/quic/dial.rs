@@ -24,8 +24,8 @@ use crate::transport::WireAddress as _;
 /// Delay before the next address is dialled too (RFC 8305, section 5, recommends 250 ms).
 const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Returns the connection to a peer, and whether it was open already. Concurrent requests to one address share one
-/// dial. It continues if they are dropped, as the connection will be useful.
+/// Returns the connection to a peer, and whether it was open already. Concurrent requests to one
+/// address share one dial. It continues if they are dropped, as the connection will be useful.
 pub(crate) async fn get_or_dial(
     state: &Arc<TransportState>,
     to: &Contact<QuicAddress>,
@@ -66,8 +66,8 @@ impl Drop for PendingDial {
     }
 }
 
-/// Returns a connection in an address family of `to`, as the peer will report the observed address in that family. A
-/// connection in the other family is replaced and drains.
+/// Returns a connection in an address family of `to`, as the peer will report the observed address
+/// in that family. A connection in the other family is replaced and drains.
 pub(crate) async fn get_or_dial_in_family(
     state: &Arc<TransportState>,
     to: &Contact<QuicAddress>,
@@ -185,8 +185,8 @@ pub(crate) async fn within_limits<T>(
     })?
 }
 
-/// Happy Eyeballs (RFC 8305, section 5): the attempts start one after another, `stagger` apart or as soon as an earlier
-/// one has failed. Returns the first success, or all failures.
+/// Happy Eyeballs (RFC 8305, section 5): the attempts start one after another, `stagger` apart or
+/// as soon as an earlier one has failed. Returns the first success, or all failures.
 pub(crate) async fn race<T: Copy, C, E, F: Future<Output = Result<C, E>>>(
     targets: Vec<T>,
     stagger: Duration,
@@ -216,7 +216,8 @@ pub(crate) async fn race<T: Copy, C, E, F: Future<Output = Result<C, E>>>(
     }
 }
 
-/// One handshake, without a timeout. Fails if the peer is not the expected one, is this node, or is not admitted.
+/// One handshake, without a timeout. Fails if the peer is not the expected one, is this node, or is
+/// not admitted.
 pub(crate) async fn handshake(
     state: &TransportState,
     endpoint: Option<Endpoint>,

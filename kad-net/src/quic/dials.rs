@@ -1,8 +1,8 @@
 //! Limits concurrent dials, with a slow start for unanswered ones.
 //!
-//! A client of a small network dials all its nodes at once. Thirteen first packets are twice what a router with an
-//! uplink of 500 kbit/s buffers, and each lost one costs 300 ms. So only a few dials wait for their first answer, and
-//! more as answers arrive, as in TCP slow start.
+//! A client of a small network dials all its nodes at once. Thirteen first packets are twice what a
+//! router with an uplink of 500 kbit/s buffers, and each lost one costs 300 ms. So only a few dials
+//! wait for their first answer, and more as answers arrive, as in TCP slow start.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -39,8 +39,8 @@ impl Dials {
         }
     }
 
-    /// Runs a dial once the limits allow it. The slow start applies only if `passes_uplink`, which is false for
-    /// loopback and for the few dials of applications.
+    /// Runs a dial once the limits allow it. The slow start applies only if `passes_uplink`, which
+    /// is false for loopback and for the few dials of applications.
     pub(crate) async fn run<T>(
         &self,
         passes_uplink: bool,

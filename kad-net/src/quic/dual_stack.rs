@@ -1,9 +1,10 @@
-//! IPv4 and IPv6: which one has a route, which one is dialled first, and the addresses at which peers were reached in
-//! each.
+//! IPv4 and IPv6: which one has a route, which one is dialled first, and the addresses at which
+//! peers were reached in each.
 //!
-//! A machine may have a socket but no route for an address family, and packets are lost silently then. So the operating
-//! system is asked for a route before each dial. Dual-stack peers are dialled over either family, half of them each, as
-//! a node needs connections in both to learn its addresses.
+//! A machine may have a socket but no route for an address family, and packets are lost silently
+//! then. So the operating system is asked for a route before each dial. Dual-stack peers are
+//! dialled over either family, half of them each, as a node needs connections in both to learn its
+//! addresses.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -14,18 +15,19 @@ use super::address::QuicAddress;
 use crate::mutex::Mutex;
 use crate::nat::prefix::Family;
 
-/// Peers whose addresses are remembered, several times the size of a routing table. Full: the one reached longest ago
-/// is removed.
+/// Peers whose addresses are remembered, several times the size of a routing table. Full: the one
+/// reached longest ago is removed.
 const MAX_PEERS: usize = 2048;
 
-/// Claimed addresses in the other address family that wait to be dialled. Full: further ones are ignored until they are
-/// claimed again.
+/// Claimed addresses in the other address family that wait to be dialled. Full: further ones are
+/// ignored until they are claimed again.
 const MAX_CLAIMS: usize = 64;
 
 /// How long an address stays valid after a peer was reached there.
 const ADDRESS_LIFETIME: Duration = Duration::from_secs(60 * 60);
 
-/// Whether the operating system has a route. Connecting a UDP socket looks it up without sending anything.
+/// Whether the operating system has a route. Connecting a UDP socket looks it up without sending
+/// anything.
 pub(crate) fn has_route(to: IpAddr) -> bool {
     let any: IpAddr = match Family::of(to) {
         Family::V4 => Ipv4Addr::UNSPECIFIED.into(),
@@ -36,8 +38,8 @@ pub(crate) fn has_route(to: IpAddr) -> bool {
     looked_up.is_ok()
 }
 
-/// Whether there is a route to the internet in this address family. The addresses are reserved for documentation (RFC
-/// 5737, RFC 3849) and lie behind the default route.
+/// Whether there is a route to the internet in this address family. The addresses are reserved for
+/// documentation (RFC 5737, RFC 3849) and lie behind the default route.
 pub(crate) fn has_default_route(family: Family) -> bool {
     has_route(match family {
         Family::V4 => Ipv4Addr::new(198, 51, 100, 1).into(),
@@ -45,14 +47,14 @@ pub(crate) fn has_default_route(family: Family) -> bool {
     })
 }
 
-/// Whether there is no route to this address, while the other address family works. Without any network, dials wait for
-/// one.
+/// Whether there is no route to this address, while the other address family works. Without any
+/// network, dials wait for one.
 pub(crate) fn is_unroutable(to: IpAddr) -> bool {
     !has_route(to) && has_default_route(Family::of(to).other())
 }
 
-/// The address family in which a dual-stack peer is dialled first. Both ends choose the same one, so that they share
-/// one connection.
+/// The address family in which a dual-stack peer is dialled first. Both ends choose the same one,
+/// so that they share one connection.
 pub(crate) fn preferred_family(local: NodeId, peer: NodeId) -> Family {
     match (local.to_bytes()[31] ^ peer.to_bytes()[31]) & 1 {
         0 => Family::V4,
@@ -60,8 +62,8 @@ pub(crate) fn preferred_family(local: NodeId, peer: NodeId) -> Family {
     }
 }
 
-/// The addresses at which this node has reached peers, in each address family. Only these are passed on to others; an
-/// address that is merely claimed has to be dialled first.
+/// The addresses at which this node has reached peers, in each address family. Only these are
+/// passed on to others; an address that is merely claimed has to be dialled first.
 #[derive(Default)]
 pub(crate) struct AddressBook(Mutex<Inner>);
 
@@ -111,7 +113,8 @@ impl AddressBook {
         QuicAddress::new(&[known, other])
     }
 
-    /// Queues an unconfirmed address for a dial, unless the peer was already reached in that family.
+    /// Queues an unconfirmed address for a dial, unless the peer was already reached in that
+    /// family.
     pub(crate) fn claim(&self, now: Instant, peer: NodeId, address: SocketAddr) {
         if self.get(now, &peer, Family::of(address.ip())).is_some() {
             return;

@@ -1,11 +1,13 @@
 //! Two processes with one key, for example after a data directory was copied.
 //!
-//! Each process has a TLS certificate of its own. If a connected peer appears with another certificate, the connected
-//! process is pinged. If it answers, the new process is refused. Otherwise the peer has restarted.
+//! Each process has a TLS certificate of its own. If a connected peer appears with another
+//! certificate, the connected process is pinged. If it answers, the new process is refused.
+//! Otherwise the peer has restarted.
 //!
-//! If the peer of a handshake proves this node's key, either this node has dialled itself or another node has the same
-//! key. Both ends of a TLS session can export the same keying material (RFC 8446, section 7.5), and no third party can.
-//! Each end records it here; if the other end is not recorded soon, it is in another process.
+//! If the peer of a handshake proves this node's key, either this node has dialled itself or
+//! another node has the same key. Both ends of a TLS session can export the same keying material
+//! (RFC 8446, section 7.5), and no third party can. Each end records it here; if the other end is
+//! not recorded soon, it is in another process.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -34,8 +36,8 @@ const OTHER_END_TIMEOUT: Duration = Duration::from_millis(500);
 /// Label of the exported keying material.
 const LABEL: &[u8] = b"EXPORTER-nautilus-kad-own-key";
 
-/// The time for a connected process to answer a ping, besides four round trips for a retransmission. A peer that has
-/// restarted at another address waits this long.
+/// The time for a connected process to answer a ping, besides four round trips for a
+/// retransmission. A peer that has restarted at another address waits this long.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Limit on these round trips, as the peer can inflate them.
@@ -78,8 +80,8 @@ impl Default for Duplicates {
 }
 
 impl Duplicates {
-    /// Whether a new connection may be used beside the existing connections to its peer. Closes the connections of the
-    /// process that loses.
+    /// Whether a new connection may be used beside the existing connections to its peer. Closes the
+    /// connections of the process that loses.
     pub(crate) async fn admit(
         &self,
         new: &Connection,
@@ -123,8 +125,8 @@ impl Duplicates {
         self.conflicts.subscribe()
     }
 
-    /// Records one end of a handshake in which the peer has proven this node's key. Warns once if the other end is not
-    /// in this process.
+    /// Records one end of a handshake in which the peer has proven this node's key. Warns once if
+    /// the other end is not in this process.
     pub(crate) fn check(
         self: &Arc<Self>,
         connection: &Connection,
@@ -145,8 +147,9 @@ impl Duplicates {
                 tracing::warn!(
                     id = %local,
                     %address,
-                    "another node is using this node's key; if its data directory is a copy, stop the copy, delete the \
-                     file 'key' there and start it again: it then gets an identity of its own"
+                    "another node is using this node's key; if its data directory is a copy, stop \
+                     the copy, delete the file 'key' there and start it again: it then gets an \
+                     identity of its own"
                 );
                 if has_dialled {
                     let _ = duplicates.conflicts.send(KeyConflict::Proven);
@@ -160,7 +163,8 @@ impl Duplicates {
         self.is_reported.load(Relaxed)
     }
 
-    /// Records the first end of a handshake, or removes it when the second appears. Returns whether it was recorded.
+    /// Records the first end of a handshake, or removes it when the second appears. Returns whether
+    /// it was recorded.
     fn is_first_end(&self, material: [u8; 32]) -> bool {
         let mut pending = self.pending.lock();
         !pending.remove(&material) && pending.len() < MAX_PENDING && pending.insert(material)

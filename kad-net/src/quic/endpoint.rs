@@ -1,5 +1,5 @@
-//! The configuration of quinn: small windows, no unidirectional streams, and stateless reset tokens that survive a
-//! restart.
+//! The configuration of quinn: small windows, no unidirectional streams, and stateless reset tokens
+//! that survive a restart.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -104,8 +104,8 @@ fn transport(limits: &QuicLimits) -> TransportConfig {
     config
         .max_concurrent_bidi_streams(limits.streams_per_connection.into())
         .max_concurrent_uni_streams(0u32.into())
-        // The server announces datagram support before it knows the protocol, and only application connections use
-        // datagrams.
+        // The server announces datagram support before it knows the protocol, and only application
+        // connections use datagrams.
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER))
         .datagram_send_buffer_size(DATAGRAM_BUFFER)
         .stream_receive_window(VarInt::from_u32(CONNECTION_WINDOW))
@@ -120,12 +120,14 @@ fn transport(limits: &QuicLimits) -> TransportConfig {
     config
 }
 
-/// A keyed hash for stateless reset tokens. The key depends only on the node's secret, so it survives a restart.
+/// A keyed hash for stateless reset tokens. The key depends only on the node's secret, so it
+/// survives a restart.
 #[derive(Clone)]
 pub(crate) struct ResetKey([u8; 32]);
 
 impl ResetKey {
-    /// Creates an endpoint. `number` is the prefix of connection ids at endpoints whose connections change their path.
+    /// Creates an endpoint. `number` is the prefix of connection ids at endpoints whose connections
+    /// change their path.
     pub(crate) fn endpoint_over(
         &self,
         socket: Arc<dyn AsyncUdpSocket>,
@@ -163,12 +165,14 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// Random connection ids. quinn's own generator drops packets with connection ids of an earlier run, so peers of a
-/// restarted node would get no stateless reset. quinn sends at most 50 resets per second, each smaller than its cause.
+/// Random connection ids. quinn's own generator drops packets with connection ids of an earlier
+/// run, so peers of a restarted node would get no stateless reset. quinn sends at most 50 resets
+/// per second, each smaller than its cause.
 pub(crate) struct RandomIds {
     random: RandomState,
     count: u64,
-    /// The first two bytes at endpoints whose connections change their path; otherwise the first bit is clear.
+    /// The first two bytes at endpoints whose connections change their path; otherwise the first
+    /// bit is clear.
     number: Option<u16>,
 }
 
@@ -187,7 +191,8 @@ impl RandomIds {
         let mut id = self.random.hash_one(self.count).to_be_bytes();
         match self.number {
             Some(number) => id[..2].copy_from_slice(&number.to_be_bytes()),
-            // After the first byte of a packet, `1:` or `2:` could be taken for a datagram of the Mainline DHT.
+            // After the first byte of a packet, `1:` or `2:` could be taken for a datagram of the
+            // Mainline DHT.
             None if id[1] == b':' => return self.next_id(),
             None => id[0] &= 0x7f,
         }
@@ -214,8 +219,9 @@ impl ConnectionIdGenerator for RandomIds {
     }
 }
 
-/// Bytes that a peer may send before they are read, at first: the largest frame, and small ones beside it. A hundred
-/// connections with incomplete requests take 32 MiB. Transfers enlarge it (`window_growth.rs`).
+/// Bytes that a peer may send before they are read, at first: the largest frame, and small ones
+/// beside it. A hundred connections with incomplete requests take 32 MiB. Transfers enlarge it
+/// (`window_growth.rs`).
 pub(crate) const CONNECTION_WINDOW: u32 = MAX_FRAME as u32 + 48 * 1024;
 
 /// Unacknowledged bytes kept for one peer at first.
@@ -233,7 +239,8 @@ pub(crate) const CRYPTO_BUFFER: usize = 8 * 1024;
 /// Bytes kept of a handshake that waits to be accepted; a first flight is one packet.
 const INCOMING_BUFFER: u64 = 8 * 1024;
 
-/// Initial round-trip estimate. A lost first packet costs 300 ms, and a second with quinn's default of 333 ms.
+/// Initial round-trip estimate. A lost first packet costs 300 ms, and a second with quinn's default
+/// of 333 ms.
 pub(crate) const INITIAL_RTT: Duration = Duration::from_millis(100);
 
 #[cfg(test)]

@@ -76,9 +76,9 @@ pub enum QuicError {
 }
 
 impl TransportError for QuicError {
-    /// A member of another network counts as another node ([`Failure::WrongIdentity`]): the address is in use, but not
-    /// by the contact. A missing address family is a local problem ([`Failure::Local`]), as others may reach the
-    /// contact.
+    /// A member of another network counts as another node ([`Failure::WrongIdentity`]): the address
+    /// is in use, but not by the contact. A missing address family is a local problem
+    /// ([`Failure::Local`]), as others may reach the contact.
     fn failure(&self) -> Failure {
         match self {
             Self::Busy => Failure::Busy,
@@ -126,8 +126,8 @@ impl QuicError {
         }
     }
 
-    /// The error of a request on an open connection. It leaves out the reason phrase of the peer, which could put
-    /// anything into logs and terminals.
+    /// The error of a request on an open connection. It leaves out the reason phrase of the peer,
+    /// which could put anything into logs and terminals.
     pub(crate) fn from_connection(error: &ConnectionError) -> Self {
         match error {
             ApplicationClosed(close) if close.error_code == code::BUSY => Self::Busy,
@@ -196,10 +196,12 @@ pub(crate) mod code {
     pub(crate) const CONNECTION_CLOSED: VarInt = VarInt::from_u32(18);
 }
 
-/// CRYPTO_ERROR (RFC 9001, section 4.8) of the alert `no_application_protocol` (RFC 7301, section 3.2).
+/// CRYPTO_ERROR (RFC 9001, section 4.8) of the alert `no_application_protocol` (RFC 7301, section
+/// 3.2).
 const TLS_NO_APPLICATION_PROTOCOL: u64 = 0x100 + 120;
 
-/// CRYPTO_ERROR of the alert `access_denied` (RFC 8446, section 6.2): a certificate chain was refused.
+/// CRYPTO_ERROR of the alert `access_denied` (RFC 8446, section 6.2): a certificate chain was
+/// refused.
 const TLS_ACCESS_DENIED: u64 = 0x100 + 49;
 
 fn is_other_network(code: TransportErrorCode) -> bool {

@@ -1,5 +1,5 @@
-//! The interface of the DHT transport to other protocols on its UDP port. It keeps the transport independent of
-//! [`peer`](crate::peer).
+//! The interface of the DHT transport to other protocols on its UDP port. It keeps the transport
+//! independent of [`peer`](crate::peer).
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -27,10 +27,12 @@ pub(crate) struct InboundConnection {
 
 /// Callbacks of the DHT transport. It calls them on its own tasks, so they must return at once.
 pub(crate) trait Extension: Send + Sync + 'static {
-    /// The transport has opened a socket. Both arguments send from it, and only the transport keeps it open.
+    /// The transport has opened a socket. Both arguments send from it, and only the transport keeps
+    /// it open.
     fn socket_opened(&self, _send_now: &Arc<SendNow>, _quic: &Arc<dyn AsyncUdpSocket>) {}
 
-    /// Removes the datagrams that are not for the transport from a received batch. Returns the bytes that remain.
+    /// Removes the datagrams that are not for the transport from a received batch. Returns the
+    /// bytes that remain.
     fn received(&self, _batch: &mut [u8], meta: &RecvMeta) -> usize {
         meta.len
     }
@@ -41,7 +43,8 @@ pub(crate) trait Extension: Send + Sync + 'static {
     /// This node dials the host, or a peer there has a validated address.
     fn contacting(&self, _host: IpAddr) {}
 
-    /// A handshake has arrived and is not answered yet. Returns whether this node had sent nothing to that host before.
+    /// A handshake has arrived and is not answered yet. Returns whether this node had sent nothing
+    /// to that host before.
     fn handshake_started(&self, _from: SocketAddr) -> bool {
         false
     }

@@ -1,7 +1,7 @@
 //! Streams that carry one frame.
 //!
-//! A frame arrives completely, or the stream is reset. quinn *finishes* a dropped stream, so that half a frame would
-//! look complete; [`FrameSender`] resets it instead.
+//! A frame arrives completely, or the stream is reset. quinn *finishes* a dropped stream, so that
+//! half a frame would look complete; [`FrameSender`] resets it instead.
 
 use std::time::{Duration, Instant};
 
@@ -50,7 +50,8 @@ impl FrameSender {
         let _ = self.stream.stopped().await;
     }
 
-    /// Lets the other frames of the connection go first, so that a PING is answered in time during a transfer.
+    /// Lets the other frames of the connection go first, so that a PING is answered in time during
+    /// a transfer.
     pub(super) fn yield_to_small_frames(&self) {
         // An error means that the stream is closed.
         let _ = self.stream.set_priority(-1);
@@ -92,8 +93,8 @@ pub(super) enum ReadFrameError {
     Stream(ReadError),
 }
 
-/// Reads a stream of at most `limit` bytes to its end, and reports progress meanwhile. After an error, `frame` has the
-/// part that arrived.
+/// Reads a stream of at most `limit` bytes to its end, and reports progress meanwhile. After an
+/// error, `frame` has the part that arrived.
 pub(super) async fn read_frame(
     recv: &mut RecvStream,
     frame: &mut Vec<u8>,
@@ -125,8 +126,8 @@ pub(super) async fn read_part(
     if length > limit {
         return Err(ReadFrameError::TooLarge);
     }
-    // Most frames arrive in one piece and get a buffer of their size. Larger buffers grow with the received bytes, in few
-    // steps, as each step may copy the buffer.
+    // Most frames arrive in one piece and get a buffer of their size. Larger buffers grow with the
+    // received bytes, in few steps, as each step may copy the buffer.
     if length > frame.capacity() {
         let capacity = if frame.is_empty() {
             length

@@ -1,13 +1,14 @@
 //! The pool: one connection to each peer, which both sides use for requests.
 //!
-//! Of two connections to one peer, both ends must keep the same one. If they were opened at the same time, the one that
-//! the lower id dialled is kept. Otherwise the newer one is kept, as the peer may have restarted or moved. The other
-//! one drains: it finishes its requests and closes.
+//! Of two connections to one peer, both ends must keep the same one. If they were opened at the
+//! same time, the one that the lower id dialled is kept. Otherwise the newer one is kept, as the
+//! peer may have restarted or moved. The other one drains: it finishes its requests and closes.
 //!
-//! A full pool still accepts every peer: it evicts a connection of the address group that has the most
-//! ([`eviction_victim`]). So a joining node gets its first answers, and no address group can lock others out. A quarter
-//! of the pool is reserved for outbound connections. One host gets no more inbound connections in a large pool than in
-//! a small one, so that it cannot fill more memory.
+//! A full pool still accepts every peer: it evicts a connection of the address group that has the
+//! most ([`eviction_victim`]). So a joining node gets its first answers, and no address group can
+//! lock others out. A quarter of the pool is reserved for outbound connections. One host gets no
+//! more inbound connections in a large pool than in a small one, so that it cannot fill more
+//! memory.
 
 use std::cmp::Reverse;
 use std::collections::hash_map::Entry;
@@ -36,13 +37,13 @@ const OUTBOUND_RESERVE_DIVISOR: usize = 4;
 /// Dials in progress or waiting, far more than lookups need. Full: the request fails.
 const MAX_DIALS: usize = 1024;
 
-/// Two connections in opposite directions that were opened within this time count as simultaneous. Their handshakes
-/// differ by a round trip or two, and a restart takes longer. If the two ends disagree, both connections close and the
-/// next request opens one.
+/// Two connections in opposite directions that were opened within this time count as simultaneous.
+/// Their handshakes differ by a round trip or two, and a restart takes longer. If the two ends
+/// disagree, both connections close and the next request opens one.
 const SIMULTANEOUS_OPEN_WINDOW: Duration = Duration::from_secs(2);
 
-/// Time without any packet between two cancelled requests after which a connection counts as unresponsive. Longer than
-/// any round trip, so that cancelled requests alone have no effect.
+/// Time without any packet between two cancelled requests after which a connection counts as
+/// unresponsive. Longer than any round trip, so that cancelled requests alone have no effect.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Marks a connection that was closed as idle in its count of users, which never gets this high.
@@ -130,8 +131,9 @@ impl PooledConnection {
         ConnectionGuard(self.clone())
     }
 
-    /// Whether packets of the peer come from another address than during the handshake. quinn migrates before that
-    /// address is validated and does not report the validation, so the peer has to connect again.
+    /// Whether packets of the peer come from another address than during the handshake. quinn
+    /// migrates before that address is validated and does not report the validation, so the peer
+    /// has to connect again.
     pub(crate) fn has_migrated(&self) -> bool {
         canonical(self.connection.remote_address()) != self.address
     }
@@ -140,13 +142,14 @@ impl PooledConnection {
         self.users.load(Ordering::Acquire) == 0
     }
 
-    /// Whether a request waits for its answer. Incomplete requests do not count, or a byte now and then would keep the
-    /// connection.
+    /// Whether a request waits for its answer. Incomplete requests do not count, or a byte now and
+    /// then would keep the connection.
     fn has_pending_request(&self) -> bool {
         self.users.load(Ordering::Acquire) > self.incomplete_requests.get()
     }
 
-    /// Within an address group, idle connections are evicted first, and of these the least recently used one.
+    /// Within an address group, idle connections are evicted first, and of these the least recently
+    /// used one.
     fn eviction_rank(&self) -> (bool, Reverse<u64>) {
         (
             !self.has_pending_request(),
@@ -154,8 +157,8 @@ impl PooledConnection {
         )
     }
 
-    /// Closes the connection if no request is in progress. A request that is accepted at the same moment either keeps
-    /// it open or is never delivered, so that the peer can safely repeat it.
+    /// Closes the connection if no request is in progress. A request that is accepted at the same
+    /// moment either keeps it open or is never delivered, so that the peer can safely repeat it.
     fn close_if_idle(&self) -> bool {
         let idle = self
             .users
@@ -172,8 +175,8 @@ impl PooledConnection {
         self.is_draining.wait().await;
     }
 
-    /// Records a cancelled request. Returns whether another one was cancelled at least [`UNRESPONSIVE_TIMEOUT`] ago,
-    /// and no packet has arrived since.
+    /// Records a cancelled request. Returns whether another one was cancelled at least
+    /// [`UNRESPONSIVE_TIMEOUT`] ago, and no packet has arrived since.
     pub(super) fn is_unresponsive_after_cancel(&self) -> bool {
         let received = self.connection.stats().udp_rx.datagrams;
         let mut last_cancel = self.last_cancel.lock();
@@ -240,7 +243,8 @@ pub(crate) struct Pool {
 struct Inner {
     closed: bool,
     connections: HashMap<NodeId, Arc<PooledConnection>>,
-    /// Draining connections, at most half as many as the pool holds. Full: the oldest one is closed.
+    /// Draining connections, at most half as many as the pool holds. Full: the oldest one is
+    /// closed.
     draining: VecDeque<Arc<PooledConnection>>,
     /// Dials in progress; the dialling task removes them.
     dials: HashMap<(NodeId, QuicAddress), watch::Receiver<DialResult>>,
@@ -258,7 +262,8 @@ impl Pool {
         }
     }
 
-    /// Chooses the capacity. A pool that is above it does not grow, and shrinks as its connections become idle.
+    /// Chooses the capacity. A pool that is above it does not grow, and shrinks as its connections
+    /// become idle.
     pub(crate) fn set_client_mode(&self, is_client: bool) {
         self.is_client.store(is_client, Ordering::Relaxed);
     }
@@ -307,10 +312,12 @@ impl Pool {
         self.inner.lock().dials.remove(&(peer, address.clone()));
     }
 
-    /// The connection to evict for a new one from this source; `None` if an outbound dial has to wait.
+    /// The connection to evict for a new one from this source; `None` if an outbound dial has to
+    /// wait.
     ///
-    /// Inbound connections are always admitted, but a quarter of the pool is reserved for outbound ones. These reclaim
-    /// it from inbound ones; beyond it, they do not evict busy connections of groups with no more than others.
+    /// Inbound connections are always admitted, but a quarter of the pool is reserved for outbound
+    /// ones. These reclaim it from inbound ones; beyond it, they do not evict busy connections of
+    /// groups with no more than others.
     fn eviction_candidate(
         &self,
         inner: &Inner,
@@ -338,7 +345,8 @@ impl Pool {
         eviction_victim(candidates.chain([new])).flatten().cloned()
     }
 
-    /// The connection to evict for a new one, if its host has all the inbound connections that it may have.
+    /// The connection to evict for a new one, if its host has all the inbound connections that it
+    /// may have.
     fn excess_of_host(inner: &Inner, new: &PooledConnection) -> Option<Arc<PooledConnection>> {
         if new.dialled || inner.connections.len() < SMALL_POOL {
             return None;
@@ -370,8 +378,9 @@ impl Pool {
         }
     }
 
-    /// Adds a connection, and returns the one to use for its peer: the new one, or an older one that is kept instead.
-    /// `None` if the pool is closed, or if the connection is outbound and none can be evicted for it.
+    /// Adds a connection, and returns the one to use for its peer: the new one, or an older one
+    /// that is kept instead. `None` if the pool is closed, or if the connection is outbound and
+    /// none can be evicted for it.
     pub(super) fn admit(&self, new: &Arc<PooledConnection>) -> Option<ConnectionGuard> {
         let mut inner = self.inner.lock();
         if inner.closed {

@@ -1,8 +1,9 @@
 //! Limits the rate of the large frames of all connections in one direction.
 //!
-//! A transfer reserves the time of one small piece after another, and waits for the end of it (virtual scheduling,
-//! ITU-T I.371). A connection has one reservation at a time, so connections get equal shares, and a cancelled transfer
-//! wastes one piece at most. No reservation lasts while this node waits for a peer.
+//! A transfer reserves the time of one small piece after another, and waits for the end of it
+//! (virtual scheduling, ITU-T I.371). A connection has one reservation at a time, so connections
+//! get equal shares, and a cancelled transfer wastes one piece at most. No reservation lasts while
+//! this node waits for a peer.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use crate::mutex::Mutex;
 /// Unused time that may be made up for, so that late timers do not lower the rate.
 const BURST: Duration = Duration::from_millis(100);
 
-/// How far ahead datagrams may reserve time: beyond the pieces of several connections, which would starve them otherwise.
+/// How far ahead datagrams may reserve time: beyond the pieces of several connections, which would
+/// starve them otherwise.
 const DATAGRAM_ADVANCE: Duration = Duration::from_millis(100);
 
 /// A piece takes 10 ms, or two packets if that is longer.
@@ -56,7 +58,8 @@ impl RateLimit {
         }
     }
 
-    /// Reserves the time of a datagram that cannot wait. Returns false if too much time is reserved already.
+    /// Reserves the time of a datagram that cannot wait. Returns false if too much time is reserved
+    /// already.
     pub(crate) fn try_pay(&self, bytes: usize) -> bool {
         let now = Instant::now();
         let mut reserved = self.reserved_until.lock();

@@ -1,4 +1,5 @@
-//! Requests and answers. Each uses one bidirectional stream: a type byte, one frame, and one frame back.
+//! Requests and answers. Each uses one bidirectional stream: a type byte, one frame, and one frame
+//! back.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,10 +25,12 @@ pub(crate) const STREAM_RPC: u8 = 0x01;
 /// The first byte of a stream with a request about NAT traversal.
 pub(crate) const STREAM_NAT: u8 = 0x02;
 
-/// The bytes that a peer must send or read within each [`stream_deadline`](super::QuicLimits::stream_deadline).
+/// The bytes that a peer must send or read within each
+/// [`stream_deadline`](super::QuicLimits::stream_deadline).
 const UNIT: usize = 64 * 1024;
 
-/// Memory of the incomplete requests of one connection beyond the first [`UNIT`] of each, 2 MiB. Full: refused as busy.
+/// Memory of the incomplete requests of one connection beyond the first [`UNIT`] of each, 2 MiB.
+/// Full: refused as busy.
 const MAX_INCOMPLETE_UNITS: usize = 32;
 
 /// Why a request failed, and whether it may be repeated over another connection.
@@ -56,8 +59,8 @@ impl From<QuicError> for RequestError {
     }
 }
 
-/// Sends a request over an open connection. Returns the answer and the round-trip time, which excludes the wait for the
-/// uplink and for the peer's stream limit.
+/// Sends a request over an open connection. Returns the answer and the round-trip time, which
+/// excludes the wait for the uplink and for the peer's stream limit.
 pub(crate) async fn request(
     state: &TransportState,
     pooled: &ConnectionGuard,
@@ -84,8 +87,8 @@ pub(super) async fn request_with_progress(
         report_while(limit.pay(&pooled.upload_turn, size), || progress(false)).await;
         progress(true);
     }
-    // The stream is opened only when the frame may be sent, as the peer waits a limited time for a request once a later
-    // stream is open (RFC 9000, section 3.2).
+    // The stream is opened only when the frame may be sent, as the peer waits a limited time for a
+    // request once a later stream is open (RFC 9000, section 3.2).
     let (permit, opened) = if uplink.is_paced(connection, size) {
         progress(false);
         let permit = uplink
@@ -93,7 +96,8 @@ pub(super) async fn request_with_progress(
             .await;
         match connection.open_bi().now_or_never() {
             Some(opened) => (Some(permit), opened),
-            // The peer's stream limit paces this frame, and must not block the frames of other peers.
+            // The peer's stream limit paces this frame, and must not block the frames of other
+            // peers.
             None => {
                 drop(permit);
                 let opened = timeout(MIN_SLOW_TIMEOUT, connection.open_bi()).await;
@@ -206,7 +210,8 @@ impl Drop for CancelOnDrop<'_> {
     }
 }
 
-/// Reads a request of a peer within the stream deadline and queues it, or refuses it with an error code.
+/// Reads a request of a peer within the stream deadline and queues it, or refuses it with an error
+/// code.
 pub(super) async fn receive(
     state: Arc<TransportState>,
     pooled: ConnectionGuard,
@@ -251,8 +256,8 @@ pub(super) async fn receive(
     sender.reset_code = code;
 }
 
-/// Reads a stream to its end. The error is the code with which the request is refused; `None` if the peer has cancelled
-/// the request or is gone.
+/// Reads a stream to its end. The error is the code with which the request is refused; `None` if
+/// the peer has cancelled the request or is gone.
 async fn read_request(
     state: &TransportState,
     pooled: &ConnectionGuard,
@@ -281,8 +286,8 @@ async fn read_request(
     }
 }
 
-/// Queues a complete request. If the queue is full or closed, the request is dropped and so refused as busy. That of
-/// the DHT is never full, as it has capacity for all admitted requests.
+/// Queues a complete request. If the queue is full or closed, the request is dropped and so refused
+/// as busy. That of the DHT is never full, as it has capacity for all admitted requests.
 fn deliver(is_nat: bool, frame: Bytes, reply: QuicReply) {
     let state = &reply.state;
     let pooled = &reply.pooled;
@@ -314,11 +319,12 @@ impl Reply for QuicReply {
         self.permit.take();
     }
 
-    /// Sends the answer. A frame that is too large is refused as busy instead. Sending stops if the peer reads
-    /// less than 64 KiB of its connection within the deadline for streams.
+    /// Sends the answer. A frame that is too large is refused as busy instead. Sending stops if the
+    /// peer reads less than 64 KiB of its connection within the deadline for streams.
     ///
     /// # Cancel safety
-    /// Dropping the future resets the stream, so that the peer never takes a part for the whole answer.
+    /// Dropping the future resets the stream, so that the peer never takes a part for the whole
+    /// answer.
     async fn send(mut self, frame: Bytes) {
         let size = frame.len();
         if size > MAX_FRAME {
@@ -367,7 +373,8 @@ async fn send_large(
     Ok(())
 }
 
-/// Waits for a write while the connection carries a [`UNIT`] within each deadline, as other answers may come first.
+/// Waits for a write while the connection carries a [`UNIT`] within each deadline, as other answers
+/// may come first.
 async fn while_peer_reads(
     state: &TransportState,
     pooled: &ConnectionGuard,

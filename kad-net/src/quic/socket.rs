@@ -1,8 +1,10 @@
-//! The UDP socket under a quinn endpoint. It counts datagrams, hides errors and separates other packets from QUIC.
+//! The UDP socket under a quinn endpoint. It counts datagrams, hides errors and separates other
+//! packets from QUIC.
 //!
-//! quinn closes an endpoint if its socket reports a receive error, and a connection after a send error. On UDP no error
-//! is final: a closed port of one peer or a short network outage must not affect others. So errors are only counted
-//! here. The [extension](super::extension) takes its packets out of each batch before quinn sees it.
+//! quinn closes an endpoint if its socket reports a receive error, and a connection after a send
+//! error. On UDP no error is final: a closed port of one peer or a short network outage must not
+//! affect others. So errors are only counted here. The [extension](super::extension) takes its
+//! packets out of each batch before quinn sees it.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -228,8 +230,8 @@ impl UdpPoller for DemuxPoller {
     }
 }
 
-/// Requested receive buffer in bytes: the first ten packets of 64 connections at once. The operating system may double
-/// or reduce it, and uses memory only for queued packets.
+/// Requested receive buffer in bytes: the first ten packets of 64 connections at once. The
+/// operating system may double or reduce it, and uses memory only for queued packets.
 const RECEIVE_BUFFER: usize = 1024 * 1024;
 
 /// Requested send buffer in bytes: eight of the largest frames.

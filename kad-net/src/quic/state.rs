@@ -1,4 +1,5 @@
-//! What all tasks of the DHT transport share: the pool, the counters, the limits and the queues of inbound requests.
+//! What all tasks of the DHT transport share: the pool, the counters, the limits and the queues of
+//! inbound requests.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -32,12 +33,13 @@ use crate::transport::{Inbound, WireAddress as _};
 /// A request of a peer.
 pub(crate) type Request = Inbound<QuicAddress, QuicReply>;
 
-/// Divisor of the free request slots that one connection may take beyond its share. With the default limit of 1024, a
-/// single connection may have all its 64 streams, 20 greedy ones 19 requests each, and 100 of them 4.
+/// Divisor of the free request slots that one connection may take beyond its share. With the
+/// default limit of 1024, a single connection may have all its 64 streams, 20 greedy ones 19
+/// requests each, and 100 of them 4.
 const DYNAMIC_THRESHOLD_DIVISOR: usize = 7;
 
-/// Pending requests of one peer about NAT traversal: a client has a few checks, one renewal and one opening at a time.
-/// One more is refused as busy.
+/// Pending requests of one peer about NAT traversal: a client has a few checks, one renewal and one
+/// opening at a time. One more is refused as busy.
 const MAX_NAT_REQUESTS: usize = 8;
 
 /// The queues of inbound requests.
@@ -79,7 +81,8 @@ pub(crate) struct TransportState {
     pub(super) handshakes: Gauge,
     /// Permits for handshakes from addresses that a Retry has validated.
     pub(super) validated_handshakes: Arc<FairSemaphore>,
-    /// Permits for the others. They are separate, so that spoofed packets do not use up the share of the real host.
+    /// Permits for the others. They are separate, so that spoofed packets do not use up the share
+    /// of the real host.
     pub(super) unvalidated_handshakes: Arc<FairSemaphore>,
 }
 
@@ -99,7 +102,8 @@ pub(crate) struct Counters {
 }
 
 impl TransportState {
-    /// Whether a new connection may be used. It is closed if another process with the peer's key is still connected.
+    /// Whether a new connection may be used. It is closed if another process with the peer's key is
+    /// still connected.
     pub(super) async fn admit_process(&self, connection: &quinn::Connection, peer: NodeId) -> bool {
         let mut existing = self.extension.connections_to(&peer);
         existing.extend(self.pool.get(&peer).map(|pooled| pooled.connection.clone()));
@@ -111,16 +115,18 @@ impl TransportState {
         is_virtual(to) || self.is_udp && super::dual_stack::is_unroutable(to)
     }
 
-    /// The queue for requests about NAT traversal, or that for the DHT; `None` once the transport is closed.
+    /// The queue for requests about NAT traversal, or that for the DHT; `None` once the transport
+    /// is closed.
     pub(super) fn queue(&self, is_nat: bool) -> Option<mpsc::Sender<Request>> {
         let queues = self.queues.lock();
         let Queues { dht, nat } = queues.as_ref()?;
         Some(if is_nat { nat } else { dht }.clone())
     }
 
-    /// Admits an inbound request; `None` if too many are pending. Half of the limit is divided evenly between the
-    /// connections, so that peers that never read their answers cannot starve others. Of the other half, a connection
-    /// may take a fraction of what is free (dynamic thresholds, Choudhury and Hahne 1998).
+    /// Admits an inbound request; `None` if too many are pending. Half of the limit is divided
+    /// evenly between the connections, so that peers that never read their answers cannot starve
+    /// others. Of the other half, a connection may take a fraction of what is free (dynamic
+    /// thresholds, Choudhury and Hahne 1998).
     pub(super) fn request_permit(
         &self,
         pooled: &PooledConnection,
@@ -185,7 +191,8 @@ impl TransportState {
         endpoints.iter().find(same).cloned()
     }
 
-    /// Closes the pool, the queues and the endpoints, so that all tasks end and every future resolves.
+    /// Closes the pool, the queues and the endpoints, so that all tasks end and every future
+    /// resolves.
     pub(super) fn shutdown(&self) -> Vec<Endpoint> {
         self.pool.close();
         self.queues.lock().take();
@@ -197,8 +204,8 @@ impl TransportState {
         endpoints
     }
 
-    /// The host of a peer, for rate limits. Unknown for virtual addresses, and for loopback unless `limit_loopback` is
-    /// set.
+    /// The host of a peer, for rate limits. Unknown for virtual addresses, and for loopback unless
+    /// `limit_loopback` is set.
     pub(crate) fn source(&self, ip: IpAddr) -> Source {
         if is_virtual(ip) || ip.to_canonical().is_loopback() && !self.limits.limit_loopback {
             Source::UNKNOWN

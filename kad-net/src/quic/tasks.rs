@@ -6,7 +6,8 @@ use tokio::sync::watch;
 #[derive(Clone)]
 pub(crate) struct TaskToken(watch::Receiver<bool>);
 
-/// Issues tokens and waits until all are dropped. The value of the channel is whether the transport is closed.
+/// Issues tokens and waits until all are dropped. The value of the channel is whether the transport
+/// is closed.
 #[derive(Clone)]
 pub(crate) struct TaskTracker(watch::Sender<bool>);
 

@@ -1,8 +1,8 @@
 //! Mutual authentication: TLS 1.3 with one Ed25519 key on each side.
 //!
-//! Only the key in the self-signed certificate counts, not names, dates or chains, because the id of a node is a hash
-//! of its key. Members exchange their certificates afterwards (`admission.rs`). Resumption and 0-RTT are off,
-//! as they allow replays before the identity is proven.
+//! Only the key in the self-signed certificate counts, not names, dates or chains, because the id
+//! of a node is a hash of its key. Members exchange their certificates afterwards (`admission.rs`).
+//! Resumption and 0-RTT are off, as they allow replays before the identity is proven.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -21,18 +21,21 @@ use rustls::{
     SignatureScheme,
 };
 
-/// The server name in every handshake. It is the same for all nodes, so that it reveals nothing to an observer.
+/// The server name in every handshake. It is the same for all nodes, so that it reveals nothing to
+/// an observer.
 pub(crate) const SERVER_NAME: &str = "nkad";
 
-/// The versions of the protocol, newest first. A server chooses the first version that the client offers too. The list
-/// must contain the newest version of the previous release.
+/// The versions of the protocol, newest first. A server chooses the first version that the client
+/// offers too. The list must contain the newest version of the previous release.
 const VERSIONS: &[u32] = &[9];
 
-/// Prefixes of the ALPN protocol names of DHT and application connections. The version and the network follow.
+/// Prefixes of the ALPN protocol names of DHT and application connections. The version and the
+/// network follow.
 const DHT_PREFIX: &str = "nkad/";
 const APPLICATION_PREFIX: &str = "nkad-app/";
 
-/// The TLS configurations of a node: as client of DHT requests and of applications, and as server of both.
+/// The TLS configurations of a node: as client of DHT requests and of applications, and as server
+/// of both.
 pub(crate) struct Tls {
     pub(crate) client: Arc<QuicClientConfig>,
     pub(crate) application: Arc<QuicClientConfig>,
@@ -122,8 +125,8 @@ pub(crate) fn public_key(certificate: &CertificateDer<'_>) -> Result<PublicKey, 
         .ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))
 }
 
-/// Ring with one key exchange and two ciphers. AES with 128 bits comes first, as it is the fastest with hardware
-/// support.
+/// Ring with one key exchange and two ciphers. AES with 128 bits comes first, as it is the fastest
+/// with hardware support.
 fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: vec![
@@ -150,8 +153,8 @@ pub(crate) fn certificate(
     Ok(parameters.self_signed(&key)?.der().clone())
 }
 
-/// Accepts any certificate with an Ed25519 key whose private key the peer has. The id is compared after the handshake,
-/// where the expected one is known.
+/// Accepts any certificate with an Ed25519 key whose private key the peer has. The id is compared
+/// after the handshake, where the expected one is known.
 #[derive(Debug)]
 struct Ed25519Only {
     algorithms: WebPkiSupportedAlgorithms,

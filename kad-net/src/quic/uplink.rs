@@ -1,16 +1,18 @@
-//! Paces large requests with one congestion window for all connections, so that they do not fill the uplink's queue.
+//! Paces large requests with one congestion window for all connections, so that they do not fill
+//! the uplink's queue.
 //!
-//! QUIC gives each connection a window of its own. A value that is stored at 20 nodes would fill the queue in front of
-//! the uplink with 20 windows, and each lookup would wait behind them. Here the bytes of large frames are written to
-//! QUIC only as fast as earlier ones are acknowledged, so that the queuing delay stays near [`TARGET_DELAY`]. The
-//! window is delay-based like that of LEDBAT (RFC 6817), but belongs to the node and not to a connection. Small frames
-//! are not paced.
+//! QUIC gives each connection a window of its own. A value that is stored at 20 nodes would fill
+//! the queue in front of the uplink with 20 windows, and each lookup would wait behind them. Here
+//! the bytes of large frames are written to QUIC only as fast as earlier ones are acknowledged, so
+//! that the queuing delay stays near [`TARGET_DELAY`]. The window is delay-based like that of
+//! LEDBAT (RFC 6817), but belongs to the node and not to a connection. Small frames are not paced.
 //!
-//! One frame at a time holds the [`SendPermit`], until its last byte is written or its peer grants no more credit. A peer
-//! that acknowledges nothing while others do blocks them for at most [`PEER_SILENCE_TIMEOUT`].
+//! One frame at a time holds the [`SendPermit`], until its last byte is written or its peer grants
+//! no more credit. A peer that acknowledges nothing while others do blocks them for at most
+//! [`PEER_SILENCE_TIMEOUT`].
 //!
-//! Answers are left to the congestion control of their connection. Any peer can ask for one, and could otherwise fill the
-//! shared window, or shrink it with losses.
+//! Answers are left to the congestion control of their connection. Any peer can ask for one, and
+//! could otherwise fill the shared window, or shrink it with losses.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -30,8 +32,8 @@ use crate::mutex::Mutex;
 /// Frames with more bytes are paced. Two packets: messages of lookups have one or two.
 pub(super) const LARGE_FRAME: usize = 2400;
 
-/// Target queuing delay. RFC 6817 allows at most 100 ms; with a tenth of it, lookups over a line with a round trip of
-/// 15 ms take less than twice their usual time.
+/// Target queuing delay. RFC 6817 allows at most 100 ms; with a tenth of it, lookups over a line
+/// with a round trip of 15 ms take less than twice their usual time.
 const TARGET_DELAY: Duration = Duration::from_millis(10);
 
 /// Four packets, of which two are acknowledged together.
@@ -43,27 +45,31 @@ const INITIAL_WINDOW: u64 = 10 * 1200;
 /// 100 ms of a line with 5 Gbit/s.
 const MAX_WINDOW: u64 = 64 * 1024 * 1024;
 
-/// The window is adjusted once in a round of this length, or in two round trips if that is longer. The minimum delay of
-/// a round counts: a standing queue delays all packets, a busy processor or delayed acknowledgements only some.
+/// The window is adjusted once in a round of this length, or in two round trips if that is longer.
+/// The minimum delay of a round counts: a standing queue delays all packets, a busy processor or
+/// delayed acknowledgements only some.
 const ROUND_DURATION: Duration = Duration::from_millis(200);
 
 /// Slow start ends after this many consecutive packets with a queuing delay above [`TARGET_DELAY`].
 const SLOW_START_EXIT_PACKETS: u32 = 8;
 
-/// If a peer has acknowledged nothing for this long while others have, the rest of its frame is written at once. QUIC
-/// holds it back until the peer answers.
+/// If a peer has acknowledged nothing for this long while others have, the rest of its frame is
+/// written at once. QUIC holds it back until the peer answers.
 const PEER_SILENCE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Replaces [`PEER_SILENCE_TIMEOUT`] if no peer has acknowledged anything, as the uplink may be down for a moment.
+/// Replaces [`PEER_SILENCE_TIMEOUT`] if no peer has acknowledged anything, as the uplink may be
+/// down for a moment.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A frame is abandoned if it takes longer than the average by this factor, so that the next candidate gets the record.
+/// A frame is abandoned if it takes longer than the average by this factor, so that the next
+/// candidate gets the record.
 const SLOW_FACTOR: u32 = 10;
 
 /// No frame is abandoned as slow before this time.
 pub(super) const MIN_SLOW_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Interval of reports that the uplink makes progress: a third of the time for which the state machine waits for one.
+/// Interval of reports that the uplink makes progress: a third of the time for which the state
+/// machine waits for one.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why a frame was not delivered.
@@ -110,7 +116,8 @@ struct Round {
     start: Instant,
     min_delay: Duration,
     min_rtt: Duration,
-    /// Whether the window was in use; otherwise the round does not show that a larger one would fit.
+    /// Whether the window was in use; otherwise the round does not show that a larger one would
+    /// fit.
     was_full: bool,
 }
 
@@ -178,7 +185,8 @@ impl Window {
         self.size = ((self.size as f64 * factor) as u64).clamp(MIN_WINDOW, MAX_WINDOW);
     }
 
-    /// A loss means that the queue is shorter than the target. The window shrinks once in a round trip.
+    /// A loss means that the queue is shorter than the target. The window shrinks once in a round
+    /// trip.
     fn on_loss(&mut self, now: Instant, sent: Instant) {
         if sent >= self.round.start || self.in_slow_start {
             self.in_slow_start = false;
@@ -247,8 +255,9 @@ impl Uplink {
         }
     }
 
-    /// Waits for the permit or for a transfer, and reports while peers acknowledge bytes. Those bytes may belong to
-    /// another state machine, so that of the request would otherwise consider the uplink stalled.
+    /// Waits for the permit or for a transfer, and reports while peers acknowledge bytes. Those
+    /// bytes may belong to another state machine, so that of the request would otherwise consider
+    /// the uplink stalled.
     pub(super) async fn with_progress<T>(
         &self,
         waiting: impl Future<Output = T>,
@@ -300,7 +309,8 @@ pub(super) struct SendPermit<'a> {
 }
 
 impl SendPermit<'_> {
-    /// Writes `header` and `frame`, and waits until the peer has acknowledged all of it or is silent.
+    /// Writes `header` and `frame`, and waits until the peer has acknowledged all of it or is
+    /// silent.
     pub(super) async fn send(
         self,
         connection: &Connection,
@@ -317,7 +327,8 @@ impl SendPermit<'_> {
             let granted = match &active {
                 Some(ActiveFrame(flow)) if permit.is_some() => tokio::select! {
                     biased;
-                    // A peer that has ended acknowledges nothing more, and others wait for the permit.
+                    // A peer that has ended acknowledges nothing more, and others wait for the
+                    // permit.
                     stopped = &mut stopped => return Err(stopped_error(stopped)),
                     granted = uplink.grant(flow, frame.len()) => granted,
                 },
@@ -391,7 +402,8 @@ impl Flow {
         self.uplink.released.notify_one();
     }
 
-    /// Whether this node sends the peer a large request. Other peers have no influence on the window.
+    /// Whether this node sends the peer a large request. Other peers have no influence on the
+    /// window.
     fn is_active(&self) -> bool {
         self.frames.load(Relaxed) > 0
     }
@@ -429,8 +441,8 @@ impl ActiveFrame {
 }
 
 impl Drop for ActiveFrame {
-    /// The last frame releases the rest of the flow's bytes. The count is inexact: acknowledgements include headers and
-    /// retransmissions, and abandoned bytes are never acknowledged.
+    /// The last frame releases the rest of the flow's bytes. The count is inexact: acknowledgements
+    /// include headers and retransmissions, and abandoned bytes are never acknowledged.
     fn drop(&mut self) {
         if self.0.frames.fetch_sub(1, Relaxed) == 1 {
             self.0.release(u64::MAX);
@@ -536,8 +548,8 @@ mod tests {
 
     use super::*;
 
-    /// Simulates the window on a line. Returns the bytes delivered in the third second, and the longest queuing delay
-    /// in it.
+    /// Simulates the window on a line. Returns the bytes delivered in the third second, and the
+    /// longest queuing delay in it.
     fn line(bytes_per_second: u64, round_trip: Duration, buffer: Duration) -> (u64, Duration) {
         const PACKET: u64 = 1200;
         const WARM: Duration = Duration::from_secs(2);

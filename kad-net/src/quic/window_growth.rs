@@ -1,8 +1,9 @@
 //! The flow-control windows of a DHT connection grow with the large frames that it carries.
 //!
-//! Most connections carry a few lookups, and keep their small windows. A transfer needs the bandwidth-delay product. Its
-//! windows grow by the bytes of its large frames, so they double in each round trip, as the congestion window does in
-//! slow start. All connections share one budget, to which a connection returns its part when its transfer has ended.
+//! Most connections carry a few lookups, and keep their small windows. A transfer needs the
+//! bandwidth-delay product. Its windows grow by the bytes of its large frames, so they double in
+//! each round trip, as the congestion window does in slow start. All connections share one budget,
+//! to which a connection returns its part when its transfer has ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,11 +23,12 @@ const STEP: usize = 256 * 1024;
 /// Steps of one connection, 16 MiB: 1 Gbit/s at a round trip of 130 ms.
 const MAX_STEPS: usize = 64;
 
-/// Steps of all connections, 64 MiB in each direction. A connection has at most half as many steps as are free (dynamic
-/// thresholds, Choudhury and Hahne 1998).
+/// Steps of all connections, 64 MiB in each direction. A connection has at most half as many steps
+/// as are free (dynamic thresholds, Choudhury and Hahne 1998).
 const MAX_TOTAL_STEPS: usize = 4 * MAX_STEPS;
 
-/// At this interval, the windows shrink to the bytes of large frames that the connection has carried in the interval.
+/// At this interval, the windows shrink to the bytes of large frames that the connection has
+/// carried in the interval.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The windows of one connection.
@@ -34,7 +36,8 @@ const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Windows(Arc<Mutex<Growth>>);
 
 impl Windows {
-    /// The connection has carried a frame of this size. While its windows are enlarged, a task shrinks them.
+    /// The connection has carried a frame of this size. While its windows are enlarged, a task
+    /// shrinks them.
     pub(super) fn on_frame(
         &self,
         budget: &Gauge,

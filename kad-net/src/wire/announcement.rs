@@ -4,9 +4,9 @@
 //!   "kad-addr"  address  payload of the application…
 //! ```
 //!
-//! The signature of the provider record covers the address, so no other node can change it. Without this prefix, the
-//! whole payload belongs to the application: the record comes from another implementation, or from a node that does
-//! not know its address.
+//! The signature of the provider record covers the address, so no other node can change it. Without
+//! this prefix, the whole payload belongs to the application: the record comes from another
+//! implementation, or from a node that does not know its address.
 
 use bytes::Bytes;
 
@@ -29,8 +29,8 @@ pub fn with_address<A: EncodeAddress>(address: &A, payload: &[u8]) -> Result<Vec
     Ok([MARKER, &part.into_part()[..], payload].concat())
 }
 
-/// Payload of a provider record without an address. A payload that starts with the marker gets an empty address in
-/// front.
+/// Payload of a provider record without an address. A payload that starts with the marker gets an
+/// empty address in front.
 #[must_use]
 pub fn without_address(payload: &[u8]) -> Vec<u8> {
     if payload.starts_with(MARKER) {
@@ -40,8 +40,8 @@ pub fn without_address(payload: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Splits the payload of a provider record into the address, limited to sockets in scope, and the payload of the
-/// application.
+/// Splits the payload of a provider record into the address, limited to sockets in scope, and the
+/// payload of the application.
 #[must_use]
 pub fn split_address<A: EncodeAddress>(signed: &Bytes, scope: Scope) -> (Option<A>, Bytes) {
     let Some(rest) = signed.strip_prefix(MARKER) else {

@@ -1,10 +1,12 @@
-//! NAT traversal messages: observed addresses, reachability checks, relay reservations and hole punching.
+//! NAT traversal messages: observed addresses, reachability checks, relay reservations and hole
+//! punching.
 //!
-//! The frames have the common header and kinds of their own, and use streams of type 0x02. A peer that does not
-//! support them resets the stream. They are small and carry no records, so they are decoded on the receiving task.
+//! The frames have the common header and kinds of their own, and use streams of type 0x02. A peer
+//! that does not support them resets the stream. They are small and carry no records, so they are
+//! decoded on the receiving task.
 //!
-//! CHECK and DIAL_BACK, which cause packets to others, are padded to the size of those packets. The recipient checks
-//! the length of the frame.
+//! CHECK and DIAL_BACK, which cause packets to others, are padded to the size of those packets. The
+//! recipient checks the length of the frame.
 
 mod answers;
 mod refusals;
@@ -22,7 +24,8 @@ use super::{DecodeError, EncodeError, MAX_EXTENSION_BYTES};
 use crate::nat::candidates::Candidate;
 use crate::nat::observation::NatMapping;
 
-/// Largest frame in bytes: all permitted extensions, and as much again for the other fields, which take some hundred.
+/// Largest frame in bytes: all permitted extensions, and as much again for the other fields, which
+/// take some hundred.
 pub const MAX_NAT_FRAME: usize = 2 * MAX_EXTENSION_BYTES;
 
 /// Kinds of frames. The kind of an answer is that of its request with the top bit set.
@@ -48,7 +51,8 @@ mod kind {
 pub enum NatRequest {
     /// Asks for the observed address of the sender, and for the services of the recipient.
     Hello,
-    /// Asks a helper to have an address of the sender probed by an uncontacted node. Answered once that node accepts.
+    /// Asks a helper to have an address of the sender probed by an uncontacted node. Answered once
+    /// that node accepts.
     Check {
         /// The address to probe, on the observed host of the sender.
         address: SocketAddr,
@@ -107,7 +111,8 @@ pub enum NatRequest {
     Candidates {
         /// Mapping behaviour of the sender's NAT.
         mapping: NatMapping,
-        /// Candidate addresses of the sender; at most [`MAX_CANDIDATES`](crate::nat::candidates::MAX_CANDIDATES).
+        /// Candidate addresses of the sender; at most
+        /// [`MAX_CANDIDATES`](crate::nat::candidates::MAX_CANDIDATES).
         candidates: Vec<Candidate>,
     },
 }
@@ -123,7 +128,8 @@ pub enum NatResponse {
         is_server: bool,
         /// Whether it grants relay reservations.
         relays: bool,
-        /// Its claimed address in the other IP family. To be dialled before it is passed on to others.
+        /// Its claimed address in the other IP family. To be dialled before it is passed on to
+        /// others.
         other_address: Option<SocketAddr>,
     },
     /// The request is done or in progress: for CHECK, DIAL_BACK, RELEASE, INCOMING, CLOSE and SYNC.
@@ -153,14 +159,16 @@ pub enum NatResponse {
     },
     /// To SYNC_REQUEST.
     Sync {
-        /// Delay before the first punch of the sender of the request in whole milliseconds, at most [`LONGEST_WAIT`].
+        /// Delay before the first punch of the sender of the request in whole milliseconds, at most
+        /// [`LONGEST_WAIT`].
         wait: Duration,
     },
     /// To CANDIDATES.
     Candidates {
         /// Mapping behaviour of the answering node's NAT.
         mapping: NatMapping,
-        /// Its candidate addresses; at most [`MAX_CANDIDATES`](crate::nat::candidates::MAX_CANDIDATES).
+        /// Its candidate addresses; at most
+        /// [`MAX_CANDIDATES`](crate::nat::candidates::MAX_CANDIDATES).
         candidates: Vec<Candidate>,
     },
     /// To any request.

@@ -1,11 +1,13 @@
-//! The peer record: the candidate addresses of a node, the mapping behaviour of its NAT and its relays.
+//! The peer record: the candidate addresses of a node, the mapping behaviour of its NAT and its
+//! relays.
 //!
 //! ```text
 //!   "kad-card"  version:1  flags:1  mapping:1  candidates…  relays…  extensions…
 //! ```
 //!
-//! These bytes are the value of a mutable record under the node's own id, whose signature prevents other nodes from
-//! changing them. A peer record may be old or wrong, so only a handshake proves that the node is there.
+//! These bytes are the value of a mutable record under the node's own id, whose signature prevents
+//! other nodes from changing them. A peer record may be old or wrong, so only a handshake proves
+//! that the node is there.
 
 use std::net::SocketAddr;
 
@@ -47,8 +49,8 @@ const KINDS: [CandidateKind; 4] = [
 /// The default has no addresses and means that the node cannot be reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerRecord<A> {
-    /// Candidate addresses, best first; at most [`MAX_CANDIDATES`]. The kind [`Relayed`](CandidateKind::Relayed) does
-    /// not occur, as `relays` lists the relays.
+    /// Candidate addresses, best first; at most [`MAX_CANDIDATES`]. The kind
+    /// [`Relayed`](CandidateKind::Relayed) does not occur, as `relays` lists the relays.
     pub candidates: Vec<Candidate>,
     /// Mapping behaviour of its NAT.
     pub mapping: NatMapping,
@@ -81,7 +83,8 @@ impl<A: EncodeAddress> PeerRecord<A> {
     /// Encodes the value of the record. Candidates and relays beyond the limits are dropped.
     ///
     /// # Errors
-    /// [`EncodeError::TooManyElements`] if the address of a relay has more sockets than the protocol allows.
+    /// [`EncodeError::TooManyElements`] if the address of a relay has more sockets than the
+    /// protocol allows.
     pub fn encode(&self) -> Result<Vec<u8>, EncodeError> {
         let mut part = BodyWriter::part();
         part.value(MARKER)?;
@@ -96,12 +99,13 @@ impl<A: EncodeAddress> PeerRecord<A> {
         Ok(part.finish()?.into())
     }
 
-    /// Decodes the value of a record. Addresses outside of the scope and candidates of unknown kinds are dropped.
-    /// Private addresses of the kind [`Lan`](CandidateKind::Lan) stay; [`PeerPair`](crate::nat::candidates::PeerPair)
-    /// decides about them.
+    /// Decodes the value of a record. Addresses outside of the scope and candidates of unknown
+    /// kinds are dropped. Private addresses of the kind [`Lan`](CandidateKind::Lan) stay;
+    /// [`PeerPair`](crate::nat::candidates::PeerPair) decides about them.
     ///
     /// # Errors
-    /// If the bytes are not a peer record: [`DecodeError::NoPeerRecord`] without the marker, or else the reason.
+    /// If the bytes are not a peer record: [`DecodeError::NoPeerRecord`] without the marker, or
+    /// else the reason.
     pub fn decode(value: &[u8], scope: Scope) -> Result<Self, DecodeError> {
         if value.len() > MAX_PEER_RECORD_BYTES {
             return Err(DecodeError::TooLarge);
@@ -129,8 +133,8 @@ impl<A: EncodeAddress> PeerRecord<A> {
         })
     }
 
-    /// Decodes the peer record of a node from the mutable record under its id. `None` if the owner deleted it or
-    /// stored something else.
+    /// Decodes the peer record of a node from the mutable record under its id. `None` if the owner
+    /// deleted it or stored something else.
     #[must_use]
     pub fn of(record: &Record, scope: Scope) -> Option<Self> {
         Self::decode(&record.value(), scope).ok()

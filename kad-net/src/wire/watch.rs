@@ -1,8 +1,10 @@
-//! WATCH and CHANGES: a read that a holder answers when it has stored something new (`docs/protocol.md`, section 7).
+//! WATCH and CHANGES: a read that a holder answers when it has stored something new
+//! (`docs/protocol.md`, section 7).
 //!
-//! A holder numbers the signed records that it stores. A watcher names its keys and the number up to which it is
-//! informed, as in the blocking queries of Consul and the watches of etcd. So a holder remembers nothing about a watcher
-//! between two requests, and one request serves all watches of a node.
+//! A holder numbers the signed records that it stores. A watcher names its keys and the number up
+//! to which it is informed, as in the blocking queries of Consul and the watches of etcd. So a
+//! holder remembers nothing about a watcher between two requests, and one request serves all
+//! watches of a node.
 
 use std::time::Duration;
 
@@ -16,15 +18,15 @@ use super::{DecodeError, EncodeError};
 const WATCH: u8 = 0x10;
 const CHANGES: u8 = 0x90;
 
-/// The time after which a holder answers without records. The answer and the next request keep a NAT mapping alive,
-/// which some routers drop after 20 s.
+/// The time after which a holder answers without records. The answer and the next request keep a
+/// NAT mapping alive, which some routers drop after 20 s.
 pub const MAX_WAIT: Duration = Duration::from_secs(19);
 
 /// Most filters in a request: 36 KiB.
 pub const MAX_FILTERS: usize = 4096;
 
-/// Selects the records of one kind whose keys begin with the same 8 bytes. Each request repeats all filters, so they are
-/// shorter than keys.
+/// Selects the records of one kind whose keys begin with the same 8 bytes. Each request repeats all
+/// filters, so they are shorter than keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Filter(Kind, [u8; 8]);
 
@@ -39,7 +41,8 @@ impl Filter {
 /// The request WATCH.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Watch {
-    /// The cursor of the holder's previous answer. Without a cursor, the holder answers at once and without records.
+    /// The cursor of the holder's previous answer. Without a cursor, the holder answers at once and
+    /// without records.
     pub cursor: Option<u64>,
     /// At most [`MAX_FILTERS`].
     pub filters: Vec<Filter>,
@@ -50,8 +53,8 @@ pub struct Watch {
 pub struct Changes {
     /// The cursor for the next request.
     pub cursor: u64,
-    /// The leading bits that the holder's id shares with its k/2 closest contacts. If it grows, new nodes may have taken
-    /// over the holder's keys.
+    /// The leading bits that the holder's id shares with its k/2 closest contacts. If it grows, new
+    /// nodes may have taken over the holder's keys.
     pub depth: u8,
     /// The bytes of at most [`MAX_RECORDS`] signed records. They are not verified.
     pub records: Vec<Bytes>,

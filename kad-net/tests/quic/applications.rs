@@ -88,7 +88,8 @@ async fn what_was_shut_down_arrives_although_stream_and_connection_are_dropped()
     let mut writing = ours.open().await.unwrap();
     writing.write_all(&vec![7; 500_000]).await.unwrap();
     writing.shutdown().await.unwrap();
-    // This end does not read, and the peer is notified of that; the written data still arrives in full.
+    // This end does not read, and the peer is notified of that; the written data still arrives in
+    // full.
     drop((writing, ours));
     let mut reading = soon(theirs.accept()).await.unwrap();
     let mut all = Vec::new();

@@ -40,7 +40,8 @@ async fn a_request_costs_some_two_hundred_bytes_and_a_handshake_some_four_thousa
         bind(config)
     });
     ask_and_answer(&a, &b).await;
-    // What follows the handshake (its confirmation, new connection ids) comes with the first few exchanges.
+    // What follows the handshake (its confirmation, new connection ids) comes with the first few
+    // exchanges.
     for _ in 0..10 {
         ask_and_answer(&a, &b).await;
     }
@@ -52,7 +53,8 @@ async fn a_request_costs_some_two_hundred_bytes_and_a_handshake_some_four_thousa
     let request = (on_the_wire(&a) - first) / REQUESTS - both_frames;
     let handshake = first - 11 * (request + both_frames);
     println!(
-        "a request and its answer: {request} bytes beyond the frames; a handshake: {handshake} bytes"
+        "a request and its answer: {request} bytes beyond the frames; a handshake: {handshake} \
+         bytes"
     );
     assert!((140..=260).contains(&request), "{request} bytes");
     assert!((3_200..=6_000).contains(&handshake), "{handshake} bytes");

@@ -1,4 +1,5 @@
-//! A stream that was shut down is delivered over any slow path and to any slow reader, or the writer gets an error.
+//! A stream that was shut down is delivered over any slow path and to any slow reader, or the
+//! writer gets an error.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,8 +27,8 @@ const WINDOW: usize = 2 * 1024 * 1024;
 /// How long connections wait for progress where the test reads in pieces.
 const SHORT: Duration = Duration::from_secs(4);
 
-/// A window is read in this many pieces, one each [`PAUSE`]. The total exceeds [`SHORT`], but each pause is a tenth of
-/// it.
+/// A window is read in this many pieces, one each [`PAUSE`]. The total exceeds [`SHORT`], but each
+/// pause is a tenth of it.
 const PIECES: usize = 16;
 const PAUSE: Duration = Duration::from_millis(400);
 

@@ -62,7 +62,8 @@ async fn restarted_peer_is_dialled_again() {
     let b = echo(2);
     let to = b.local();
     ask(&a, &to, b"x").await.unwrap();
-    // The peer crashes without closing its connections, and restarts with the same key on the same port.
+    // The peer crashes without closing its connections, and restarts with the same key on the same
+    // port.
     b.blackhole();
     b.close().await;
     let listen = to.address.sockets().to_vec();

@@ -11,7 +11,8 @@ use kad_net::{Answer, Reply, Transport};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-/// Long enough for a machine that is busy with other things, short enough to notice that something hangs.
+/// Long enough for a machine that is busy with other things, short enough to notice that something
+/// hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) fn network() -> NetworkId {

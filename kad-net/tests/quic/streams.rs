@@ -70,7 +70,8 @@ async fn answer_too_large_is_refused_by_the_receiver() {
     .await;
     let answering = tokio::spawn(async move {
         let (mut send, _recv) = connection.accept_bi().await.unwrap();
-        // More than fits into the window of the connection, so that it cannot all have arrived when it is refused.
+        // More than fits into the window of the connection, so that it cannot all have arrived when
+        // it is refused.
         soon(send.write_all(&vec![0; 8 * MAX_FRAME])).await
     });
     let to = kad_core::Contact::new(key(2).node_id(), a.local().address);

@@ -1,4 +1,5 @@
-//! Peers that violate the protocol of application connections cost bounded resources and do not affect others.
+//! Peers that violate the protocol of application connections cost bounded resources and do not
+//! affect others.
 
 mod floods;
 

@@ -1,5 +1,5 @@
-//! Arbitrary bytes and damaged messages: never a panic, never more memory than the frame justifies, and what is
-//! accepted is unchanged by a round trip through the encoder.
+//! Arbitrary bytes and damaged messages: never a panic, never more memory than the frame justifies,
+//! and what is accepted is unchanged by a round trip through the encoder.
 
 use std::collections::HashSet;
 use std::mem::discriminant;

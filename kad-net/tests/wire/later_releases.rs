@@ -1,4 +1,5 @@
-//! The additions of later releases are skipped, and the rest of each message counts (`docs/protocol.md`, Compatibility).
+//! The additions of later releases are skipped, and the rest of each message counts
+//! (`docs/protocol.md`, Compatibility).
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,5 @@
-//! Frames of streams of kind 0x02: round trips, refusals, hostile bytes, and what the document prints of them.
+//! Frames of streams of kind 0x02: round trips, refusals, hostile bytes, and what the document
+//! prints of them.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;

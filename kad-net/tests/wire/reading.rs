@@ -1,4 +1,5 @@
-//! Frames from anywhere, and what must hold for each that can be read. The fuzzer includes this file.
+//! Frames from anywhere, and what must hold for each that can be read. The fuzzer includes this
+//! file.
 
 use bytes::Bytes;
 use kad_core::raw::{
@@ -10,10 +11,12 @@ use kad_net::wire::nat::{NatRequest, NatResponse};
 
 use super::network::{NOW, Sockets, codec};
 
-/// Bytes of memory for each byte of a frame: a verdict takes 2 on the wire and 16 in memory, a contact 33 and 56.
+/// Bytes of memory for each byte of a frame: a verdict takes 2 on the wire and 16 in memory, a
+/// contact 33 and 56.
 const MEMORY_PER_BYTE: usize = 48;
 
-/// Decodes a frame as a request, and checks that a valid one is unchanged by a round trip through the encoder.
+/// Decodes a frame as a request, and checks that a valid one is unchanged by a round trip through
+/// the encoder.
 pub(crate) fn try_request(frame: &Bytes) -> Option<Request> {
     let incoming = codec().decode_request(NOW, frame.clone()).ok()?;
     if let Request::Store { entries } = &incoming.request {
@@ -71,7 +74,8 @@ pub(crate) fn try_answer(frame: &Bytes, asked: &Request) -> Option<Response<Sock
     Some(response)
 }
 
-/// Decodes a frame as a NAT traversal request, and checks that a valid request is unchanged by a round trip.
+/// Decodes a frame as a NAT traversal request, and checks that a valid request is unchanged by a
+/// round trip.
 pub(crate) fn try_nat_request(frame: &Bytes) -> Option<NatRequest> {
     let request = NatRequest::decode(frame, Scope::Any).ok()?;
     let again = request.encode().unwrap();

@@ -41,7 +41,8 @@ fn values(found: Vec<Found>, next: Option<NodeId>) -> Response<Sockets> {
     }
 }
 
-/// What a node that asked says to an answer encoded with the rules of another network, at another time.
+/// What a node that asked says to an answer encoded with the rules of another network, at another
+/// time.
 fn answered(codec_there: &Codec, then: UnixTime, record: Record, asked: FindValue) -> DecodeError {
     let frame = codec_there
         .encode_response(then, &values(vec![Found::Record(record)], None))

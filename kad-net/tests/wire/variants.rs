@@ -3,8 +3,8 @@
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
-/// A strategy for each variant of an enum. The patterns form an exhaustive `match`, so a new variant does not compile
-/// until it has a strategy here.
+/// A strategy for each variant of an enum. The patterns form an exhaustive `match`, so a new
+/// variant does not compile until it has a strategy here.
 macro_rules! any_variant {
     ($($pattern:pat => $strategy:expr,)+) => {
         proptest::strategy::Union::new([$($strategy.prop_map(|value| (stringify!($pattern), value)).boxed()),+])

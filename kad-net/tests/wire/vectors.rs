@@ -1,4 +1,5 @@
-//! The test vectors of `docs/protocol.md`: what is printed there is what the codec writes and reads.
+//! The test vectors of `docs/protocol.md`: what is printed there is what the codec writes and
+//! reads.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -38,7 +39,8 @@ pub(crate) fn unhex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-/// The lines `name = hex` of all blocks with this mark; a line that is indented continues the one before.
+/// The lines `name = hex` of all blocks with this mark; a line that is indented continues the one
+/// before.
 pub(crate) fn printed(mark: &str) -> BTreeMap<String, String> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md");
     let text = std::fs::read_to_string(path).expect("docs/protocol.md");
@@ -97,8 +99,8 @@ fn immutable() -> Record {
     Record::immutable(b"hello", NOW + day, &rules(), NOW).unwrap()
 }
 
-/// The root of a file of 262145 zero bytes: version, level, total, no code, no seal, the class, and the keys of
-/// its two chunks.
+/// The root of a file of 262145 zero bytes: version, level, total, no code, no seal, the class, and
+/// the keys of its two chunks.
 fn file_index() -> Record {
     let mut node = vec![3, 1];
     node.extend(262_145_u64.to_be_bytes());
@@ -163,7 +165,8 @@ fn fingerprint(records: &[Record]) -> Fingerprint {
     )
 }
 
-/// Asks about the first half of all keys, of which nothing is held, and a sixteenth of the other one.
+/// Asks about the first half of all keys, of which nothing is held, and a sixteenth of the other
+/// one.
 fn compare() -> Request {
     let parts = vec![
         (Prefix::new(0, 1).into(), Fingerprint::default()),

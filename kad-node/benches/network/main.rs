@@ -1,5 +1,6 @@
-//! Joins, lookups, puts and gets among nodes in one process, with QUIC on loopback. Each operation is checked against
-//! the known result, and a wrong result fails the benchmark. Processor time is that of all nodes together.
+//! Joins, lookups, puts and gets among nodes in one process, with QUIC on loopback. Each operation
+//! is checked against the known result, and a wrong result fails the benchmark. Processor time is
+//! that of all nodes together.
 //!
 //! ```text
 //! cargo bench -p kad-node --bench network
@@ -62,7 +63,8 @@ enum Scenario {
     Rates,
     /// 500 nodes with 128 connections each, which join one at a time: handshakes and their cost
     Pool,
-    /// 1000 nodes that join 16 at a time: failures, handshakes until a node is usable, and exact lookups
+    /// 1000 nodes that join 16 at a time: failures, handshakes until a node is usable, and exact
+    /// lookups
     Joins,
     /// 500 nodes: median puts and gets, one at a time, before and after some nodes are killed
     Dead,

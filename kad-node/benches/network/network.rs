@@ -85,7 +85,8 @@ impl Network {
         }
     }
 
-    /// Starts further nodes. A node whose first attempt to join fails stays in the network, and tries again.
+    /// Starts further nodes. A node whose first attempt to join fails stays in the network, and
+    /// tries again.
     pub(crate) async fn join(&mut self, count: usize, concurrency: usize) -> Summary {
         let first = self.nodes[0].local().address.sockets()[0];
         let before = self.cost().await;
@@ -144,7 +145,8 @@ impl Network {
         self.measure(puts.collect(), concurrency).await
     }
 
-    /// Reads the values of [`puts`](Self::puts), each at a node that is not a holder if there is such a node.
+    /// Reads the values of [`puts`](Self::puts), each at a node that is not a holder if there is
+    /// such a node.
     pub(crate) async fn gets(&self, numbers: Range<usize>, concurrency: usize) -> Summary {
         let gets = numbers.map(|number| {
             let key = self.key(number);
@@ -160,7 +162,8 @@ impl Network {
         self.measure(gets.collect(), concurrency).await
     }
 
-    /// PINGs between random pairs of nodes, one at a time. In a large network most of them need a handshake.
+    /// PINGs between random pairs of nodes, one at a time. In a large network most of them need a
+    /// handshake.
     pub(crate) async fn pings(&self, numbers: Range<usize>) -> Summary {
         let pings = numbers.map(|number| {
             let offset = 1 + self.key(number).to_limbs()[0] as usize % (self.nodes.len() - 1);
@@ -256,7 +259,8 @@ impl Network {
     }
 }
 
-/// Runs each operation in a task. Returns their latencies and results, and the time for all of them.
+/// Runs each operation in a task. Returns their latencies and results, and the time for all of
+/// them.
 async fn run<F>(
     operations: impl Iterator<Item = F>,
     concurrency: usize,

@@ -1,6 +1,7 @@
 //! Admits requests over TCP, which other local users and the pages in a browser can send too.
 //!
-//! There are no cookies, which browsers share between the ports of a host, and the API sends no CORS headers.
+//! There are no cookies, which browsers share between the ports of a host, and the API sends no
+//! CORS headers.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,8 +18,8 @@ use super::extract::header;
 use super::tickets::Tickets;
 use super::types::{Code, Problem};
 
-/// The values of the `Host` header that a listener accepts. A page whose own DNS name resolves to this machine would
-/// otherwise share an origin with the listener (DNS rebinding).
+/// The values of the `Host` header that a listener accepts. A page whose own DNS name resolves to
+/// this machine would otherwise share an origin with the listener (DNS rebinding).
 #[derive(Debug, Clone)]
 pub struct Hosts {
     is_loopback: bool,
@@ -35,8 +36,8 @@ pub struct Access {
 }
 
 impl Hosts {
-    /// Accepts `localhost`, loopback addresses and these DNS names. A listener at another address than loopback accepts
-    /// all IP addresses too.
+    /// Accepts `localhost`, loopback addresses and these DNS names. A listener at another address
+    /// than loopback accepts all IP addresses too.
     #[must_use]
     pub fn new(listening: IpAddr, names: impl IntoIterator<Item = String>) -> Self {
         Self {
@@ -63,7 +64,8 @@ impl Hosts {
 }
 
 impl Access {
-    /// Admits requests with `Authorization: Bearer TOKEN`. The token should have at least 128 random bits.
+    /// Admits requests with `Authorization: Bearer TOKEN`. The token should have at least 128
+    /// random bits.
     #[must_use]
     pub fn new(hosts: Hosts, token: &str) -> Self {
         Self {

@@ -1,4 +1,5 @@
-//! Finds stored content by its URL and sends it, with ranges and conditions (RFC 9110), for the API and the gateway.
+//! Finds stored content by its URL and sends it, with ranges and conditions (RFC 9110), for the API
+//! and the gateway.
 
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
@@ -33,7 +34,8 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
 /// `KEY` or `NAME`, with an optional path.
 pub(super) struct Location {
     pub(super) target: Target,
-    /// The decoded path within a directory, without outer slashes. Names of files need not be UTF-8.
+    /// The decoded path within a directory, without outer slashes. Names of files need not be
+    /// UTF-8.
     pub(super) path: Option<Vec<u8>>,
     /// Whether the URL ends with a slash.
     pub(super) is_listing: bool,
@@ -121,8 +123,8 @@ pub(super) fn is_unmodified(headers: &HeaderMap, etag: &str) -> bool {
 }
 
 impl Content {
-    /// The response to GET or HEAD, without its media type. The headers are sent once the first bytes are verified, and
-    /// always have the length, so that clients notice a later failure.
+    /// The response to GET or HEAD, without its media type. The headers are sent once the first
+    /// bytes are verified, and always have the length, so that clients notice a later failure.
     pub(super) async fn respond(self, request: &Parts, turn: Turn) -> Result<Response, Problem> {
         let size = self
             .entry
@@ -180,7 +182,8 @@ impl Content {
     }
 }
 
-/// `None` for the whole file, which also answers malformed and multiple ranges (RFC 9110, section 14.2).
+/// `None` for the whole file, which also answers malformed and multiple ranges (RFC 9110, section
+/// 14.2).
 fn requested_range(
     headers: &HeaderMap,
     etag: &str,

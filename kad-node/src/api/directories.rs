@@ -1,4 +1,5 @@
-//! The parsed directories of recent requests. Without them, each file of a tree would cost the whole list of entries.
+//! The parsed directories of recent requests. Without them, each file of a tree would cost the
+//! whole list of entries.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,8 +10,8 @@ use tokio::sync::Semaphore;
 use crate::directory::{Directory, DirectoryError};
 use crate::files::OpenFile;
 
-/// The least recently used directories are dropped beyond this number, or beyond these bytes besides the largest
-/// directory.
+/// The least recently used directories are dropped beyond this number, or beyond these bytes
+/// besides the largest directory.
 const MAX_DIRECTORIES: usize = 64;
 const MAX_BYTES: usize = 16 << 20;
 

@@ -97,7 +97,8 @@ impl IntoResponse for Problem {
 
 pub(super) async fn unknown_route() -> Problem {
     Problem::new(Code::UnknownRoute, "no route has this path").with_hint(
-        "the API lists its routes at /v1/openapi.json; a gateway serves /files/KEY/ and /names/NAME/",
+        "the API lists its routes at /v1/openapi.json; a gateway serves /files/KEY/ and \
+         /names/NAME/",
     )
 }
 
@@ -167,7 +168,8 @@ pub(super) const fn join_remedy(error: &JoinError) -> &'static str {
             "check that its bootstrap nodes run, and that no firewall blocks UDP"
         }
         JoinError::MainlineUnreachable(_) => {
-            "give a node of that DHT with --mainline-entry IP:PORT, or a member with --bootstrap HOST:PORT"
+            "give a node of that DHT with --mainline-entry IP:PORT, or a member with --bootstrap \
+             HOST:PORT"
         }
         JoinError::NoMemberFound => {
             "check that a member is running with --mainline and the same network, or give one with \
@@ -188,10 +190,13 @@ impl From<PutFileError> for Problem {
             | PutFileError::Renewal { source, .. }
             | PutFileError::Pin(source) => Self::caused_by(source, detail),
             PutFileError::NoSpace { .. } => Self::new(Code::NoSpace, detail).with_hint(
-                "raise --max-storage on the full nodes, or make space on their disks; with --local, or outside a network of \
-                 members, a pin also needs a full copy on this node",
+                "raise --max-storage on the full nodes, or make space on their disks; with \
+                 --local, or outside a network of members, a pin also needs a full copy on this \
+                 node",
             ),
-            PutFileError::LifetimeTooLong => Self::new(Code::NetworkLimit, detail).with_hint(LIFETIME_REMEDY),
+            PutFileError::LifetimeTooLong => {
+                Self::new(Code::NetworkLimit, detail).with_hint(LIFETIME_REMEDY)
+            }
             PutFileError::MaxValueTooSmall { .. } => Self::new(Code::NetworkLimit, detail),
             PutFileError::Lost { .. } => Self::new(Code::TooFewCopies, detail),
             PutFileError::TooLarge => Self::new(Code::TooLarge, detail),
@@ -271,10 +276,12 @@ impl From<PinError> for Problem {
                 .with_hint("'kad-node pin ls' lists the names, and the keys of labelled files"),
             PinError::NotAName(_) => Self::new(Code::WrongKind, error),
             PinError::OtherSecret(_) => Self::new(Code::WrongSecret, error).with_hint(
-                "give the saved secret with --secret-file, or in the header Kad-Secret; for another secret or none, use another name",
+                "give the saved secret with --secret-file, or in the header Kad-Secret; for \
+                 another secret or none, use another name",
             ),
             PinError::UnknownSecret { ref name, .. } => Self::new(Code::Incomplete, &error).with_hint(format!(
-                "start the nodes that hold it; if it is lost for good, use another name, or remove all versions with 'kad-node pin rm {name}'"
+                "start the nodes that hold it; if it is lost for good, use another name, or remove \
+                 all versions with 'kad-node pin rm {name}'"
             )),
             PinError::NotOwner(_) => Self::new(Code::NotOwner, error),
             PinError::Unconfirmed { ref file, ref source } | PinError::NotShared { ref file, ref source } => {
@@ -286,7 +293,8 @@ impl From<PinError> for Problem {
             PinError::Put(error) => error.into(),
             PinError::Get(error) => error.into(),
             PinError::Incomplete(error) => Self::from(error).with_hint(
-                "the node keeps trying; start the nodes that hold the file, or run 'kad-node pin rm KEY'",
+                "the node keeps trying; start the nodes that hold the file, or run 'kad-node pin \
+                 rm KEY'",
             ),
             PinError::Node(error) => error.into(),
         }
@@ -331,7 +339,8 @@ fn remedy(count: &CopyCount) -> String {
             "raise --max-storage on the full nodes, make space on their disks, or add a node",
             "see 'kad-node status' on the failing nodes",
             "check the deny lists and clocks of the nodes",
-            "start the unreachable nodes, or run 'kad-node forget ID' (among members: 'member revoke NAME') for one that is gone for good",
+            "start the unreachable nodes, or run 'kad-node forget ID' (among members: 'member \
+             revoke NAME') for one that is gone for good",
         ],
         Some(_) => [
             "try again later, or add nodes with more --max-storage",

@@ -33,7 +33,8 @@ pub(super) struct Query<T>(pub(super) T);
 /// The only parameter of a path.
 pub(super) struct Path<T>(pub(super) T);
 
-/// The path parameter of a signed record, in which the name of a member stands for its id: `NAME@MEMBER`.
+/// The path parameter of a signed record, in which the name of a member stands for its id:
+/// `NAME@MEMBER`.
 pub(super) struct RecordPath<T>(pub(super) T);
 
 /// A file or record, by its key or its name.
@@ -119,7 +120,8 @@ pub(super) fn limit(limit: Option<u16>) -> Result<usize, Problem> {
     Ok(count("limit", limit, MAX_LIMIT)?.unwrap_or(DEFAULT_LIMIT))
 }
 
-/// The text of a header. A value that is not ASCII is empty, and so is never mistaken for a missing header.
+/// The text of a header. A value that is not ASCII is empty, and so is never mistaken for a missing
+/// header.
 pub(super) fn header(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
     headers
         .get(name)

@@ -1,7 +1,7 @@
 //! The gateway: stored files, directories and names by path, for browsers and download tools.
 //!
-//! Stored pages are untrusted. The sandbox gives each page an opaque origin, so it has no cookies or storage, and its
-//! requests to the API carry a foreign `Origin`.
+//! Stored pages are untrusted. The sandbox gives each page an opaque origin, so it has no cookies
+//! or storage, and its requests to the API carry a foreign `Origin`.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -76,7 +76,8 @@ async fn respond(
         .await?;
     let response = browse(&api, &location, content, &request, turn).await?;
 
-    // A sandboxed page needs CORS for its own modules and fonts. Any web site could guess a name without its owner.
+    // A sandboxed page needs CORS for its own modules and fonts. Any web site could guess a name
+    // without its owner.
     let is_guessable = matches!(&location.target, Target::Name(name) if name.owner().is_none());
     let cors = (!is_guessable).then_some([(ACCESS_CONTROL_ALLOW_ORIGIN, "*")]);
     let headers = [
@@ -146,8 +147,8 @@ fn media_type(name: &[u8]) -> String {
     }
 }
 
-/// A page with relative links to the entries of a directory. A slow client does not keep a large directory in memory: its
-/// page fails if the directory leaves the cache.
+/// A page with relative links to the entries of a directory. A slow client does not keep a large
+/// directory in memory: its page fails if the directory leaves the cache.
 fn listing(directory: &Arc<Directory>, path: Vec<u8>) -> Pieces {
     let title = format!("Index of /{}", escape(&path));
     let parent = if path.is_empty() {

@@ -1,4 +1,5 @@
-//! Generates the OpenAPI document from the types. `KAD_UPDATE_OPENAPI=1 cargo test --workspace openapi` saves it.
+//! Generates the OpenAPI document from the types. `KAD_UPDATE_OPENAPI=1 cargo test --workspace
+//! openapi` saves it.
 
 use serde_json::{Value, json};
 use utoipa::openapi::path::ParameterIn;
@@ -125,7 +126,8 @@ fn operations() -> Vec<Operation> {
             .json::<ChangedService>(200),
         op("post /v1/services/{service}/tunnel", "openTunnel", "Turn this connection into a tunnel to a service").upgrade(),
         op("post /v1/services/{service}/forward", "forwardPort",
-            "Listen at a port while this response is read. Events: listening (Forwarding), connection (Forwarded)")
+            "Listen at a port while this response is read. Events: listening (Forwarding), \
+             connection (Forwarded)")
             .query::<ForwardQuery>().events(),
         op("post /v1/pipes", "listenForPipe", "Turn this connection into a tunnel to the first peer that connects")
             .secret().query::<ListenQuery>().upgrade(),

@@ -1,7 +1,8 @@
 //! The web page: its embedded files, and the permissions of browsers.
 //!
-//! A URL stays in the history of a browser, so it carries only tickets that work once. The page trades the code in its
-//! address for the token of a session, and that token for a link to each download.
+//! A URL stays in the history of a browser, so it carries only tickets that work once. The page
+//! trades the code in its address for the token of a session, and that token for a link to each
+//! download.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -27,9 +28,11 @@ const SESSION_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A browser follows a download link at once.
 const LINK_LIFETIME: Duration = Duration::from_secs(60);
 
-/// Peers choose many texts of the page, so the browser must refuse to turn any text into markup or code.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+/// Peers choose many texts of the page, so the browser must refuse to turn any text into markup or
+/// code.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'; trusted-types 'none'";
 
 const SCRIPT: &str = "text/javascript";
 

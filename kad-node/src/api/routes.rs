@@ -116,8 +116,8 @@ impl Api {
         }
     }
 
-    /// The options of a write, which is pinned unless it has a lifetime. `renewed_ttl` is the default lifetime of a
-    /// pinned write.
+    /// The options of a write, which is pinned unless it has a lifetime. `renewed_ttl` is the
+    /// default lifetime of a pinned write.
     async fn write_options(
         &self,
         query: &WriteQuery,
@@ -127,7 +127,8 @@ impl Api {
         if query.renew {
             self.check_lasting()?;
         }
-        // A node that is still joining would count too few storing nodes. If joining fails, the write decides.
+        // A node that is still joining would count too few storing nodes. If joining fails, the
+        // write decides.
         let _ = self.node.joined().await;
         if !self.node.is_storing() {
             self.node.count_storing_nodes().await?;

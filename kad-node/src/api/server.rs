@@ -1,4 +1,5 @@
-//! Accepts HTTP connections. Unlike `axum::serve`, it limits their number and closes silent connections.
+//! Accepts HTTP connections. Unlike `axum::serve`, it limits their number and closes silent
+//! connections.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -31,8 +32,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The buffer of a connection in bytes, which also limits the headers.
 const MAX_BUFFER: usize = 64 * 1024;
 
-/// How long the rest of a refused upload is discarded. Closing at once could reset the connection before the client has
-/// read the error (RFC 9112, section 9.6).
+/// How long the rest of a refused upload is discarded. Closing at once could reset the connection
+/// before the client has read the error (RFC 9112, section 9.6).
 const LINGER: Duration = Duration::from_secs(2);
 
 /// The pause while no further connection fits.
@@ -49,8 +50,8 @@ pub enum Listener {
 
 type Stream = Either<TcpStream, UnixStream>;
 
-/// The connection of a request. While a handler or a transfer has a clone, the connection is not idle. A request in
-/// memory gets a connection without a socket.
+/// The connection of a request. While a handler or a transfer has a clone, the connection is not
+/// idle. A request in memory gets a connection without a socket.
 #[derive(Clone, Default)]
 pub(super) struct Connection {
     closing: Arc<Notify>,
@@ -80,8 +81,8 @@ impl<S: Sync> FromRequestParts<S> for Connection {
 
 /// Serves HTTP/1.1 until the future is dropped, which closes all connections except tunnels.
 ///
-/// A client has 8 s for its headers. With 2,048 connections, or without a free file descriptor, the oldest idle
-/// connection is closed for a new connection.
+/// A client has 8 s for its headers. With 2,048 connections, or without a free file descriptor, the
+/// oldest idle connection is closed for a new connection.
 pub async fn serve(listener: impl Into<Listener>, router: Router) {
     let listener = listener.into();
     let mut tasks = JoinSet::new();

@@ -14,10 +14,12 @@ use super::types::{
 use crate::{DiskSpace, Node, NodeError, NodeStats, QuicAddress, StorageStats};
 
 /// What the status says about a node that belongs to no network.
-pub const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, run \
-    'kad-node network new NAME', and then 'kad-node member add NAME'; to join a network, run 'kad-node network join FILE'";
+pub const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, run 'kad-node network \
+     new NAME', and then 'kad-node member add NAME'; to join a network, run 'kad-node network join \
+     FILE'";
 
-/// Clocks that differ by more seconds get a warning. Records of a clock ten minutes ahead are refused.
+/// Clocks that differ by more seconds get a warning. Records of a clock ten minutes ahead are
+/// refused.
 const CLOCK_WARNING_SECS: u64 = 60;
 
 impl Api {
@@ -104,7 +106,8 @@ impl Api {
             .filter(|offset| offset.unsigned_abs() > CLOCK_WARNING_SECS)
         {
             warnings.push(format!(
-                "the peers' clocks differ from the local clock by {offset:+} s; set the clock, for instance with NTP"
+                "the peers' clocks differ from the local clock by {offset:+} s; set the clock, for \
+                 instance with NTP"
             ));
         }
         if self.node.has_duplicate_key() {
@@ -121,9 +124,11 @@ impl Api {
         if self.node.is_standalone() {
             STANDALONE_HINT
         } else if self.node.is_member() {
-            "start another member that holds copies, or add a member with 'kad-node member add NAME'"
+            "start another member that holds copies, or add a member with 'kad-node member add \
+             NAME'"
         } else {
-            "start a second node with --bootstrap and an address of this one; it must be a server, which this node can reach"
+            "start a second node with --bootstrap and an address of this one; it must be a server, \
+             which this node can reach"
         }
     }
 }
@@ -133,9 +138,11 @@ fn space_warning(storage: &StorageStats) -> Option<String> {
     let warning = if storage.is_disk_full {
         "the disk is nearly full, so the node refuses new data; make space on it"
     } else if storage.free_bytes < MAX_RECORD as u64 {
-        "the store is full, so the node refuses new data; restart it with a larger --max-storage, or add a node"
+        "the store is full, so the node refuses new data; restart it with a larger --max-storage, \
+         or add a node"
     } else if storage.counted_bytes > storage.max_bytes / 10 * 9 {
-        "over 90 % of the space is used; restart the node with a larger --max-storage, or add a node"
+        "over 90 % of the space is used; restart the node with a larger --max-storage, or add a \
+         node"
     } else {
         return None;
     };

@@ -1,4 +1,5 @@
-//! Random, short-lived texts that stand for a permission: sign-in codes, sessions and download links.
+//! Random, short-lived texts that stand for a permission: sign-in codes, sessions and download
+//! links.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,7 +10,8 @@ use tokio::time::Instant;
 
 use super::types::{Code, Problem};
 
-/// Valid tickets of one kind. A further ticket makes the oldest ticket expire. Only admitted clients get tickets.
+/// Valid tickets of one kind. A further ticket makes the oldest ticket expire. Only admitted
+/// clients get tickets.
 const MAX_TICKETS: usize = 256;
 
 /// Tickets of one kind, each with a value. They are in memory only, so a restart ends them.

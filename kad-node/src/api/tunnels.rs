@@ -10,10 +10,12 @@ use super::types::Tunnel;
 /// Open tunnels: as many as a service can have. Full: the request is refused.
 const MAX_OPEN: usize = crate::services::MAX_CONNECTIONS as usize;
 
-/// Responses that follow a tunnel: half of the connections of a listener. Full: the request is refused.
+/// Responses that follow a tunnel: half of the connections of a listener. Full: the request is
+/// refused.
 const MAX_FOLLOWED: usize = 1024;
 
-/// The state of an ended tunnel is kept until this many tunnels were opened after its end, as its client may ask later.
+/// The state of an ended tunnel is kept until this many tunnels were opened after its end, as its
+/// client may ask later.
 const KEPT: u64 = 1024;
 
 pub(super) struct Tunnels {

@@ -1,7 +1,8 @@
-//! Limits the transfers that run at a time, and so their memory. Further transfers wait for their turn.
+//! Limits the transfers that run at a time, and so their memory. Further transfers wait for their
+//! turn.
 //!
-//! A client may be as slow as it likes while no request waits. Otherwise it loses its turn once it has fallen behind
-//! [`MIN_RATE`] by the patience of its queue.
+//! A client may be as slow as it likes while no request waits. Otherwise it loses its turn once it
+//! has fallen behind [`MIN_RATE`] by the patience of its queue.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use super::types::{Code, Problem};
 /// Bytes per second that keep a turn.
 const MIN_RATE: f64 = 32_768.0;
 
-/// The longest pause of a client over TCP, which may have vanished. A local process may pause for any time.
+/// The longest pause of a client over TCP, which may have vanished. A local process may pause for
+/// any time.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// The interval at which a wait for a client checks these limits.
@@ -32,7 +34,8 @@ const MIN_PATIENCE: Duration = Duration::from_secs(2);
 pub(super) type Pieces = BoxStream<'static, Result<Bytes, Problem>>;
 
 pub(super) struct Queues {
-    /// Each upload holds a stripe with its parity, about 10 MiB. An upload cannot be resumed, so the patience is long.
+    /// Each upload holds a stripe with its parity, about 10 MiB. An upload cannot be resumed, so
+    /// the patience is long.
     pub(super) uploads: Queue,
     /// Uploads that are in memory completely.
     pub(super) small_uploads: Queue,
@@ -100,8 +103,8 @@ impl Queue {
         }
     }
 
-    /// The patience shrinks once more requests wait than run. Otherwise a hundred stalled uploads would hold up their
-    /// queue for six minutes.
+    /// The patience shrinks once more requests wait than run. Otherwise a hundred stalled uploads
+    /// would hold up their queue for six minutes.
     fn current_patience(&self) -> Duration {
         let share = self.size as f64 / self.waiting().max(self.size) as f64;
         self.patience.mul_f64(share).max(MIN_PATIENCE)
@@ -147,9 +150,11 @@ impl Turn {
             .saturating_sub(Duration::from_secs_f64(bytes as f64 / MIN_RATE));
     }
 
-    /// The body of a response. After an error, the connection closes without completing the response.
+    /// The body of a response. After an error, the connection closes without completing the
+    /// response.
     ///
-    /// A task feeds the body, because the server does not poll a body while its client does not read.
+    /// A task feeds the body, because the server does not poll a body while its client does not
+    /// read.
     pub(super) fn into_body(mut self, mut pieces: Pieces) -> Body {
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {

@@ -20,13 +20,15 @@ pub use self::records::*;
 pub use self::services::*;
 pub use self::time::*;
 
-/// The request header with the secret of an encrypted file or of an invitation: the 64 digits after the `#`.
+/// The request header with the secret of an encrypted file or of an invitation: the 64 digits after
+/// the `#`.
 pub const SECRET_HEADER: &str = "kad-secret";
 
 /// The request header with the private key of a network's authority: the 64 digits of its key file.
 pub const AUTHORITY_HEADER: &str = "kad-authority";
 
-/// The request header with the expected bytes of an upload without `Content-Length`, for the early check of space.
+/// The request header with the expected bytes of an upload without `Content-Length`, for the early
+/// check of space.
 pub const SIZE_HEADER: &str = "kad-size";
 
 /// The response header with the key of the file or record that a request has named.
@@ -35,5 +37,6 @@ pub const KEY_HEADER: &str = "kad-key";
 /// The response header with the time at which a signed record expires, as in RFC 3339.
 pub const EXPIRES_HEADER: &str = "kad-expires";
 
-/// The response header with which a member says that it reaches no other member, on routes for pins, names and services.
+/// The response header with which a member says that it reaches no other member, on routes for
+/// pins, names and services.
 pub const ISOLATED_HEADER: &str = "kad-isolated";

@@ -45,7 +45,8 @@ const MAX_COMMANDS: usize = 256;
 const MAX_EVENTS: usize = 1024;
 
 impl Builder {
-    /// Opens the store without a data directory, and starts a node on another transport than its own QUIC.
+    /// Opens the store without a data directory, and starts a node on another transport than its
+    /// own QUIC.
     pub(crate) async fn spawn_on<T: Transport>(
         mut self,
         keypair: Keypair,
@@ -58,8 +59,8 @@ impl Builder {
             .await
     }
 
-    /// Starts a node on a transport that belongs to `keypair`. `reachability` is set if the transport detects it, and
-    /// `quic` if the transport is QUIC.
+    /// Starts a node on a transport that belongs to `keypair`. `reachability` is set if the
+    /// transport detects it, and `quic` if the transport is QUIC.
     pub(super) async fn assemble<T: Transport>(
         self,
         keypair: Keypair,
@@ -207,8 +208,9 @@ impl Builder {
             }
             _ => None,
         };
-        // Only a client that may become a server has to check its reachability before it joins. A server becomes such a
-        // client if a bootstrap name resolves to a public address after the start.
+        // Only a client that may become a server has to check its reachability before it joins. A
+        // server becomes such a client if a bootstrap name resolves to a public address after the
+        // start.
         let has_name = self
             .peers
             .iter()

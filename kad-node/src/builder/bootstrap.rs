@@ -1,7 +1,8 @@
 //! The addresses of the bootstrap nodes at the start.
 //!
-//! They decide the first mode of the node and the default kind of its network. They do not decide which addresses from
-//! peers are usable (`engine/address_filter.rs`), and a node that later dials a public address checks its reachability.
+//! They decide the first mode of the node and the default kind of its network. They do not decide
+//! which addresses from peers are usable (`engine/address_filter.rs`), and a node that later dials
+//! a public address checks its reachability.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use tokio::time::timeout;
 use super::mainline::MainlineSettings;
 use crate::Peer;
 
-/// How long the start waits for a resolver. Joining resolves the names again, for as long as it takes.
+/// How long the start waits for a resolver. Joining resolves the names again, for as long as it
+/// takes.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the names of the bootstrap nodes resolve to.

@@ -1,4 +1,5 @@
-//! The tasks that deal with the local network: they watch the interfaces, map a port at the router, and run mDNS.
+//! The tasks that deal with the local network: they watch the interfaces, map a port at the router,
+//! and run mDNS.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -35,7 +36,8 @@ pub enum Mdns {
 }
 
 impl Mdns {
-    /// Whether to run mDNS. A network on one machine, as in tests, must not connect to others by accident.
+    /// Whether to run mDNS. A network on one machine, as in tests, must not connect to others by
+    /// accident.
     pub(super) fn is_wanted(self, listen: &[SocketAddr], bootstrap: &[SocketAddr]) -> bool {
         let is_on_one_machine =
             is_loopback(listen) || !bootstrap.is_empty() && is_loopback(bootstrap);
@@ -198,7 +200,8 @@ fn closed<T: Default>() -> watch::Receiver<T> {
     watch::channel(T::default()).1
 }
 
-/// Calls `notify` with the first addresses, and then for each change of the network or of the mapping.
+/// Calls `notify` with the first addresses, and then for each change of the network or of the
+/// mapping.
 async fn report(
     mut addresses: watch::Receiver<Vec<IpAddr>>,
     mut network_changes: watch::Receiver<()>,

@@ -16,8 +16,8 @@ impl Builder {
         self.network != DEFAULT_NETWORK || has_address
     }
 
-    /// Whether any setting shows that the user wants peers. `contacts` are those of the last run; on loopback, they may
-    /// be commands.
+    /// Whether any setting shows that the user wants peers. `contacts` are those of the last run;
+    /// on loopback, they may be commands.
     pub(super) fn has_chosen_network(&self, contacts: &[SocketAddr]) -> bool {
         self.has_named_network()
             || self.network_kind.is_some()
@@ -27,8 +27,8 @@ impl Builder {
             || contacts.iter().any(|contact| !contact.ip().is_loopback())
     }
 
-    /// The kind of a network for which none is given or recorded. `contacts` are those of the last run, and
-    /// `interfaces` the addresses of the machine.
+    /// The kind of a network for which none is given or recorded. `contacts` are those of the last
+    /// run, and `interfaces` the addresses of the machine.
     pub(super) fn default_network_kind(
         &self,
         bootstrap: &BootstrapAddresses,

@@ -46,8 +46,8 @@ impl Builder {
         }
     }
 
-    /// Opens the store, starts its thread, and removes records on the deny list. `node` is `None` if the key of the node
-    /// ends with its process.
+    /// Opens the store, starts its thread, and removes records on the deny list. `node` is `None`
+    /// if the key of the node ends with its process.
     pub(super) async fn open_store(
         &mut self,
         node: Option<NodeId>,

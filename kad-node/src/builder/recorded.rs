@@ -1,4 +1,5 @@
-//! The defaults that a node records, so that they do not change with the circumstances of a later start.
+//! The defaults that a node records, so that they do not change with the circumstances of a later
+//! start.
 
 use std::io;
 
@@ -23,12 +24,14 @@ enum Kind {
 pub(super) struct Recorded {
     /// `None` until the node has been part of a network whose addresses are known.
     network_kind: Option<Kind>,
-    /// The free space of the disk when the directory was first opened; `None` if the file system reports none.
+    /// The free space of the disk when the directory was first opened; `None` if the file system
+    /// reports none.
     free_bytes: Option<u64>,
 }
 
 impl Recorded {
-    /// Reads the file, or creates it. A damaged file is an error: a new default could make the node trust strangers.
+    /// Reads the file, or creates it. A damaged file is an error: a new default could make the node
+    /// trust strangers.
     pub(super) fn open(saved: &SavedState) -> Result<Self, SpawnError> {
         let name = Document::Defaults.name();
         match (saved.read(Document::Defaults), &saved.files) {
@@ -51,7 +54,8 @@ impl Recorded {
             (Err(error), Some(files)) => Err(SpawnError::Data {
                 path: files.path(""),
                 source: io::Error::other(format!(
-                    "{name}: {error}; delete this file, and set the kind of network at the next start"
+                    "{name}: {error}; delete this file, and set the kind of network at the next \
+                     start"
                 )),
             }),
         }

@@ -24,17 +24,19 @@ use crate::storage::saved_state::SavedState;
 /// How often the contacts are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The interval of attempts until the first contacts are saved, as the node may crash soon after its start.
+/// The interval of attempts until the first contacts are saved, as the node may crash soon after
+/// its start.
 const FIRST_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Contacts that are notified when a node stops: those closest to its id, which refer the most lookups to it.
+/// Contacts that are notified when a node stops: those closest to its id, which refer the most
+/// lookups to it.
 const MAX_NOTIFIED: usize = 64;
 
 /// Time limit for notifying them: a round trip, and a handshake if the connection has expired.
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The task that saves the contacts regularly, and stops the node once its driver has ended, also because the last
-/// handle was dropped.
+/// The task that saves the contacts regularly, and stops the node once its driver has ended, also
+/// because the last handle was dropped.
 pub(super) struct Supervisor<T: Transport> {
     pub(super) engine: WeakDriverHandle<T::Address>,
     pub(super) transport: Arc<T>,
@@ -142,8 +144,9 @@ impl<T: Transport> Supervisor<T> {
         saved_contacts::save_storing_nodes(&self.saved, &self.storage, &self.network, nodes);
     }
 
-    /// Sends a request in client mode to contacts, which makes them remove this node from their routing tables. The
-    /// transport authenticates the sender, so no node can do this for another one.
+    /// Sends a request in client mode to contacts, which makes them remove this node from their
+    /// routing tables. The transport authenticates the sender, so no node can do this for another
+    /// one.
     async fn notify(&self, contacts: Vec<Contact<T::Address>>, request: &Request) {
         let Ok(frame) = self.codec.encode_request(UnixTime::system(), true, request) else {
             return;

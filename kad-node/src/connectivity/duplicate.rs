@@ -1,4 +1,5 @@
-//! Decides whether to believe that another process uses this node's key. The transport reports the signs.
+//! Decides whether to believe that another process uses this node's key. The transport reports the
+//! signs.
 
 use std::time::Duration;
 
@@ -10,8 +11,8 @@ use tokio::time::Instant;
 
 use crate::peer::Peer;
 
-/// A node that is refused within this time after its start is the second process. A node that is refused later may be the
-/// original, whose place a copy has taken during an outage.
+/// A node that is refused within this time after its start is the second process. A node that is
+/// refused later may be the original, whose place a copy has taken during an outage.
 const START_PERIOD: Duration = Duration::from_secs(30);
 
 /// The first credible conflict.
@@ -22,8 +23,8 @@ pub(crate) enum Conflict {
     Later,
 }
 
-/// Waits for a conflict. In an open network only bootstrap nodes are believed, as any stranger could
-/// otherwise stop the node.
+/// Waits for a conflict. In an open network only bootstrap nodes are believed, as any stranger
+/// could otherwise stop the node.
 pub(crate) async fn detect(
     mut signs: broadcast::Receiver<KeyConflict>,
     kind: NetworkKind,

@@ -1,8 +1,9 @@
 //! Makes a node without a NAT a server where the network cannot prove that it is reachable.
 //!
-//! A proof needs three servers that the node has not contacted, and a node that joins a small network contacts all of
-//! them. So a client runs the firewall test of the transport, which needs one peer. If the test passes, the node is a
-//! server until the regular checks contradict it or its network changes.
+//! A proof needs three servers that the node has not contacted, and a node that joins a small
+//! network contacts all of them. So a client runs the firewall test of the transport, which needs
+//! one peer. If the test passes, the node is a server until the regular checks contradict it or its
+//! network changes.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::engine::membership::{JoinState, wait_until};
 /// Contacts from which on the regular checks have priority. A joining node contacts 20 nodes.
 const SMALL_NETWORK: usize = 20;
 
-/// Time for the regular checks in a larger network: a proof, and the minute for which it has to hold.
+/// Time for the regular checks in a larger network: a proof, and the minute for which it has to
+/// hold.
 const PROOF_TIME: Duration = Duration::from_secs(120);
 
 /// The delay after the first failed test; it doubles up to [`MAX_RETRY_DELAY`].

@@ -1,11 +1,13 @@
 //! The addresses of this machine, and the detection of changes of network.
 //!
-//! The addresses are polled every two seconds, which takes less than a millisecond and works on all systems. The same
-//! poll detects a sleep, during which the wall clock advances and the monotonic one does not.
+//! The addresses are polled every two seconds, which takes less than a millisecond and works on all
+//! systems. The same poll detects a sleep, during which the wall clock advances and the monotonic
+//! one does not.
 //!
-//! The network has changed when the source address towards the internet has. New bridges of containers and temporary
-//! IPv6 addresses (RFC 8981) are reported as addresses only. Limit: a change without a sleep to a network that assigns
-//! the same private address is not detected, as routers are not compared.
+//! The network has changed when the source address towards the internet has. New bridges of
+//! containers and temporary IPv6 addresses (RFC 8981) are reported as addresses only. Limit: a
+//! change without a sleep to a network that assigns the same private address is not detected, as
+//! routers are not compared.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -14,13 +16,16 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// The polling interval: short, so that a laptop that is opened elsewhere is connected again within seconds.
+/// The polling interval: short, so that a laptop that is opened elsewhere is connected again within
+/// seconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Addresses of this machine that are read; hosts of containers may have more, which others cannot use.
+/// Addresses of this machine that are read; hosts of containers may have more, which others cannot
+/// use.
 const MAX_ADDRESSES: usize = 64;
 
-/// If the wall clock gains this much on the monotonic one, the machine was asleep, and its connections are dead.
+/// If the wall clock gains this much on the monotonic one, the machine was asleep, and its
+/// connections are dead.
 const SLEEP_THRESHOLD: Duration = Duration::from_secs(20);
 
 /// Documentation addresses (RFC 5737, RFC 3849), which the default routes cover.
@@ -63,7 +68,8 @@ impl Snapshot {
     }
 }
 
-/// The source address of packets to a host. Connecting a UDP socket looks up the route without sending a packet.
+/// The source address of packets to a host. Connecting a UDP socket looks up the route without
+/// sending a packet.
 pub(super) fn source_address(host: IpAddr) -> Option<IpAddr> {
     let wildcard: IpAddr = match host {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -127,15 +133,16 @@ impl Tracker {
 #[derive(Debug)]
 pub(crate) struct Interfaces {
     task: JoinHandle<()>,
-    /// All addresses of the machine except loopback and link-local ones; empty until the first poll.
+    /// All addresses of the machine except loopback and link-local ones; empty until the first
+    /// poll.
     pub(crate) addresses: watch::Receiver<Vec<IpAddr>>,
     /// Signals each change of network, and each resume from sleep.
     pub(crate) changes: watch::Receiver<()>,
 }
 
 impl Interfaces {
-    /// `listens` are the configured listening addresses. Their loss and return are logged; sockets stay bound to them,
-    /// and work again when they return.
+    /// `listens` are the configured listening addresses. Their loss and return are logged; sockets
+    /// stay bound to them, and work again when they return.
     pub(crate) fn watch(listens: &[SocketAddr]) -> Self {
         let listens: Vec<IpAddr> = (listens.iter())
             .map(SocketAddr::ip)
@@ -161,7 +168,8 @@ impl Interfaces {
                 };
                 let change = tracker.diff(state, &listens, (Instant::now(), SystemTime::now()));
                 for ip in change.lost {
-                    tracing::warn!(%ip, "this machine has lost a listening address; the node uses it again when it returns");
+                    tracing::warn!(%ip, "this machine has lost a listening address; the node uses \
+                        it again when it returns");
                 }
                 for ip in change.restored {
                     tracing::info!(%ip, "a listening address has returned");

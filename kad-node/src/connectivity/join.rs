@@ -1,4 +1,5 @@
-//! Joining the network at the start, and again after the loss of all contacts or a change of network.
+//! Joining the network at the start, and again after the loss of all contacts or a change of
+//! network.
 
 pub(super) mod partition;
 mod reachability_check;
@@ -28,18 +29,20 @@ use crate::peer::{Peer, identify};
 
 /// The delay after the first failed attempt; it doubles up to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The longest delay between attempts, and so between the end of an outage and the return of the node.
+/// The longest delay between attempts, and so between the end of an outage and the return of the
+/// node.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// Once a bootstrap node has answered, the others have a grace period of this multiple of its response time.
+/// Once a bootstrap node has answered, the others have a grace period of this multiple of its
+/// response time.
 const GRACE_FACTOR: u32 = 4;
 /// The shortest grace period, as busy machines answer late.
 const MIN_GRACE_PERIOD: Duration = Duration::from_millis(50);
 /// The longest grace period: three round trips of a bad path.
 const MAX_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long a node without bootstrap nodes waits for mDNS before it reports that it is alone. mDNS answers within a
-/// tenth of a second, and repeats a lost query after one.
+/// How long a node without bootstrap nodes waits for mDNS before it reports that it is alone. mDNS
+/// answers within a tenth of a second, and repeats a lost query after one.
 const MDNS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The delay after a change of network, as addresses and routes appear one by one.
@@ -56,14 +59,14 @@ pub(crate) struct Joiner<T: Transport> {
     pub(crate) reachability: Option<watch::Receiver<Reachability<T::Address>>>,
     pub(crate) recent_contacts: RecentContacts<T::Address>,
     pub(crate) state: watch::Sender<JoinState>,
-    /// True while joining through known nodes fails, which starts the search in the Mainline DHT; `None` if the node
-    /// does not use it.
+    /// True while joining through known nodes fails, which starts the search in the Mainline DHT;
+    /// `None` if the node does not use it.
     pub(crate) bootstrap_failed: Option<watch::Sender<bool>>,
 }
 
 impl<T: Transport> Joiner<T> {
-    /// Joins, and joins again when necessary, until the node stops. `check` runs once, before the first bootstrap
-    /// query.
+    /// Joins, and joins again when necessary, until the node stops. `check` runs once, before the
+    /// first bootstrap query.
     pub(crate) async fn run(
         self,
         mut check: Option<ReachabilityCheck<T::Address>>,
@@ -112,8 +115,8 @@ impl<T: Transport> Joiner<T> {
             self.state.send_replace(JoinState::Joined);
             self.set_bootstrap_failed(false);
             if was_contacted {
-                // The first contact may belong to a network that already exists. If this lookup fails, the next bucket
-                // refresh replaces it.
+                // The first contact may belong to a network that already exists. If this lookup
+                // fails, the next bucket refresh replaces it.
                 let target = self.transport.local().id.to_key();
                 let _: Result<outcome::Closest<_>, _> =
                     self.engine.ask(Command::FindNode { target }).await;
@@ -124,7 +127,8 @@ impl<T: Transport> Joiner<T> {
         }
     }
 
-    /// Reports a failed attempt. The search in the Mainline DHT reports the first one, if it fails too.
+    /// Reports a failed attempt. The search in the Mainline DHT reports the first one, if it fails
+    /// too.
     fn report_failure(&self, error: JoinError, retry_in: Duration) {
         self.set_bootstrap_failed(true);
         if error == JoinError::NoBootstrapNodes {
@@ -133,7 +137,8 @@ impl<T: Transport> Joiner<T> {
         tracing::warn!(
             %error,
             ?retry_in,
-            "could not join; check that the bootstrap nodes run, and that this network allows outgoing UDP"
+            "could not join; check that the bootstrap nodes run, and that this network allows \
+             outgoing UDP"
         );
         if self.bootstrap_failed.is_none() || *self.state.borrow() != JoinState::Joining {
             self.state.send_replace(JoinState::Failed(error));
@@ -154,9 +159,9 @@ impl<T: Transport> Joiner<T> {
         }
     }
 
-    /// Waits for a reservation at another relay, which shows that an outage is over; false if there will be none.
-    /// Without it, a node is unreachable for up to [`MAX_RETRY_DELAY`] after an outage, as it publishes its new relays
-    /// only once it has joined.
+    /// Waits for a reservation at another relay, which shows that an outage is over; false if there
+    /// will be none. Without it, a node is unreachable for up to [`MAX_RETRY_DELAY`] after an
+    /// outage, as it publishes its new relays only once it has joined.
     async fn wait_for_new_relay(&self, old: &[Contact<T::Address>]) -> bool {
         let Some(reachability) = &self.reachability else {
             return false;
@@ -168,14 +173,15 @@ impl<T: Transport> Joiner<T> {
         .await
     }
 
-    /// Waits until all contacts are lost or the network has changed, and checks for partitions meanwhile; false if the
-    /// node has stopped.
+    /// Waits until all contacts are lost or the network has changed, and checks for partitions
+    /// meanwhile; false if the node has stopped.
     async fn wait_for_rejoin(&self, network_changes: &mut watch::Receiver<()>) -> bool {
         loop {
             tokio::select! {
                 is_running = self.wait_for_table(TableState::Empty) => return is_running,
                 Ok(()) = network_changes.changed() => {
-                    // Joining announces the new address, and removes contacts that are unreachable from here.
+                    // Joining announces the new address, and removes contacts that are unreachable
+                    // from here.
                     sleep(SETTLE_DELAY).await;
                     return true;
                 }
@@ -185,7 +191,8 @@ impl<T: Transport> Joiner<T> {
         }
     }
 
-    /// Waits for the first contact of a node without bootstrap nodes; false if the node has stopped.
+    /// Waits for the first contact of a node without bootstrap nodes; false if the node has
+    /// stopped.
     async fn wait_to_be_contacted(&self) -> bool {
         // A peer that mDNS finds is used to join at once.
         if self.uses_mdns
@@ -209,7 +216,8 @@ impl<T: Transport> Joiner<T> {
         wait_until(&self.table_state, |state| *state == wanted).await
     }
 
-    /// Joins, and reports success once the closest nodes know this one. Contacts for the distant buckets follow.
+    /// Joins, and reports success once the closest nodes know this one. Contacts for the distant
+    /// buckets follow.
     async fn attempt_reporting(
         &self,
         check: &mut Option<ReachabilityCheck<T::Address>>,
@@ -225,7 +233,8 @@ impl<T: Transport> Joiner<T> {
         }
     }
 
-    /// Dials only a few nodes before the reachability check, as dialled nodes cannot contribute to it.
+    /// Dials only a few nodes before the reachability check, as dialled nodes cannot contribute to
+    /// it.
     async fn attempt(
         &self,
         check: &mut Option<ReachabilityCheck<T::Address>>,
@@ -271,9 +280,9 @@ impl<T: Transport> Joiner<T> {
             })
     }
 
-    /// Dials `parallel` bootstrap nodes at once, and another one after each failure and each [`MAX_GRACE_PERIOD`]
-    /// without an answer. After the first answer, or with `has_contacts`, the others have a grace period. Returns the
-    /// contacts, and the number of peers tried.
+    /// Dials `parallel` bootstrap nodes at once, and another one after each failure and each
+    /// [`MAX_GRACE_PERIOD`] without an answer. After the first answer, or with `has_contacts`, the
+    /// others have a grace period. Returns the contacts, and the number of peers tried.
     async fn dial(
         &self,
         peers: &[Peer],

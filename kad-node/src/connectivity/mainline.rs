@@ -5,9 +5,9 @@
 //!      └────► dht: one client for each address family ─► the UDP port of the transport
 //! ```
 //!
-//! Members announce their addresses under a daily info hash, and servers store their signed peer records as items
-//! (BEP 44). An announcement proves nothing; only the handshake shows that a member is there. `docs/mainline.md` has
-//! the design.
+//! Members announce their addresses under a daily info hash, and servers store their signed peer
+//! records as items (BEP 44). An announcement proves nothing; only the handshake shows that a
+//! member is there. `docs/mainline.md` has the design.
 
 mod dht;
 mod entries;

@@ -1,10 +1,12 @@
 //! Discovery of peers in the local network over mDNS, which can replace a bootstrap node.
 //!
-//! Each node announces its id and its network. A node dials the announced servers, each at most once a minute until it
-//! answers. If the id is right, an empty routing table is bootstrapped from it, and otherwise it becomes one more
-//! contact. [`connect`](crate::Node::connect) also tries the announced addresses.
+//! Each node announces its id and its network. A node dials the announced servers, each at most
+//! once a minute until it answers. If the id is right, an empty routing table is bootstrapped from
+//! it, and otherwise it becomes one more contact. [`connect`](crate::Node::connect) also tries the
+//! announced addresses.
 //!
-//! Announcements are not authenticated, so [`local_peers`] accepts only local addresses, and limits peers and dials.
+//! Announcements are not authenticated, so [`local_peers`] accepts only local addresses, and limits
+//! peers and dials.
 
 mod dial;
 #[cfg(fuzzing)]
@@ -47,8 +49,8 @@ pub(crate) struct Discovery {
 }
 
 impl Discovery {
-    /// Announces the node with its current mode, and dials local peers, until it is closed. `port` is [`MDNS_PORT`]
-    /// except in tests.
+    /// Announces the node with its current mode, and dials local peers, until it is closed. `port`
+    /// is [`MDNS_PORT`] except in tests.
     pub(crate) fn start(
         port: u16,
         announcement: Announcement,

@@ -1,7 +1,7 @@
 //! Keeps the connected members in the routing table.
 //!
-//! The transport restores lost paths by itself (`kad-net/src/peer/connect/links.rs`). Without a PING, the state machine
-//! would skip such a member for minutes, as it has failed recently.
+//! The transport restores lost paths by itself (`kad-net/src/peer/connect/links.rs`). Without a
+//! PING, the state machine would skip such a member for minutes, as it has failed recently.
 
 use std::time::Duration;
 
@@ -16,14 +16,15 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::engine::handle::WeakDriverHandle;
 
-/// Delay of the lookup after a new connection. Members that join at the same moment are in no routing table yet when
-/// they look up their ids, so they find each other only by this lookup.
+/// Delay of the lookup after a new connection. Members that join at the same moment are in no
+/// routing table yet when they look up their ids, so they find each other only by this lookup.
 const LOOKUP_DELAY: Duration = Duration::from_secs(1);
 
 /// Concurrent queries. Full: further connections wait.
 const MAX_QUERIES: usize = 16;
 
-/// Pings each member that has connected and then looks for further members, until the transport is dropped.
+/// Pings each member that has connected and then looks for further members, until the transport is
+/// dropped.
 pub(crate) async fn add_connected_members<A: WireAddress>(
     mut connected: broadcast::Receiver<Contact<QuicAddress>>,
     engine: WeakDriverHandle<A>,

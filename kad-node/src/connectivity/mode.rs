@@ -1,8 +1,9 @@
 //! Server or client mode of this node: chosen by its operator, or by its reachability.
 //!
-//! A server is in the routing tables of others, answers them and stores their records, so they have to reach it. By
-//! default a node is a server while nodes that it has never contacted can reach it, and a client otherwise. The
-//! transport detects that (`kad_net::nat::reachability`), and this module passes it to the state machine.
+//! A server is in the routing tables of others, answers them and stores their records, so they have
+//! to reach it. By default a node is a server while nodes that it has never contacted can reach it,
+//! and a client otherwise. The transport detects that (`kad_net::nat::reachability`), and this
+//! module passes it to the state machine.
 
 use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
@@ -103,12 +104,14 @@ fn explain<A>(reachability: &Reachability<A>) -> String {
             "switched to client mode: it is no longer proven that others can reach it".into()
         }
         (Mode::Server, "") => {
-            "switched to server mode: it is presumed reachable, as the first node, in a private network, or after a firewall test"
+            "switched to server mode: it is presumed reachable, as the first node, in a private \
+             network, or after a firewall test"
                 .into()
         }
         (Mode::Server, addresses) => {
             format!(
-                "switched to server mode: nodes that it had never contacted have reached it at {addresses}"
+                "switched to server mode: nodes that it had never contacted have reached it at \
+                 {addresses}"
             )
         }
     }

@@ -1,13 +1,17 @@
-//! The peer record of this node: a signed mutable record under its own id, with its current addresses.
+//! The peer record of this node: a signed mutable record under its own id, with its current
+//! addresses.
 //!
-//! Clients can be found only by their peer record, as no routing table has them; servers are found a little sooner with
-//! it. The record is written after joining, after changes with a minimum interval, and before it expires. Its lifetime
-//! is short, as a wrong address costs readers a timeout.
+//! Clients can be found only by their peer record, as no routing table has them; servers are found
+//! a little sooner with it. The record is written after joining, after changes with a minimum
+//! interval, and before it expires. Its lifetime is short, as a wrong address costs readers a
+//! timeout.
 //!
 //! - It is not pinned: a later run of the node would publish it again, with old addresses.
-//! - A server publishes it only if other nodes have verified an address. Otherwise, as in private networks, the routing
-//!   tables of others already have all of its content. An earlier record expires.
-//! - Only a shutdown publishes a record without addresses, so that readers do not wait for the node.
+//! - A server publishes it only if other nodes have verified an address. Otherwise, as in private
+//!   networks, the routing tables of others already have all of its content. An earlier record
+//!   expires.
+//! - Only a shutdown publishes a record without addresses, so that readers do not wait for the
+//!   node.
 
 mod schedule;
 
@@ -29,12 +33,12 @@ use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::JoinState;
 use crate::error::NodeError;
 
-/// The lifetime of the record. It is renewed after half of it, so a node whose clock is ten minutes off can still be
-/// found, and the addresses of a dead node disappear after this time.
+/// The lifetime of the record. It is renewed after half of it, so a node whose clock is ten minutes
+/// off can still be found, and the addresses of a dead node disappear after this time.
 const LIFETIME: Duration = Duration::from_secs(2 * 3600);
 
-/// The minimum interval between two writes. During a change of network the addresses change several times within
-/// seconds, and each write costs a STORE at every closest node.
+/// The minimum interval between two writes. During a change of network the addresses change several
+/// times within seconds, and each write costs a STORE at every closest node.
 pub(crate) const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a shutdown waits for the withdrawal of the record: some round trips.
@@ -49,8 +53,8 @@ pub(crate) struct PeerRecordPublisher<A> {
     pub(crate) engine: WeakDriverHandle<A>,
     /// Acknowledgements after which a write succeeds.
     pub(crate) quorum: usize,
-    /// The minimum interval between two writes; a change is delayed by a fifth of it. [`MIN_WRITE_INTERVAL`] except in
-    /// tests.
+    /// The minimum interval between two writes; a change is delayed by a fifth of it.
+    /// [`MIN_WRITE_INTERVAL`] except in tests.
     pub(crate) min_interval: Duration,
 }
 
@@ -63,7 +67,8 @@ pub(crate) struct PublisherHandle {
 }
 
 impl PublisherHandle {
-    /// Publishes a record without addresses if one with addresses was published. Waits for a second at most.
+    /// Publishes a record without addresses if one with addresses was published. Waits for a second
+    /// at most.
     pub(crate) async fn withdraw(self) {
         let (done, withdrawn) = oneshot::channel();
         if self.withdrawals.try_send(done).is_ok() {
@@ -107,8 +112,9 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
         let mut schedule = Schedule::new(self.min_interval);
         loop {
             let wanted = to_publish(&self.reachability.borrow_and_update());
-            // Without addresses to publish, the last record is neither changed nor renewed: its addresses may be useful
-            // until it expires, while an empty record means that the node has stopped.
+            // Without addresses to publish, the last record is neither changed nor renewed: its
+            // addresses may be useful until it expires, while an empty record means that the node
+            // has stopped.
             schedule.set_changed(wanted.is_some() && wanted != last_record, Instant::now());
             let has_joined = *self.join.borrow_and_update() == JoinState::Joined;
             let due = schedule.due().filter(|_| has_joined && wanted.is_some());
@@ -160,7 +166,8 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
     ) -> Result<u64, PublishError> {
         let mut seq = next_clock_version(last_seq, unix_millis());
         match self.store(peer_record, seq).await {
-            // The clock was set back, or another node has this key. Reports may be false, so read the record.
+            // The clock was set back, or another node has this key. Reports may be false, so read
+            // the record.
             Err(PublishError::Stale) => {
                 seq = next_clock_version(self.newest_seq().await.unwrap_or_default(), seq);
                 self.store(peer_record, seq).await?;

@@ -1,12 +1,13 @@
 //! Port mapping: the router is asked to forward a port to this node.
 //!
-//! A node asks its router by PCP, then by NAT-PMP, and by UPnP if the router supports neither. The external address
-//! that the router reports is only a candidate, which is advertised once other nodes have reached this one there. The
-//! mapping is renewed after half of its lifetime, and after a sleep or a change of network if the router is the same.
-//! It is removed at shutdown.
+//! A node asks its router by PCP, then by NAT-PMP, and by UPnP if the router supports neither. The
+//! external address that the router reports is only a candidate, which is advertised once other
+//! nodes have reached this one there. The mapping is renewed after half of its lifetime, and after
+//! a sleep or a change of network if the router is the same. It is removed at shutdown.
 //!
-//! Limits: one IPv4 port for each node; private external addresses, as of a router behind another NAT, are rejected;
-//! there are at least 4 seconds between two requests, whatever the router answers.
+//! Limits: one IPv4 port for each node; private external addresses, as of a router behind another
+//! NAT, are rejected; there are at least 4 seconds between two requests, whatever the router
+//! answers.
 
 mod pcp;
 mod route;
@@ -43,8 +44,9 @@ pub(crate) struct LocalPort {
 }
 
 impl LocalPort {
-    /// The port to map for a node that was configured to listen at `listen` and got `bound`. `None` unless it has an
-    /// IPv4 address behind a NAT and its network spans the internet: in a private network no peer would come that way.
+    /// The port to map for a node that was configured to listen at `listen` and got `bound`. `None`
+    /// unless it has an IPv4 address behind a NAT and its network spans the internet: in a private
+    /// network no peer would come that way.
     pub(crate) fn of(listen: &[SocketAddr], bound: &[SocketAddr], scope: Scope) -> Option<Self> {
         let ip = listen.iter().find_map(|address| match address.ip() {
             IpAddr::V4(ip) => Some(ip),
@@ -67,8 +69,8 @@ pub(crate) struct PortMapping {
 }
 
 impl PortMapping {
-    /// Starts once the node has a [`LocalPort`], which may be when it first dials a public address. Uses the router of
-    /// the default route, and checks it again after each change of network.
+    /// Starts once the node has a [`LocalPort`], which may be when it first dials a public address.
+    /// Uses the router of the default route, and checks it again after each change of network.
     pub(crate) fn start(
         listen: Vec<SocketAddr>,
         bound: Vec<SocketAddr>,

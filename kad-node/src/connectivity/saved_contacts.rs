@@ -1,5 +1,5 @@
-//! The saved contacts, which let a node restart without bootstrap nodes, and the saved storing nodes, which keep
-//! unreachable machines counted across a restart.
+//! The saved contacts, which let a node restart without bootstrap nodes, and the saved storing
+//! nodes, which keep unreachable machines counted across a restart.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +14,8 @@ use crate::storage::saved_state::{Document, SavedState};
 
 const VERSION: u32 = 1;
 
-/// Saved contacts: more than an ordinary routing table has in a large network, and half a megabyte at most.
+/// Saved contacts: more than an ordinary routing table has in a large network, and half a megabyte
+/// at most.
 const MAX_CONTACTS: usize = 1024;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -83,13 +84,15 @@ fn write<'a, A: WireAddress>(
     state.write_row(storage, document, &snapshot);
 }
 
-/// Reads the contacts. An unreadable file is ignored with a warning: the node then needs a bootstrap node.
+/// Reads the contacts. An unreadable file is ignored with a warning: the node then needs a
+/// bootstrap node.
 pub(crate) fn load<A: WireAddress>(state: &SavedState, network: &NetworkId) -> Vec<Contact<A>> {
     let saved = load_document(state, Document::Contacts, network).into_iter();
     saved.map(|node| node.contact).collect()
 }
 
-/// Reads the storing nodes. An unreadable file is ignored with a warning: only the nodes that answer count then.
+/// Reads the storing nodes. An unreadable file is ignored with a warning: only the nodes that
+/// answer count then.
 pub(crate) fn load_storing_nodes<A: WireAddress>(
     state: &SavedState,
     network: &NetworkId,

@@ -1,7 +1,7 @@
 //! Counts live and dead contacts in the routing tables of the network, by bucket.
 //!
-//! A contact is often named before its state is known. Until then, it has a counter for each bucket in which it was
-//! named, and these are added to the totals afterwards.
+//! A contact is often named before its state is known. Until then, it has a counter for each bucket
+//! in which it was named, and these are added to the totals afterwards.
 
 /// Buckets of a routing table, one for each bit of an id.
 const BUCKETS: usize = kad_core::raw::ID_BITS as usize;

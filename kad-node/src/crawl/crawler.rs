@@ -16,16 +16,17 @@ use super::CrawlProgress;
 use super::bucket_counts::{BucketCounts, Mentions, add_mention};
 use super::table_dump::TableDump;
 
-/// Requests without an answer after which an address is given up, as for contacts of the routing table.
+/// Requests without an answer after which an address is given up, as for contacts of the routing
+/// table.
 const ATTEMPTS: u8 = 2;
 
-/// Addresses that are tried for one node. Further ones are ignored, so that a malicious node cannot make crawlers dial
-/// many addresses for one id.
+/// Addresses that are tried for one node. Further ones are ignored, so that a malicious node cannot
+/// make crawlers dial many addresses for one id.
 const MAX_ADDRESSES: usize = 3;
 
-/// A node that alone has named this many unresponsive contacts, and four times as many as responsive ones, is
-/// considered malicious: its other contacts are not asked. This is a quarter of the default number of parallel
-/// requests.
+/// A node that alone has named this many unresponsive contacts, and four times as many as
+/// responsive ones, is considered malicious: its other contacts are not asked. This is a quarter of
+/// the default number of parallel requests.
 const MAX_UNRESPONSIVE: u32 = 8;
 
 /// A known node. With its id, it takes 64 bytes and an address, as there may be a million of them.
@@ -129,7 +130,8 @@ pub(super) struct Crawler<A> {
 }
 
 impl<A: Clone + PartialEq> Crawler<A> {
-    /// A crawl by the node `own` that begins with these contacts. Nodes beyond `max_nodes` are only counted.
+    /// A crawl by the node `own` that begins with these contacts. Nodes beyond `max_nodes` are only
+    /// counted.
     pub(super) fn new(
         own: NodeId,
         max_nodes: usize,
@@ -157,8 +159,8 @@ impl<A: Clone + PartialEq> Crawler<A> {
         crawler
     }
 
-    /// The table dump whose request is next, to be passed back with the result. `None` if there is none until another
-    /// request ends. The crawl is complete if none is in flight.
+    /// The table dump whose request is next, to be passed back with the result. `None` if there is
+    /// none until another request ends. The crawl is complete if none is in flight.
     pub(super) fn next(&mut self) -> Option<TableDump<A>> {
         let mut next = self.continued.pop_front();
         next = next.or_else(|| self.next_unasked().map(TableDump::new));
@@ -373,7 +375,8 @@ impl<A: Clone + PartialEq> Crawler<A> {
         }
     }
 
-    /// Sets the state of a node, unless it has answered before. A dead node may answer at another address.
+    /// Sets the state of a node, unless it has answered before. A dead node may answer at another
+    /// address.
     fn resolve(&mut self, id: NodeId, state: State) {
         let Some(node) = self.unconfirmed(id) else {
             return;

@@ -27,11 +27,11 @@ pub struct CrawlReport {
     pub refused: usize,
     /// Known nodes that did not answer at any known address.
     pub dead: usize,
-    /// Known nodes that were not asked: the dial limits of their address group were reached, only a node that names too
-    /// many dead ones named them, or the crawl was stopped.
+    /// Known nodes that were not asked: the dial limits of their address group were reached, only a
+    /// node that names too many dead ones named them, or the crawl was stopped.
     pub unknown: usize,
-    /// How often answers had nodes beyond `CrawlOptions::max_nodes`. If it is above 0, the crawl does not cover the
-    /// whole network.
+    /// How often answers had nodes beyond `CrawlOptions::max_nodes`. If it is above 0, the crawl
+    /// does not cover the whole network.
     pub skipped: u64,
     /// Whether the crawl was stopped early.
     pub stopped: bool,
@@ -109,8 +109,8 @@ impl Latency {
         Some(Duration::from_micros(u64::from(*micros)))
     }
 
-    /// A histogram: the upper bound of each class, and its number of nodes. The bounds are powers of two in
-    /// microseconds, at most 33.
+    /// A histogram: the upper bound of each class, and its number of nodes. The bounds are powers
+    /// of two in microseconds, at most 33.
     #[must_use]
     pub fn histogram(&self) -> Vec<(Duration, usize)> {
         let class = |micros: u32| u32::BITS - micros.leading_zeros();

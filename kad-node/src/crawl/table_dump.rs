@@ -1,16 +1,18 @@
 //! Reads the routing table of one node, bucket by bucket.
 //!
-//! FIND_NODE returns the contacts closest to a target. A target that differs from the node's id only in bit `i` lies in
-//! its bucket `i`. So the answer has the contacts of this bucket first, then those that share more bits with the node,
-//! and finally those that share fewer. An answer that contains the latter has all contacts that share more bits, so no
-//! further request is needed. An answer without new contacts proves nothing, as full buckets may follow an empty one.
+//! FIND_NODE returns the contacts closest to a target. A target that differs from the node's id
+//! only in bit `i` lies in its bucket `i`. So the answer has the contacts of this bucket first,
+//! then those that share more bits with the node, and finally those that share fewer. An answer
+//! that contains the latter has all contacts that share more bits, so no further request is needed.
+//! An answer without new contacts proves nothing, as full buckets may follow an empty one.
 
 use std::collections::BTreeSet;
 
 use kad_core::{Contact, Key, NodeId};
 
-/// The most requests to one node. With random ids, the last bucket of a routing table is about log2(nodes / k), which
-/// is 16 in a network of a million; a node with many more contacts has invented them.
+/// The most requests to one node. With random ids, the last bucket of a routing table is about
+/// log2(nodes / k), which is 16 in a network of a million; a node with many more contacts has
+/// invented them.
 pub(super) const MAX_REQUESTS: u32 = 40;
 
 /// The known part of the routing table of one node.
@@ -49,8 +51,8 @@ impl<A> TableDump<A> {
         Key::from_limbs(limbs)
     }
 
-    /// Handles an answer with at most [`MAX_CLOSER`](kad_core::raw::MAX_CLOSER) contacts. Returns those that were in no
-    /// earlier answer, each with its bucket in the node's table.
+    /// Handles an answer with at most [`MAX_CLOSER`](kad_core::raw::MAX_CLOSER) contacts. Returns
+    /// those that were in no earlier answer, each with its bucket in the node's table.
     pub(super) fn on_contacts(&mut self, closer: Vec<Contact<A>>) -> Vec<(u8, Contact<A>)> {
         self.unanswered = 0;
         // An empty answer means that the routing table is empty.
@@ -83,7 +85,8 @@ mod tests {
 
     use super::*;
 
-    /// Queries a table until its dump is complete. Returns the ids received and the number of requests.
+    /// Queries a table until its dump is complete. Returns the ids received and the number of
+    /// requests.
     fn dump_table(table: &RoutingTable<u32>, k: usize) -> (BTreeSet<NodeId>, u32) {
         let mut dump = TableDump::new(Contact::new(table.local(), 0));
         let mut scratch = ClosestScratch::default();

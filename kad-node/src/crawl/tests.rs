@@ -407,7 +407,8 @@ fn a_malicious_node_causes_few_lost_requests_and_hides_no_other_node() {
                 answers += 1;
                 crawler.on_contacts(dump, invented(answers).collect(), rtt);
             }
-            // The honest node answers last, with the correct address of a node that the malicious one has named too.
+            // The honest node answers last, with the correct address of a node that the malicious
+            // one has named too.
             1 if !in_flight.is_empty() => in_flight.insert(0, dump),
             1 => crawler.on_contacts(dump, vec![real], rtt),
             3 => crawler.on_contacts(dump, Vec::new(), rtt),

@@ -1,24 +1,29 @@
-//! Pads an archive so that the versions of a tree share most of their chunks. Pure code, without disk or network.
+//! Pads an archive so that the versions of a tree share most of their chunks. Pure code, without
+//! disk or network.
 //!
-//! Without padding, a file that grows shifts all later bytes, and so changes all later chunks. Some entries, the
-//! *anchors*, therefore begin at a chunk boundary. After an anchor, a shift is zero or a whole number of chunks. Such a
-//! shift keeps the data chunks, but regroups the stripes and changes their parity. A second, sparser set of anchors
-//! therefore begins at stripe boundaries.
+//! Without padding, a file that grows shifts all later bytes, and so changes all later chunks. Some
+//! entries, the *anchors*, therefore begin at a chunk boundary. After an anchor, a shift is zero or
+//! a whole number of chunks. Such a shift keeps the data chunks, but regroups the stripes and
+//! changes their parity. A second, sparser set of anchors therefore begins at stripe boundaries.
 //!
-//! Entries become anchors in the order of the hashes of their paths, unless they are too close to an existing anchor. This
-//! bounds the distance between anchors in both directions, and an edit only affects the choice of nearby anchors.
+//! Entries become anchors in the order of the hashes of their paths, unless they are too close to
+//! an existing anchor. This bounds the distance between anchors in both directions, and an edit
+//! only affects the choice of nearby anchors.
 
 use std::collections::BTreeSet;
 
-/// Bytes of a chunk and of a stripe with the default settings. Other settings work, but share fewer chunks.
+/// Bytes of a chunk and of a stripe with the default settings. Other settings work, but share fewer
+/// chunks.
 const CHUNK: u64 = 256 << 10;
 const STRIPE: u64 = 20 * CHUNK;
 
-/// The least distance between anchors, in chunks or stripes. The mean distance is a third more, and an anchor costs half a
-/// unit on average, so each set of anchors adds about 3 %. Trees below 3 MiB have no anchors.
+/// The least distance between anchors, in chunks or stripes. The mean distance is a third more, and
+/// an anchor costs half a unit on average, so each set of anchors adds about 3 %. Trees below 3 MiB
+/// have no anchors.
 const SPACING: u64 = 12;
 
-/// Each byte of padding needs this many bytes of entries. Anchors beyond that budget are not aligned.
+/// Each byte of padding needs this many bytes of entries. Anchors beyond that budget are not
+/// aligned.
 const BYTES_PER_PADDING: u64 = 10;
 
 /// An entry in an archive without padding.

@@ -1,6 +1,7 @@
 //! Reads and validates the central directory, the list of entries at the end of a ZIP file.
 //!
-//! The central directory is the only source of names, sizes and attributes. Their copies in local headers are ignored.
+//! The central directory is the only source of names, sizes and attributes. Their copies in local
+//! headers are ignored.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,8 +18,8 @@ use super::listing::{Listing, Row};
 use super::source::Cursor;
 use super::{Defect, DirectoryError, EntryKind, MAX_LISTING, Source, spawn_blocking};
 
-/// The id of our extra field with the exact modification time: Unix seconds as `i64`, then nanoseconds as `u32`. No
-/// standard field has nanoseconds.
+/// The id of our extra field with the exact modification time: Unix seconds as `i64`, then
+/// nanoseconds as `u32`. No standard field has nanoseconds.
 pub(super) const EXACT_TIME_FIELD: u16 = u16::from_le_bytes(*b"KT");
 
 /// Bytes at the end of a ZIP file that contain its end records, even with the longest comment.
@@ -27,10 +28,12 @@ const TAIL: u64 = 65 << 10;
 /// The largest central directory in bytes. Our records have less than twice the size of their rows.
 const MAX_CENTRAL_DIRECTORY: u64 = 2 * MAX_LISTING as u64;
 
-/// The largest ratio of all contents to the size of the archive. Text reaches about 10, a deflate bomb 1,000.
+/// The largest ratio of all contents to the size of the archive. Text reaches about 10, a deflate
+/// bomb 1,000.
 const MAX_EXPANSION: u64 = 100;
 
-/// Bytes of content that are allowed beyond [`MAX_EXPANSION`], for small archives of repetitive files.
+/// Bytes of content that are allowed beyond [`MAX_EXPANSION`], for small archives of repetitive
+/// files.
 const EXPANSION_ALLOWANCE: u64 = 64 << 20;
 
 /// Reads the listing. Apart from the listing, this needs about 2 MiB of memory.
@@ -164,8 +167,8 @@ fn standard_time(record: &ZipFileHeaderRecord<'_>) -> Option<(i64, u32)> {
     Some((utc.to_unix(), time.nanosecond()))
 }
 
-/// Confines each entry to the bytes before the next entry, and the last entry to the bytes before `end`. Afterwards, sums
-/// of a row's offset, header and compressed size cannot overflow.
+/// Confines each entry to the bytes before the next entry, and the last entry to the bytes before
+/// `end`. Afterwards, sums of a row's offset, header and compressed size cannot overflow.
 fn separate_entries(listing: &mut Listing, mut end: u64) -> Result<(), DirectoryError> {
     listing.rows.sort_unstable_by_key(|row| row.offset);
     for index in (0..listing.rows.len()).rev() {
@@ -193,7 +196,8 @@ fn check_expansion(listing: &Listing, archive_size: u64) -> Result<(), Directory
     }
 }
 
-/// The part of the archive that is in memory. rawzip reads synchronously, so the window is filled before each record.
+/// The part of the archive that is in memory. rawzip reads synchronously, so the window is filled
+/// before each record.
 struct Window {
     start: u64,
     bytes: BytesMut,

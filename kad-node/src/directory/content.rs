@@ -1,4 +1,5 @@
-//! Decodes the content of an entry, and checks it against the size and checksum in the central directory.
+//! Decodes the content of an entry, and checks it against the size and checksum in the central
+//! directory.
 
 use std::ops::Range;
 
@@ -12,7 +13,8 @@ use super::{Defect, DirectoryError, Entry, Source};
 
 pub(super) const LOCAL_SIGNATURE: &[u8] = b"PK\x03\x04";
 
-/// Bytes of the fixed part of a local header. It ends with the lengths of the name and of the extra fields.
+/// Bytes of the fixed part of a local header. It ends with the lengths of the name and of the extra
+/// fields.
 pub(super) const LOCAL_HEADER: u64 = 30;
 
 /// Bytes of a local header with the longest name and extra fields.
@@ -33,7 +35,8 @@ async fn locate_data(cursor: &mut Cursor, entry: &Entry) -> Result<u64, Director
     Ok(entry.row.offset + length)
 }
 
-/// Decodes one entry from its start. It does not own the cursor, so that one read can serve many entries.
+/// Decodes one entry from its start. It does not own the cursor, so that one read can serve many
+/// entries.
 pub(super) struct Decoder {
     entry: Entry,
     /// The offset in the archive at which the data ends.
@@ -65,7 +68,8 @@ impl Decoder {
         })
     }
 
-    /// The next piece; empty at the end. The last piece is only returned if the whole entry is valid.
+    /// The next piece; empty at the end. The last piece is only returned if the whole entry is
+    /// valid.
     pub(super) async fn next(&mut self, cursor: &mut Cursor) -> Result<Bytes, DirectoryError> {
         let piece = self.decode(cursor).await?;
         let length = piece.len() as u64;
@@ -101,7 +105,8 @@ impl Decoder {
             self.input.advance(step.bytes_consumed);
             match step.status {
                 Ok(MZStatus::StreamEnd) => self.inflater = None,
-                // An invalid or truncated stream stops making progress, at the latest in the next step.
+                // An invalid or truncated stream stops making progress, at the latest in the next
+                // step.
                 _ if step.bytes_consumed + step.bytes_written > 0 => {}
                 _ => return Err(Defect::Damaged.at(&self.entry.path)),
             }

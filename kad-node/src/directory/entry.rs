@@ -51,12 +51,12 @@ impl Entry {
 
     /// Streams a range of the content from the archive that listed this entry.
     ///
-    /// This takes one read of the source, or two if the range skips more than 256 KiB of an uncompressed entry. A
-    /// deflated entry is always decoded from its start.
+    /// This takes one read of the source, or two if the range skips more than 256 KiB of an
+    /// uncompressed entry. A deflated entry is always decoded from its start.
     ///
     /// # Errors
-    /// The stream yields exactly the range, or ends with an error. If the range is the whole entry, its checksum is
-    /// verified before the last piece is returned.
+    /// The stream yields exactly the range, or ends with an error. If the range is the whole entry,
+    /// its checksum is verified before the last piece is returned.
     ///
     /// # Cancel safety
     /// Waiting for the next piece is cancel safe. Dropping the stream ends the read.

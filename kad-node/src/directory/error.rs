@@ -1,4 +1,5 @@
-//! Why packing, reading or extraction failed. Messages quote and escape paths, so they are safe to print on a terminal.
+//! Why packing, reading or extraction failed. Messages quote and escape paths, so they are safe to
+//! print on a terminal.
 
 use std::io;
 use std::path::PathBuf;
@@ -56,7 +57,8 @@ pub enum Defect {
     /// The entry shares bytes with another part of the archive, as in a ZIP bomb.
     #[error("it overlaps another part of the archive")]
     Overlap,
-    /// The contents exceed 64 MiB plus 100 times the size of the archive. The error names the largest entry.
+    /// The contents exceed 64 MiB plus 100 times the size of the archive. The error names the
+    /// largest entry.
     #[error("it expands too much and may be a ZIP bomb")]
     Expansion,
     /// The entry has a password, or is neither stored nor deflated.
@@ -126,7 +128,8 @@ pub enum ExtractError {
     Busy(PathBuf),
     /// The tree does not fit on the disk.
     #[error(
-        "not enough disk space: {needed} bytes needed, {available} available; the largest entry is {:?}",
+        "not enough disk space: {needed} bytes needed, {available} available; the largest entry is \
+         {:?}",
         String::from_utf8_lossy(largest)
     )]
     NoSpace {

@@ -1,4 +1,5 @@
-//! Restores a tree from an archive. The caller's task reads and verifies the contents, and a blocking task writes them.
+//! Restores a tree from an archive. The caller's task reads and verifies the contents, and a
+//! blocking task writes them.
 
 use std::ffi::OsStr;
 use std::io::{self, Write};
@@ -20,23 +21,25 @@ use super::{Directory, DirectoryError, EntryKind, ExtractError, Source, Totals, 
 /// Pieces that wait for the disk, at most 16 MiB in all. Reading pauses while the queue is full.
 const QUEUED_PIECES: usize = 64;
 
-/// The largest block size in bytes that the estimate of disk usage assumes. Network file systems and ZFS report blocks
-/// that are far larger than the space that a small file takes.
+/// The largest block size in bytes that the estimate of disk usage assumes. Network file systems
+/// and ZFS report blocks that are far larger than the space that a small file takes.
 const MAX_BLOCK: u64 = 4096;
 
 impl Directory {
     /// Restores the directory at `path` as `target`, with one sequential read of the source.
     ///
-    /// The target must be absent or an empty directory, and not a link. Missing parents are created. Modes and times are
-    /// restored, except for set-id bits. The entries appear in the target only when all are complete, and they are on
-    /// disk when the call succeeds. `progress` receives the bytes of regular files read so far, and their total.
+    /// The target must be absent or an empty directory, and not a link. Missing parents are
+    /// created. Modes and times are restored, except for set-id bits. The entries appear in the
+    /// target only when all are complete, and they are on disk when the call succeeds. `progress`
+    /// receives the bytes of regular files read so far, and their total.
     ///
     /// # Errors
     /// See [`ExtractError`]. The call can be repeated after an error.
     ///
     /// # Cancel safety
-    /// If the future is dropped, a background task removes the partial tree, or completes it if all contents have been
-    /// read. A killed process leaves `kad-incomplete-*` in the target; the next extraction of the same tree removes it.
+    /// If the future is dropped, a background task removes the partial tree, or completes it if all
+    /// contents have been read. A killed process leaves `kad-incomplete-*` in the target; the next
+    /// extraction of the same tree removes it.
     pub async fn extract(
         &self,
         source: &impl Source,
@@ -108,7 +111,8 @@ impl<'a> Subtree<'a> {
         rows
     }
 
-    /// Sends the pieces of all contents, with an empty piece after each entry. Stops if the writer has failed.
+    /// Sends the pieces of all contents, with an empty piece after each entry. Stops if the writer
+    /// has failed.
     async fn read(
         &self,
         source: &impl Source,

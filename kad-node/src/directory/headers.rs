@@ -6,8 +6,9 @@
 //!   once:            [ZIP64 end record and locator]  end record
 //! ```
 //!
-//! These bytes determine the key of a tree, so they must not change with the version of a library. The writer of rawzip
-//! also cannot leave gaps between entries, or mark a name with a backslash as UTF-8.
+//! These bytes determine the key of a tree, so they must not change with the version of a library.
+//! The writer of rawzip also cannot leave gaps between entries, or mark a name with a backslash as
+//! UTF-8.
 
 use bytes::BufMut;
 use rawzip::time::{DosDateTime, UtcDateTime};
@@ -48,7 +49,8 @@ pub(super) fn local(path: &[u8], row: &Row) -> Vec<u8> {
     [LOCAL_SIGNATURE, &fields, &name, &extra].concat()
 }
 
-/// The data descriptor (4.3.9). It puts the checksum after the content, so that a file is read only once.
+/// The data descriptor (4.3.9). It puts the checksum after the content, so that a file is read only
+/// once.
 pub(super) fn descriptor(row: &Row) -> Vec<u8> {
     let mut record = Vec::new();
     if row.size > 0 {
@@ -85,7 +87,8 @@ pub(super) fn central(path: &[u8], row: &Row) -> Vec<u8> {
     [record, name, extra].concat()
 }
 
-/// The records (4.3.14 to 4.3.16) that follow a central directory of `size` bytes at the offset `start`.
+/// The records (4.3.14 to 4.3.16) that follow a central directory of `size` bytes at the offset
+/// `start`.
 pub(super) fn end(entries: usize, start: u64, size: u64) -> Vec<u8> {
     let narrow_entries = u16::try_from(entries).unwrap_or(u16::MAX);
     let mut record = Vec::new();
@@ -153,7 +156,8 @@ fn shared_fields(row: &Row, name: &[u8], extra: &[u8]) -> Vec<u8> {
     fields
 }
 
-/// A ZIP64 field (4.5.3) with the `values` that need it, and the time in the field that `unzip` reads.
+/// A ZIP64 field (4.5.3) with the `values` that need it, and the time in the field that `unzip`
+/// reads.
 fn extra_fields(row: &Row, values: &[u64]) -> Vec<u8> {
     const HAS_MODIFICATION_TIME: u8 = 1;
     let mut extra = Vec::new();

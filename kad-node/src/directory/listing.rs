@@ -1,7 +1,8 @@
-//! The entries of a tree as a compact table. Packing and reading both build it, so they accept the same trees.
+//! The entries of a tree as a compact table. Packing and reading both build it, so they accept the
+//! same trees.
 //!
-//! A finished table is in depth-first order, with siblings sorted by name. A subtree is therefore a contiguous slice that
-//! begins with its root.
+//! A finished table is in depth-first order, with siblings sorted by name. A subtree is therefore a
+//! contiguous slice that begins with its root.
 
 use std::cmp::Ordering;
 

@@ -1,4 +1,5 @@
-//! Packs a tree of the file system into an archive: a scan fixes the layout, then one pass reads the contents.
+//! Packs a tree of the file system into an archive: a scan fixes the layout, then one pass reads
+//! the contents.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
@@ -21,14 +22,15 @@ use super::listing::{Listing, Row};
 use super::source::MAX_PIECE;
 use super::{EntryKind, PackError, Totals, headers, spawn_blocking};
 
-/// Pieces that wait for the reader of an archive, 1 MiB in all. Packing pauses while the queue is full.
+/// Pieces that wait for the reader of an archive, 1 MiB in all. Packing pauses while the queue is
+/// full.
 const QUEUED_PIECES: usize = 4;
 
 /// How a tree is packed.
 #[derive(Debug, Clone, Copy)]
 pub struct PackOptions {
-    /// Whether to add up to 10 % of padding, so that versions of the tree share chunks. Default: `true`. Encrypted files
-    /// share no chunks, and gain nothing from padding.
+    /// Whether to add up to 10 % of padding, so that versions of the tree share chunks. Default:
+    /// `true`. Encrypted files share no chunks, and gain nothing from padding.
     pub align: bool,
     /// Selects subdirectories to omit. Default: none.
     pub skip: fn(&Path) -> bool,
@@ -57,7 +59,8 @@ impl PackOptions {
     }
 }
 
-/// A scanned tree that can be written as a ZIP file. The same tree and options always give the same bytes.
+/// A scanned tree that can be written as a ZIP file. The same tree and options always give the same
+/// bytes.
 #[derive(Debug)]
 pub struct Archive {
     root: PathBuf,
@@ -67,10 +70,12 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Lists the tree at `path`, without reading its files. Only `path` itself is followed if it is a link. Blocks.
+    /// Lists the tree at `path`, without reading its files. Only `path` itself is followed if it is
+    /// a link. Blocks.
     ///
     /// # Errors
-    /// If `path` is not a directory, a directory is unreadable, or the tree exceeds [`MAX_LISTING`](super::MAX_LISTING).
+    /// If `path` is not a directory, a directory is unreadable, or the tree exceeds
+    /// [`MAX_LISTING`](super::MAX_LISTING).
     pub fn scan(path: &Path, options: PackOptions) -> Result<Self, PackError> {
         let mut archive = Self {
             root: path.to_owned(),
@@ -124,7 +129,8 @@ impl Archive {
         Totals::of(&self.listing.rows)
     }
 
-    /// The sockets, named pipes, devices and subdirectories that the archive omits. Their paths begin with the scanned path.
+    /// The sockets, named pipes, devices and subdirectories that the archive omits. Their paths
+    /// begin with the scanned path.
     pub fn skipped(&self) -> &[PathBuf] {
         &self.skipped
     }
@@ -165,7 +171,8 @@ impl Archive {
         output.writer.flush().map_err(PackError::Write)
     }
 
-    /// The ZIP file as a reader. The first read starts a blocking task of Tokio, which ends when the reader is dropped.
+    /// The ZIP file as a reader. The first read starts a blocking task of Tokio, which ends when
+    /// the reader is dropped.
     ///
     /// # Errors
     /// If packing fails, a read returns an [`io::Error`] that wraps the [`PackError`].

@@ -6,12 +6,14 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 
-/// An immutable file that can be read in ranges. A read may take a round trip, so callers make few, long reads.
+/// An immutable file that can be read in ranges. A read may take a round trip, so callers make few,
+/// long reads.
 pub trait Source: Clone + Send + Sync + 'static {
     /// The size in bytes.
     fn size(&self) -> u64;
 
-    /// The bytes of a range within the file, in pieces of any size. The caller may drop the stream early.
+    /// The bytes of a range within the file, in pieces of any size. The caller may drop the stream
+    /// early.
     fn read(&self, range: Range<u64>) -> BoxStream<'static, io::Result<Bytes>>;
 }
 
@@ -30,7 +32,8 @@ impl Source for Bytes {
     }
 }
 
-/// The most bytes that are processed in one step, 256 KiB. This bounds buffers and the time between yields.
+/// The most bytes that are processed in one step, 256 KiB. This bounds buffers and the time between
+/// yields.
 pub(super) const MAX_PIECE: u64 = 256 << 10;
 
 /// A position in one read of a source. It only moves forward, and fails if the read ends early.

@@ -1,10 +1,12 @@
-//! Builds an extracted tree in a private staging directory, and moves it into the target when it is complete.
+//! Builds an extracted tree in a private staging directory, and moves it into the target when it is
+//! complete.
 //!
-//! The staging directory is inside the target, because the target may be a mount point or have a read-only parent.
+//! The staging directory is inside the target, because the target may be a mount point or have a
+//! read-only parent.
 //!
-//! Every name is created exclusively, and before the first link exists. A link therefore cannot replace a parent of
-//! another entry, even on a file system that ignores case. A link begins as a regular file that contains its target, which
-//! also keeps the targets out of memory.
+//! Every name is created exclusively, and before the first link exists. A link therefore cannot
+//! replace a parent of another entry, even on a file system that ignores case. A link begins as a
+//! regular file that contains its target, which also keeps the targets out of memory.
 
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, Read};
@@ -24,7 +26,8 @@ const RESTORED_MODE: u16 = 0o1777;
 /// All permissions of the owner.
 const OWNER_MODE: u16 = 0o700;
 
-/// A tree under construction. It is removed when dropped, unless it was committed. All methods block.
+/// A tree under construction. It is removed when dropped, unless it was committed. All methods
+/// block.
 pub(super) struct Staging {
     directory: File,
     name: PathBuf,
@@ -204,7 +207,8 @@ pub(super) fn unwritable<E: Into<io::Error>>(path: &Path) -> impl FnOnce(E) -> E
     }
 }
 
-/// A name that is the same in every attempt. No child has this name, because it would have to contain its own hash.
+/// A name that is the same in every attempt. No child has this name, because it would have to
+/// contain its own hash.
 fn staging_name<'a>(children: impl Iterator<Item = &'a Path>) -> PathBuf {
     let mut hasher = blake3::Hasher::new();
     for name in children {

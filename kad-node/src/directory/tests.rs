@@ -18,7 +18,8 @@ use super::*;
 const FILE: u32 = 0o100_644;
 const LINK: u32 = 0o120_777;
 
-/// An archive of another writer, from names, modes and contents. Names that end in `.z` are deflated.
+/// An archive of another writer, from names, modes and contents. Names that end in `.z` are
+/// deflated.
 fn foreign(entries: &[(&str, u32, &[u8])]) -> Bytes {
     let mut archive = ZipArchiveWriter::new(Vec::new());
     for &(name, mode, content) in entries {

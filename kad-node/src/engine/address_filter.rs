@@ -1,8 +1,9 @@
 //! Which addresses from peers this node uses.
 //!
-//! A peer at a private address may return any address. A peer at a public address may return only public ones, so that
-//! it cannot direct this node at hosts of its local network. The rule needs no knowledge of the network as a whole:
-//! a contact has a private address only if it was given by the user, seen in a handshake, or returned by a private peer.
+//! A peer at a private address may return any address. A peer at a public address may return only
+//! public ones, so that it cannot direct this node at hosts of its local network. The rule needs no
+//! knowledge of the network as a whole: a contact has a private address only if it was given by the
+//! user, seen in a handshake, or returned by a private peer.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -18,11 +19,12 @@ use tokio::time::Instant;
 /// Ignored addresses that are reported. Full: the oldest is dropped.
 const MAX_IGNORED: usize = 8;
 
-/// How long an ignored address is reported: two bucket refreshes, each of which would return it again.
+/// How long an ignored address is reported: two bucket refreshes, each of which would return it
+/// again.
 const REPORT_LIFETIME: Duration = Duration::from_secs(2 * 3600);
 
-/// The address of a contact that a peer has returned and that this node does not use, because the peer has a public
-/// address, and the contact has a private address or a port below 1024.
+/// The address of a contact that a peer has returned and that this node does not use, because the
+/// peer has a public address, and the contact has a private address or a port below 1024.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IgnoredAddress {
@@ -50,7 +52,8 @@ impl AddressFilter {
         }
     }
 
-    /// Records a message from a peer at this address, and returns the scope of the addresses in the message.
+    /// Records a message from a peer at this address, and returns the scope of the addresses in the
+    /// message.
     pub(crate) fn on_message(&self, peer: &impl WireAddress) -> Scope {
         let mut sockets = peer.sockets().iter();
         if !sockets.any(|socket| Scope::Global.admits_host(socket.ip())) {
@@ -60,8 +63,8 @@ impl AddressFilter {
         self.fixed.unwrap_or(Scope::Global)
     }
 
-    /// The scope of the addresses in records. The author of a record may be any member, so one public peer makes the
-    /// scope global.
+    /// The scope of the addresses in records. The author of a record may be any member, so one
+    /// public peer makes the scope global.
     pub(crate) fn record_scope(&self) -> Scope {
         self.fixed.unwrap_or_else(|| {
             if self.has_public_peer.load(Ordering::Relaxed) {
@@ -72,7 +75,8 @@ impl AddressFilter {
         })
     }
 
-    /// Removes the addresses that `peer` must not return, and the contacts that have no other address.
+    /// Removes the addresses that `peer` must not return, and the contacts that have no other
+    /// address.
     pub(crate) fn filter<A: WireAddress>(&self, peer: &A, contacts: Option<&mut Vec<Contact<A>>>) {
         let (Scope::Global, Some(contacts)) = (self.on_message(peer), contacts) else {
             return;

@@ -1,7 +1,8 @@
 //! The external addresses that peers claim, as with a published port of a container.
 //!
-//! A peer may claim another port of the host from which its connection comes. An address on another host counts only
-//! after a handshake has found the peer there, so that a peer cannot enter routing tables under a victim's address.
+//! A peer may claim another port of the host from which its connection comes. An address on another
+//! host counts only after a handshake has found the peer there, so that a peer cannot enter routing
+//! tables under a victim's address.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -16,7 +17,8 @@ use tokio::time::{Instant, timeout};
 /// Remembered claims. Full: further peers are listed under their source addresses.
 const MAX_CLAIMS: usize = 1024;
 
-/// Remembered claims that are not confirmed, and so the handshakes per minute that peers can direct at third parties.
+/// Remembered claims that are not confirmed, and so the handshakes per minute that peers can direct
+/// at third parties.
 const MAX_UNCONFIRMED: usize = 32;
 
 /// How long the result of a handshake counts, if it has found the peer.
@@ -25,7 +27,8 @@ const CONFIRMED_LIFETIME: Duration = Duration::from_secs(3600);
 /// How long the result of any other handshake counts.
 const UNCONFIRMED_LIFETIME: Duration = Duration::from_secs(60);
 
-/// Timeout of the handshake, for which the requests of the peer wait: half the timeout of a first request.
+/// Timeout of the handshake, for which the requests of the peer wait: half the timeout of a first
+/// request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Claim {

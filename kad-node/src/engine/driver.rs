@@ -1,4 +1,5 @@
-//! The driver: the task that owns the state machine and connects it to clocks, sockets and the store.
+//! The driver: the task that owns the state machine and connects it to clocks, sockets and the
+//! store.
 //!
 //! ```text
 //!   Node ──commands──►┌────────┐──Output::Request──► a task: encode, send, receive, decode, verify ──┐
@@ -7,8 +8,9 @@
 //!   timer ───────────►└────────┘◄──────────────────────────── completions ─────────────────────────┘
 //! ```
 //!
-//! Each turn handles a bounded batch of inputs, by priority: completions, the timer, commands, new requests of peers.
-//! So a request whose response has already arrived never times out. The driver awaits only its channels.
+//! Each turn handles a bounded batch of inputs, by priority: completions, the timer, commands, new
+//! requests of peers. So a request whose response has already arrived never times out. The driver
+//! awaits only its channels.
 
 mod effects;
 mod reads;
@@ -36,14 +38,16 @@ use crate::storage::Storage;
 
 /// Completions that wait for the driver. Further tasks wait until there is space.
 const MAX_COMPLETIONS: usize = 1024;
-/// Requests of peers that wait for the driver. The transport holds back further ones, up to its own limit.
+/// Requests of peers that wait for the driver. The transport holds back further ones, up to its own
+/// limit.
 const MAX_INBOUND: usize = 256;
 /// Inputs of one kind that are handled in one turn, so that no kind starves the others.
 const BATCH_SIZE: usize = 64;
 
 /// If the timer fires this much too late, the process was suspended or waited for a processor.
 const STALL_THRESHOLD: Duration = Duration::from_millis(50);
-/// After such a delay, timeouts are postponed by this, as answers may have arrived that are still being decoded.
+/// After such a delay, timeouts are postponed by this, as answers may have arrived that are still
+/// being decoded.
 const CATCH_UP_DELAY: Duration = Duration::from_millis(50);
 
 /// A closure that reads the state machine in the driver's task.
@@ -96,7 +100,8 @@ pub(crate) struct DriverParts<T: Transport> {
     pub(crate) keypair: Keypair,
 }
 
-/// The driver. [`Driver::run`] ends on [`DriverCommand::Shutdown`], or when the last [`Node`](crate::Node) is dropped.
+/// The driver. [`Driver::run`] ends on [`DriverCommand::Shutdown`], or when the last
+/// [`Node`](crate::Node) is dropped.
 pub(crate) struct Driver<T: Transport> {
     parts: DriverParts<T>,
     outbox: Outbox<T::Address>,
@@ -109,8 +114,8 @@ pub(crate) struct Driver<T: Transport> {
     /// Requests that wait for their response; the transport limits those of peers.
     replies: HashMap<ReplyId, T::Reply>,
     next_reply: u64,
-    /// Limits the reads of provider pages, each of which verifies up to 64 signatures. Without it, one host that asks
-    /// for pages delays other requests by up to 360 ms.
+    /// Limits the reads of provider pages, each of which verifies up to 64 signatures. Without it,
+    /// one host that asks for pages delays other requests by up to 360 ms.
     page_reads: Arc<Semaphore>,
     /// Limits all other reads.
     reads: Arc<Semaphore>,

@@ -13,8 +13,8 @@ use crate::engine::driver::DriverCommand;
 use crate::engine::membership::{JoinState, TableState};
 use crate::error::NodeError;
 
-/// How long a query waits for the first contact after the node has started: longer than the timeout of a bootstrap
-/// node.
+/// How long a query waits for the first contact after the node has started: longer than the timeout
+/// of a bootstrap node.
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The first and the longest pause of a query that waits because the node runs too many.
@@ -87,8 +87,8 @@ impl<A: Clone> DriverHandle<A> {
         Ok((outcome, stats))
     }
 
-    /// Runs a command, and returns its outcome and its id in events. While the node starts, a command that fails for
-    /// lack of contacts is repeated once there is one.
+    /// Runs a command, and returns its outcome and its id in events. While the node starts, a
+    /// command that fails for lack of contacts is repeated once there is one.
     pub(crate) async fn query<T: Outcome<A>>(
         &self,
         command: Command<A>,
@@ -239,8 +239,8 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
             .is_none_or(|sender| sender.is_closed())
     }
 
-    /// Runs a command, and returns its outcome. Dropping the future does not cancel the query at once: callers stop
-    /// with the node.
+    /// Runs a command, and returns its outcome. Dropping the future does not cancel the query at
+    /// once: callers stop with the node.
     pub(crate) async fn ask<T: Outcome<A>>(&self, command: Command<A>) -> Result<T, NodeError> {
         let (answer, outcome) = oneshot::channel();
         self.send(DriverCommand::Query { command, answer }).await?;

@@ -16,7 +16,8 @@ pub enum JoinState {
     Joining,
     /// The nodes closest to this one know it.
     Joined,
-    /// The node is the first of its network or has no bootstrap nodes, and waits for others to contact it.
+    /// The node is the first of its network or has no bootstrap nodes, and waits for others to
+    /// contact it.
     Alone,
     /// The last attempt failed; the node will try again.
     Failed(JoinError),

@@ -1,4 +1,5 @@
-//! Requests and responses on their way between the driver and the transport: encoding, decoding and verification.
+//! Requests and responses on their way between the driver and the transport: encoding, decoding and
+//! verification.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -110,7 +111,8 @@ impl<T: Transport> Rpc<T> {
         })
     }
 
-    /// A revocation takes effect before it is stored, as a member whose store fails still provides its services.
+    /// A revocation takes effect before it is stored, as a member whose store fails still provides
+    /// its services.
     fn apply_revocations<'a>(&self, records: impl Iterator<Item = &'a Record>) {
         if let Some(membership) = &self.membership {
             for revocation in records.filter_map(revocation_of) {
@@ -119,9 +121,9 @@ impl<T: Transport> Rpc<T> {
         }
     }
 
-    /// Decodes requests from the transport, and passes them to the driver. A STORE is decoded in a task of its own, as
-    /// hashes and signatures take long to verify: 4 ms for 64 signed records. At most half of the processor cores do
-    /// so, so that a flood of them delays no other request.
+    /// Decodes requests from the transport, and passes them to the driver. A STORE is decoded in a
+    /// task of its own, as hashes and signatures take long to verify: 4 ms for 64 signed records.
+    /// At most half of the processor cores do so, so that a flood of them delays no other request.
     pub(super) async fn accept(self: Arc<Self>, driver: mpsc::Sender<Incoming<T>>) {
         let verifications = half_of_the_cores();
         while let Some(inbound) = self.transport.accept().await {
@@ -168,16 +170,17 @@ impl<T: Transport> Rpc<T> {
                 tracing::debug!(peer = %from.id, %error, "a request could not be decoded");
                 let rejection: Response<T::Address> = Response::Rejected(error.rejection());
                 if let Ok(frame) = self.codec.encode_response(UnixTime::system(), &rejection) {
-                    // A peer that does not read the rejection must not delay others. The transport limits the number of
-                    // these tasks.
+                    // A peer that does not read the rejection must not delay others. The transport
+                    // limits the number of these tasks.
                     tokio::spawn(reply.send(frame));
                 }
             }
         }
     }
 
-    /// Passes a request to the driver, as one from the external address of its sender if that address is credible. If
-    /// the driver has stopped, the reply is dropped, which notifies the peer.
+    /// Passes a request to the driver, as one from the external address of its sender if that
+    /// address is credible. If the driver has stopped, the reply is dropped, which notifies the
+    /// peer.
     async fn deliver(
         self: &Arc<Self>,
         mut incoming: Incoming<T>,
@@ -199,7 +202,8 @@ impl<T: Transport> Rpc<T> {
             Some(claimed) => {
                 let rpc = self.clone();
                 let driver = driver.clone();
-                // The handshake must not delay other peers. The transport limits the number of these tasks.
+                // The handshake must not delay other peers. The transport limits the number of
+                // these tasks.
                 tokio::spawn(async move {
                     if rpc
                         .claims

@@ -28,7 +28,8 @@ const MAX_READS: usize = 4;
 /// An answer takes no further record once it has this many bytes.
 const ANSWER_BYTES: usize = 64 * 1024;
 
-/// The pause of a waiting request after changes that it does not watch, so that not every flush wakes every request.
+/// The pause of a waiting request after changes that it does not watch, so that not every flush
+/// wakes every request.
 const SCAN_PAUSE: Duration = Duration::from_millis(20);
 
 /// The shortest interval between two warnings about refused watchers.
@@ -50,7 +51,8 @@ impl ChangeFeed {
         }
     }
 
-    /// Waits at most [`MAX_WAIT`] for records that match. `None` if the cursor is invalid, or the store fails.
+    /// Waits at most [`MAX_WAIT`] for records that match. `None` if the cursor is invalid, or the
+    /// store fails.
     pub(crate) async fn wait(
         &self,
         Watch {
@@ -114,7 +116,8 @@ impl ChangeFeed {
         read.await.ok()
     }
 
-    /// Whether the store would take a new signed record. Otherwise a watcher would wait here in vain.
+    /// Whether the store would take a new signed record. Otherwise a watcher would wait here in
+    /// vain.
     pub(crate) fn is_writable(&self) -> bool {
         self.storage.error().is_none()
             && !self.storage.may_be_taken_over()
@@ -140,7 +143,8 @@ impl<A: WireAddress> Watchers<A> {
         sender
     }
 
-    /// A peer has one waiting request, and an address group has its share of all. A dropped reply answers *busy*.
+    /// A peer has one waiting request, and an address group has its share of all. A dropped reply
+    /// answers *busy*.
     async fn run(self: Arc<Self>, mut requests: mpsc::Receiver<Inbound<A, impl Reply>>) {
         let mut tasks = JoinSet::new();
         let mut waiting = HashMap::<NodeId, (Source, AbortHandle)>::new();
@@ -161,7 +165,9 @@ impl<A: WireAddress> Watchers<A> {
             if !is_within_share(waiting.values().map(|(source, _)| *source), source, limit) {
                 if next_warning <= Instant::now() {
                     next_warning = Instant::now() + WARNING_INTERVAL;
-                    tracing::warn!(address = %from.address, waiting = waiting.len(), limit, "too many peers, or too many of one subnet, watch records at this node; further peers use other holders");
+                    tracing::warn!(address = %from.address, waiting = waiting.len(), limit,
+                        "too many peers, or too many of one subnet, watch records at this node; \
+                         further peers use other holders");
                 }
                 continue;
             }

@@ -46,7 +46,8 @@ pub(super) trait ChunkStore: Sync {
     /// Finds a value, as [`Node::get`] does, but asks one node at a time.
     fn get(&self, key: Key) -> impl Future<Output = Result<Option<Value>, NodeError>> + Send;
 
-    /// Whether a value has fewer than `min_replicas` of k replicas, scaled to its class, and fewer than the network could hold.
+    /// Whether a value has fewer than `min_replicas` of k replicas, scaled to its class, and fewer
+    /// than the network could hold.
     fn is_under_replicated(
         &self,
         content: Content,
@@ -57,8 +58,8 @@ pub(super) trait ChunkStore: Sync {
     /// Whether this node has pinned the value with this key.
     fn is_pinned(&self, key: Key) -> impl Future<Output = bool> + Send;
 
-    /// Pins a value whose replicas expire at `expires`, until then and at least for `ttl`. The node republishes it
-    /// after half of `ttl` or of the time until `expires`, whichever is shorter.
+    /// Pins a value whose replicas expire at `expires`, until then and at least for `ttl`. The node
+    /// republishes it after half of `ttl` or of the time until `expires`, whichever is shorter.
     fn pin(
         &self,
         content: Content,
@@ -192,8 +193,8 @@ pub(super) async fn put_with_retries<C: ChunkStore>(
     .await
 }
 
-/// [`ChunkStore::get`] with up to [`CHUNK_ATTEMPTS`] attempts, if the error is transient. If `must_exist`, as for a
-/// value that a tree names, `None` is retried too.
+/// [`ChunkStore::get`] with up to [`CHUNK_ATTEMPTS`] attempts, if the error is transient. If
+/// `must_exist`, as for a value that a tree names, `None` is retried too.
 pub(super) async fn get_with_retries(
     chunks: &impl ChunkStore,
     key: Key,

@@ -1,8 +1,8 @@
 //! Erasure coding: Reed-Solomon parity over the chunks of a stripe.
 //!
-//! A stripe has up to [`ErasureCode::data`] data chunks and [`ErasureCode::parity`] parity chunks. Any
-//! [`ErasureCode::data`] of them restore the others. `docs/protocol.md` defines the code with a formula, and a test
-//! here compares the library with it.
+//! A stripe has up to [`ErasureCode::data`] data chunks and [`ErasureCode::parity`] parity chunks.
+//! Any [`ErasureCode::data`] of them restore the others. `docs/protocol.md` defines the code with a
+//! formula, and a test here compares the library with it.
 //!
 //! The library allocates tables of 8 MiB on first use and never frees them.
 //!
@@ -17,7 +17,8 @@ use reed_solomon_simd::rate::{
     HighRateDecoder, HighRateEncoder, RateDecoder as _, RateEncoder as _,
 };
 
-/// The most data chunks of a stripe. A stripe with missing chunks is held in memory, 64 MiB for 256 chunks.
+/// The most data chunks of a stripe. A stripe with missing chunks is held in memory, 64 MiB for 256
+/// chunks.
 pub const MAX_DATA: u8 = 128;
 
 /// The most parity chunks of a stripe, for the same reasons as [`MAX_DATA`].
@@ -40,8 +41,8 @@ pub struct ErasureCode {
     parity: u8,
 }
 
-/// The default erasure code. With 5 copies of each chunk, a large file takes 6.3 times its size across the network
-/// instead of 20 times, and is lost less often (`kad-sim run files`).
+/// The default erasure code. With 5 copies of each chunk, a large file takes 6.3 times its size
+/// across the network instead of 20 times, and is lost less often (`kad-sim run files`).
 pub const DEFAULT_CODE: ErasureCode = match ErasureCode::new(20, 5) {
     Ok(code) => code,
     Err(_) => panic!("the default code is within the limits"),
@@ -49,7 +50,8 @@ pub const DEFAULT_CODE: ErasureCode = match ErasureCode::new(20, 5) {
 
 /// The parity of files: an erasure code, or `none`. The default is [`DEFAULT_CODE`].
 ///
-/// Without parity, a chunk is lost with its last copy. Parity adds nothing while each storing node holds every chunk.
+/// Without parity, a chunk is lost with its last copy. Parity adds nothing while each storing node
+/// holds every chunk.
 ///
 /// ```
 /// use kad_node::files::{ErasureCode, Parity};
@@ -158,8 +160,8 @@ impl ErasureCode {
         self.parity
     }
 
-    /// The code for a file of this many chunks, from 1. A file that fits into one stripe gets no more parity chunks than
-    /// data chunks.
+    /// The code for a file of this many chunks, from 1. A file that fits into one stripe gets no
+    /// more parity chunks than data chunks.
     pub(super) fn for_file(self, chunks: u64) -> Self {
         let chunks = u8::try_from(chunks)
             .ok()
@@ -168,8 +170,8 @@ impl ErasureCode {
         Self { parity, ..self }
     }
 
-    /// The parity chunks to configure, at least 2. A single parity chunk would be the sum of the data chunks, so in a
-    /// stripe of one chunk it would equal that chunk and share its key.
+    /// The parity chunks to configure, at least 2. A single parity chunk would be the sum of the
+    /// data chunks, so in a stripe of one chunk it would equal that chunk and share its key.
     fn recovery_shards(self) -> usize {
         usize::from(self.parity).max(2)
     }
@@ -189,12 +191,14 @@ impl ErasureCode {
             Ok::<_, reed_solomon_simd::Error>(parity.map(Bytes::copy_from_slice).collect())
         };
         encode().expect(
-            "all shards have the same even length, and an ErasureCode is within the limits of the library",
+            "all shards have the same even length, and an ErasureCode is within the limits of the \
+             library",
         )
     }
 
-    /// Restores the missing data chunks of a stripe. Returns each with its position, padded with zeros to `length`, the
-    /// length of the parity chunks. `None` if there are fewer chunks than data chunks in the stripe.
+    /// Restores the missing data chunks of a stripe. Returns each with its position, padded with
+    /// zeros to `length`, the length of the parity chunks. `None` if there are fewer chunks than
+    /// data chunks in the stripe.
     pub(super) fn restore(
         self,
         data: &[Option<Bytes>],
@@ -220,7 +224,8 @@ impl ErasureCode {
     }
 }
 
-/// The length of parity chunks, given that of the longest data chunk. The code works on pairs of bytes.
+/// The length of parity chunks, given that of the longest data chunk. The code works on pairs of
+/// bytes.
 pub(super) const fn shard_length(longest: usize) -> usize {
     longest.next_multiple_of(2)
 }
@@ -258,8 +263,8 @@ mod tests {
 
     use super::*;
 
-    /// A simple implementation of GF(2^16): polynomials over GF(2) modulo x^16 + x^5 + x^3 + x^2 + 1, and the numbers
-    /// that represent them.
+    /// A simple implementation of GF(2^16): polynomials over GF(2) modulo x^16 + x^5 + x^3 + x^2 +
+    /// 1, and the numbers that represent them.
     struct Field {
         /// The element that a number represents.
         element: Vec<u16>,
@@ -314,7 +319,8 @@ mod tests {
             result
         }
 
-        /// The factor of data chunk `data` in parity chunk `parity` of `count`, by the formula in `docs/protocol.md`.
+        /// The factor of data chunk `data` in parity chunk `parity` of `count`, by the formula in
+        /// `docs/protocol.md`.
         fn coefficient(&self, data: u16, parity: u16, count: u16) -> u16 {
             let m = count.max(2).next_power_of_two();
             let at = |number: u16| self.element[usize::from(number)];

@@ -1,4 +1,5 @@
-//! Fetches the stripes of a file in order, several at a time. Getting, repairing and pinning a file all use it.
+//! Fetches the stripes of a file in order, several at a time. Getting, repairing and pinning a file
+//! all use it.
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture, ready};
@@ -59,8 +60,8 @@ impl Root {
     }
 }
 
-/// Reads ahead of its caller. At most [`Plan::parallel`] chunks are held or in flight, rounded up to whole stripes at
-/// both ends.
+/// Reads ahead of its caller. At most [`Plan::parallel`] chunks are held or in flight, rounded up
+/// to whole stripes at both ends.
 pub(super) struct Download<'a, C> {
     fetcher: &'a Fetcher<'a, C>,
     reader: Option<TreeReader>,

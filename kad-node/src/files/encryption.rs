@@ -1,17 +1,19 @@
 //! Encryption of chunks: without the secret of a file, its chunks can be neither read nor forged.
 //!
-//! The content is padded with one byte 0x80 and zeros until its last chunk has a multiple of 32 KiB, so holders do
-//! not learn the exact length. Each chunk is encrypted for its position with the STREAM construction (Hoang,
-//! Reyhanitabar, Rogaway and Vizár, "Online Authenticated-Encryption and its Nonce-Reuse Misuse-Resistance", 2015):
+//! The content is padded with one byte 0x80 and zeros until its last chunk has a multiple of
+//! 32 KiB, so holders do not learn the exact length. Each chunk is encrypted for its position with
+//! the STREAM construction (Hoang, Reyhanitabar, Rogaway and Vizár, "Online
+//! Authenticated-Encryption and its Nonce-Reuse Misuse-Resistance", 2015):
 //!
 //! ```text
 //!   nonce = "nautilus file 1" ‖ chunk number, 8 bytes, big-endian ‖ 1 for the last chunk, else 0
 //!   chunk = XChaCha20-Poly1305(key of the file, nonce, no associated data, content) ‖ tag, 16 bytes
 //! ```
 //!
-//! So decryption detects chunks that are reordered, removed from the end or appended: they have another nonce. Each
-//! file has a random salt, and its key is derived from the secret and the salt. So no pair of key and nonce occurs twice,
-//! however many files have one secret. Callers cannot choose the salt.
+//! So decryption detects chunks that are reordered, removed from the end or appended: they have
+//! another nonce. Each file has a random salt, and its key is derived from the secret and the salt.
+//! So no pair of key and nonce occurs twice, however many files have one secret. Callers cannot
+//! choose the salt.
 
 use std::fmt;
 use std::io;
@@ -45,16 +47,17 @@ const COMMITMENT_CONTEXT: &str = "nautilus-kad 2026-11 file seal commitment";
 /// The first byte of the padding after the content.
 const PADDING_MARKER: u8 = 0x80;
 
-/// Encrypts and decrypts any number of files. The network never sees it. Its text has 64 hexadecimal digits.
+/// Encrypts and decrypts any number of files. The network never sees it. Its text has 64
+/// hexadecimal digits.
 ///
 /// It is erased from memory when it is dropped, and `Debug` does not print it;
 /// [`reveal`](Self::reveal) does.
 #[derive(Clone)]
 pub struct Secret(Zeroizing<[u8; SECRET_BYTES]>);
 
-/// The salt of a file and a hash of its secret and salt, stored in its index nodes. It reveals whether a secret belongs to
-/// the file, but not whether two files have the same secret.
-/// It also makes the secret unique, which authentication tags do not guarantee.
+/// The salt of a file and a hash of its secret and salt, stored in its index nodes. It reveals
+/// whether a secret belongs to the file, but not whether two files have the same secret. It also
+/// makes the secret unique, which authentication tags do not guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Commitment(pub(super) [u8; COMMITMENT_BYTES]);
 
@@ -148,8 +151,8 @@ impl Cipher {
         Self(XChaCha20Poly1305::new(&(*key).into()))
     }
 
-    /// Encrypts the content of a chunk in place. The last chunk is padded to `padded` bytes with its tag, which must leave
-    /// space for the end mark.
+    /// Encrypts the content of a chunk in place. The last chunk is padded to `padded` bytes with
+    /// its tag, which must leave space for the end mark.
     pub(super) fn encrypt(&self, chunk: u64, last: bool, padded: usize, content: &mut BytesMut) {
         if last {
             content.extend([PADDING_MARKER]);

@@ -9,8 +9,9 @@ use super::ErasureCode;
 use super::tree::IndexError;
 use crate::NodeError;
 
-/// Why a file was not stored. Chunks that were stored expire soon; see [`Files::put`](super::Files::put).
-/// Storing the same file again starts from the beginning and gives the same key, unless it is encrypted.
+/// Why a file was not stored. Chunks that were stored expire soon; see
+/// [`Files::put`](super::Files::put). Storing the same file again starts from the beginning and
+/// gives the same key, unless it is encrypted.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PutFileError {
@@ -51,8 +52,8 @@ pub enum PutFileError {
         /// Error of the last attempt.
         source: NodeError,
     },
-    /// The network has too little space for a file of the [expected size](super::PutFileOptions::size). Nothing new
-    /// was stored.
+    /// The network has too little space for a file of the
+    /// [expected size](super::PutFileOptions::size). Nothing new was stored.
     #[error(
         "not enough space: the file takes {needed} bytes, and the nodes have space for {available}"
     )]
@@ -76,17 +77,19 @@ pub enum PutFileError {
         /// Error of the last attempt.
         source: NodeError,
     },
-    /// A stored index node was not found again: its holders are gone, or the upload paused until it expired.
+    /// A stored index node was not found again: its holders are gone, or the upload paused until it
+    /// expired.
     #[error("the index node {key} was lost during the upload")]
     Lost {
         /// Its key.
         key: Key,
     },
-    /// The file has more chunks than a tree can have. With chunks of the default size the limit is more than half an
-    /// exabyte.
+    /// The file has more chunks than a tree can have. With chunks of the default size the limit is
+    /// more than half an exabyte.
     #[error("the file is too large: it needs more than {levels} levels of index nodes", levels = super::tree::MAX_LEVEL)]
     TooLarge,
-    /// The largest value of the network is too small for an index node, or for one with a stripe of this code.
+    /// The largest value of the network is too small for an index node, or for one with a stripe of
+    /// this code.
     #[error("the largest value of this network is too small for files{}", of_code(.code.as_ref()))]
     MaxValueTooSmall {
         /// The requested code.
@@ -144,8 +147,8 @@ pub enum GetFileError {
         /// Number of chunks that restore it: that of its data chunks.
         needed: usize,
     },
-    /// A chunk is missing, and the parity that the index names was not computed from the chunks of its stripe. The
-    /// publisher made this mistake.
+    /// A chunk is missing, and the parity that the index names was not computed from the chunks of
+    /// its stripe. The publisher made this mistake.
     #[error(
         "the file is malformed: the parity of the part at byte {offset} does not match its chunks"
     )]
@@ -164,10 +167,11 @@ pub enum GetFileError {
     /// A secret was given, but the file is not encrypted.
     #[error("this file is not encrypted, but a secret was given")]
     NotEncrypted,
-    /// A chunk was not encrypted with the secret for its position: a node without the secret has assembled this file,
-    /// perhaps from chunks of genuine ones. No byte of the chunk was written.
+    /// A chunk was not encrypted with the secret for its position: a node without the secret has
+    /// assembled this file, perhaps from chunks of genuine ones. No byte of the chunk was written.
     #[error(
-        "the file is forged: chunk {index} (key {key}) was not encrypted for its position with the secret of this file"
+        "the file is forged: chunk {index} (key {key}) was not encrypted for its position with the \
+         secret of this file"
     )]
     Forged {
         /// Number of the chunk, from 0.
@@ -177,7 +181,8 @@ pub enum GetFileError {
     },
     /// An index node was not found.
     #[error(
-        "the file is incomplete: the index node of level {level} at byte {offset} (key {key}) was not found"
+        "the file is incomplete: the index node of level {level} at byte {offset} (key {key}) was \
+         not found"
     )]
     MissingIndex {
         /// Its level, from 1.
@@ -199,7 +204,8 @@ pub enum GetFileError {
     },
     /// The index names something other than a chunk of the expected size.
     #[error(
-        "the file is malformed: chunk {index} (at byte {offset}, key {key}) should be {expected} bytes, but is {found}"
+        "the file is malformed: chunk {index} (at byte {offset}, key {key}) should be {expected} \
+         bytes, but is {found}"
     )]
     WrongChunk {
         /// Number of the chunk, from 0.
@@ -215,7 +221,8 @@ pub enum GetFileError {
     },
     /// The index names plain data instead of an index node.
     #[error(
-        "the file is malformed: {key} (at byte {offset}) should be an index node of level {level}, but is data"
+        "the file is malformed: {key} (at byte {offset}) should be an index node of level {level}, \
+         but is data"
     )]
     NoIndex {
         /// The expected level, from 1.
@@ -233,8 +240,9 @@ pub enum GetFileError {
         /// Why it is invalid.
         source: IndexError,
     },
-    /// The file is larger than [`GetFileOptions::max_bytes`](super::GetFileOptions::max_bytes). Nothing was written,
-    /// unless the file is encrypted and exceeds the limit only with its last chunk.
+    /// The file is larger than [`GetFileOptions::max_bytes`](super::GetFileOptions::max_bytes).
+    /// Nothing was written, unless the file is encrypted and exceeds the limit only with its last
+    /// chunk.
     #[error("the file has {bytes} bytes, more than the limit of {limit}")]
     TooLarge {
         /// Its size as given by the root. For an encrypted file, the bytes that it has at least.
@@ -262,7 +270,8 @@ pub enum GetFileError {
         /// The key of the file.
         key: Key,
     },
-    /// The largest value of the network is too small for an index node, or for one with a stripe of the file's code.
+    /// The largest value of the network is too small for an index node, or for one with a stripe of
+    /// the file's code.
     #[error("the largest value of this network is too small for this file")]
     MaxValueTooSmall,
     /// The sink could not be written.

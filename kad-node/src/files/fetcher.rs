@@ -1,4 +1,5 @@
-//! Fetches the records of a file: index nodes, and stripes of chunks, which it restores from parity if necessary.
+//! Fetches the records of a file: index nodes, and stripes of chunks, which it restores from parity
+//! if necessary.
 
 use std::ops::Range;
 
@@ -38,7 +39,8 @@ pub(super) enum Maintenance {
 /// A stripe of which all data chunks were fetched or restored.
 #[derive(Debug)]
 pub(super) struct FetchedStripe {
-    /// Its data chunks, verified against their keys. Empty if the stripe was skipped because it is already pinned.
+    /// Its data chunks, verified against their keys. Empty if the stripe was skipped because it is
+    /// already pinned.
     pub(super) chunks: Vec<(Key, Bytes)>,
     pub(super) totals: FetchedFile,
 }
@@ -103,7 +105,8 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
             .map_err(|source| GetFileError::BadIndex { key, source })
     }
 
-    /// Counts a fetched index node, or the only chunk of a file, and maintains its replicas if requested.
+    /// Counts a fetched index node, or the only chunk of a file, and maintains its replicas if
+    /// requested.
     pub(super) async fn finish_record(&self, value: &Value) -> FetchedFile {
         let mut totals = FetchedFile::empty();
         match value.content {
@@ -117,7 +120,8 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
         totals
     }
 
-    /// Fetches the chunks of a stripe, restores missing ones, and maintains their replicas if requested.
+    /// Fetches the chunks of a stripe, restores missing ones, and maintains their replicas if
+    /// requested.
     pub(super) async fn stripe(
         &self,
         shape: Shape,
@@ -166,8 +170,9 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
         Ok(FetchedStripe { chunks, totals })
     }
 
-    /// Looks up the data chunks once, then as many parity chunks as are missing, then all missing shards with retries,
-    /// until there are enough. Fetching existing parity is faster than retrying for a chunk that is lost.
+    /// Looks up the data chunks once, then as many parity chunks as are missing, then all missing
+    /// shards with retries, until there are enough. Fetching existing parity is faster than
+    /// retrying for a chunk that is lost.
     async fn fetch_enough(
         &self,
         shards: &mut Shards<'_>,
@@ -205,7 +210,8 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
         })
     }
 
-    /// Looks up the missing shards of a range in parallel, until there are enough to restore the stripe.
+    /// Looks up the missing shards of a range in parallel, until there are enough to restore the
+    /// stripe.
     async fn fetch(
         &self,
         shards: &mut Shards<'_>,

@@ -6,8 +6,8 @@
 //!   max-value:1  encrypted:1  ( lost:1  content:1  length:1  value… )…
 //! ```
 //!
-//! A fuzzer cannot compute hashes, so an index node names an earlier record by a placeholder: 31 bytes of `#` and the
-//! number of the record.
+//! A fuzzer cannot compute hashes, so an index node names an earlier record by a placeholder: 31
+//! bytes of `#` and the number of the record.
 
 #[allow(dead_code, reason = "the unit tests use the other faults")]
 #[path = "tests/faulty.rs"]
@@ -46,10 +46,12 @@ fn plan(max_value: u8) -> Plan {
     }
 }
 
-/// Fetches the file that the input describes, with and without its lost records. Returns whether both succeed.
+/// Fetches the file that the input describes, with and without its lost records. Returns whether
+/// both succeed.
 ///
 /// # Panics
-/// If a download exceeds or misreports its size, or if parity restores other bytes than those that were lost.
+/// If a download exceeds or misreports its size, or if parity restores other bytes than those that
+/// were lost.
 pub async fn check_file(input: &[u8]) -> bool {
     let &[max_value, encrypted, ref records @ ..] = input else {
         return false;
@@ -107,7 +109,8 @@ async fn fetch(map: &Map, plan: Plan, file: &Reference) -> Option<Vec<u8>> {
     Some(sink)
 }
 
-/// Decrypts the bytes as a last chunk: unchanged, and after encrypting them without padding, as a publisher could.
+/// Decrypts the bytes as a last chunk: unchanged, and after encrypting them without padding, as a
+/// publisher could.
 ///
 /// # Panics
 /// If a forged chunk or invalid padding is accepted, or valid padding is not.
@@ -127,7 +130,8 @@ pub fn check_chunk(bytes: &[u8]) {
     );
 }
 
-/// Valid inputs of [`check_file`]: files of one and two levels in each format. Erasure-coded files lack a chunk.
+/// Valid inputs of [`check_file`]: files of one and two levels in each format. Erasure-coded files
+/// lack a chunk.
 ///
 /// # Panics
 /// If a file cannot be stored.

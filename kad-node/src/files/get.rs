@@ -13,18 +13,19 @@ use super::partial_file::{PartialContent, PartialFile};
 use super::{FetchedFile, Files, GetFileError, GetFileOptions, Plan, Progress, Reference};
 
 impl<A: WireAddress> Files<'_, A> {
-    /// Fetches the file with this key, or any immutable value, and writes it to `sink` in order. An encrypted file is
-    /// decrypted with the secret of its [`Reference`].
+    /// Fetches the file with this key, or any immutable value, and writes it to `sink` in order. An
+    /// encrypted file is decrypted with the secret of its [`Reference`].
     ///
-    /// Only verified bytes are written. A slow sink slows down fetching. `progress` is called after each chunk and must
-    /// not block. At the end the sink is flushed, not shut down.
+    /// Only verified bytes are written. A slow sink slows down fetching. `progress` is called after
+    /// each chunk and must not block. At the end the sink is flushed, not shut down.
     ///
     /// # Errors
-    /// [`GetFileError`], which names the chunk that failed. The bytes written before are the correct beginning of the
-    /// file.
+    /// [`GetFileError`], which names the chunk that failed. The bytes written before are the
+    /// correct beginning of the file.
     ///
     /// # Cancel safety
-    /// Dropping the future cancels requests in flight. The sink may have received a part of a chunk.
+    /// Dropping the future cancels requests in flight. The sink may have received a part of a
+    /// chunk.
     pub async fn get(
         self,
         file: impl Into<Reference> + Send,
@@ -36,21 +37,23 @@ impl<A: WireAddress> Files<'_, A> {
         fetch(self.node, plan, options, &file.into(), None, sink, progress).await
     }
 
-    /// Fetches the file with this key or [`Reference`] to a path. The file appears there once it is complete and
-    /// flushed to disk, and atomically replaces an existing one.
+    /// Fetches the file with this key or [`Reference`] to a path. The file appears there once it is
+    /// complete and flushed to disk, and atomically replaces an existing one.
     ///
-    /// Until then it is `NAME.KEY.part` in the same directory, with the first 16 digits of its key. If an attempt fails
-    /// or is interrupted, that file remains and the next attempt with the same key and path resumes it: it verifies
-    /// chunks that are there instead of fetching them again. A file that replaces another also removes the partial
-    /// files that interrupted attempts left for the same path under other keys. On Windows the next attempt fetches all
-    /// chunks again, because the lock on the partial file also excludes readers.
+    /// Until then it is `NAME.KEY.part` in the same directory, with the first 16 digits of its key.
+    /// If an attempt fails or is interrupted, that file remains and the next attempt with the same
+    /// key and path resumes it: it verifies chunks that are there instead of fetching them again. A
+    /// file that replaces another also removes the partial files that interrupted attempts left for
+    /// the same path under other keys. On Windows the next attempt fetches all chunks again,
+    /// because the lock on the partial file also excludes readers.
     ///
     /// # Errors
-    /// As for [`get`](Self::get), and [`GetFileError::Target`], if possible before anything is fetched. After
-    /// any error an existing file at this path is unchanged.
+    /// As for [`get`](Self::get), and [`GetFileError::Target`], if possible before anything is
+    /// fetched. After any error an existing file at this path is unchanged.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the partial file, unless it is complete and already being renamed.
+    /// Dropping the future leaves the partial file, unless it is complete and already being
+    /// renamed.
     pub async fn get_to(
         self,
         file: impl Into<Reference> + Send,
@@ -70,7 +73,8 @@ impl<A: WireAddress> Files<'_, A> {
         .await
     }
 
-    /// Checks that a reference has the secret of its file, or that neither has a secret. Fetches only the root.
+    /// Checks that a reference has the secret of its file, or that neither has a secret. Fetches
+    /// only the root.
     pub(crate) async fn check_secret(self, file: &Reference) -> Result<(), GetFileError> {
         let root = Root::fetch(self.node, self.plan(1), file.key).await?;
         cipher(root.shape().and_then(|shape| shape.format.commitment), file).map(drop)
@@ -169,7 +173,8 @@ pub(super) async fn fetch(
     })
 }
 
-/// The cipher of an encrypted file. The commitment in the root reveals a wrong secret before anything else is fetched.
+/// The cipher of an encrypted file. The commitment in the root reveals a wrong secret before
+/// anything else is fetched.
 pub(super) fn cipher(
     commitment: Option<Commitment>,
     file: &Reference,

@@ -15,7 +15,8 @@ use crate::storage::pins::leases::{self, LeaseId};
 use crate::storage::pins::{self, PAGE_SIZE, Reason};
 use crate::{Node, NodeError, PutOptions, Stored, Value};
 
-/// The exclusive use of a lease. If the lease has no file when this is dropped, the node releases the lease.
+/// The exclusive use of a lease. If the lease has no file when this is dropped, the node releases
+/// the lease.
 pub(crate) struct Lease<'a, A> {
     pub(super) node: &'a Node<A>,
     pub(crate) id: LeaseId,
@@ -34,8 +35,9 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         is_free.then(|| Self { node, id, rebuilds })
     }
 
-    /// Returns a check that fails if the database has lost commits during this use. Records that were acknowledged may be
-    /// missing then, so the update that declares the file complete must begin with this check.
+    /// Returns a check that fails if the database has lost commits during this use. Records that
+    /// were acknowledged may be missing then, so the update that declares the file complete must
+    /// begin with this check.
     pub(crate) fn loss_check(
         &self,
     ) -> impl Fn(&Meta<'_>) -> Result<(), StoreError> + Copy + use<A> {
@@ -102,11 +104,13 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         Ok(())
     }
 
-    /// Unpins the records that no other lease has, unless the lease has a file. Returns the freed bytes.
+    /// Unpins the records that no other lease has, unless the lease has a file. Returns the freed
+    /// bytes.
     pub(crate) async fn release(&self) -> Result<u64, NodeError> {
         let node = self.node;
         let id = self.id;
-        // This passes through the driver, so the writes of a cancelled transfer reach the store before the release.
+        // This passes through the driver, so the writes of a cancelled transfer reach the store
+        // before the release.
         let stats = node.stats().await?;
         // Repair would fetch the records again for a node that holds every chunk of its network.
         let holds_all = node.is_storing()
@@ -125,7 +129,8 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         Ok(freed)
     }
 
-    /// Adds a record to the lease, and then starts a write that pins the record. Both may share a commit.
+    /// Adds a record to the lease, and then starts a write that pins the record. Both may share a
+    /// commit.
     async fn add<T>(
         &self,
         key: Key,

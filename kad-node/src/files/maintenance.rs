@@ -40,7 +40,8 @@ impl<C: ChunkStore> Fetcher<'_, C> {
             let data = chunks.clone();
             let parity = tokio::task::spawn_blocking(move || code.encode(&data)).await;
             for (key, bytes) in stripe.parity.iter().zip(parity.unwrap_or_default()) {
-                // The index may name parity that was not computed from these chunks, which cannot be restored.
+                // The index may name parity that was not computed from these chunks, which cannot
+                // be restored.
                 if immutable_key(content, &bytes) == *key {
                     chunks.push(bytes);
                 }
@@ -59,7 +60,8 @@ impl<C: ChunkStore> Fetcher<'_, C> {
         repaired
     }
 
-    /// Maintains the replicas of a record, if requested. `expires` is when the fetched copy expires.
+    /// Maintains the replicas of a record, if requested. `expires` is when the fetched copy
+    /// expires.
     pub(super) async fn maintain(
         &self,
         content: Content,
@@ -82,7 +84,8 @@ impl<C: ChunkStore> Fetcher<'_, C> {
                 .is_under_replicated(content, value, repair.min_replicas)
                 .await;
             if matches!(lacks_copies, Ok(true)) {
-                // Any copy improves on what there is, and a pin matters most when other nodes are down.
+                // Any copy improves on what there is, and a pin matters most when other nodes are
+                // down.
                 let put = repair.put.min_copies(repair.put.min_copies.unwrap_or(1));
                 put_with_retries(self.chunks, content, value, put, self.plan.retry_delay).await?;
                 repaired.stored = 1;
@@ -91,7 +94,8 @@ impl<C: ChunkStore> Fetcher<'_, C> {
                     .pin(content, value, repair.put.ttl, expires)
                     .await?;
             }
-            // A node that reaches no peer still pins the record, and counts its copies when it republishes it.
+            // A node that reaches no peer still pins the record, and counts its copies when it
+            // republishes it.
             if pin {
                 Ok(true)
             } else {

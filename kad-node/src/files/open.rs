@@ -26,7 +26,8 @@ use super::window::Window;
 use super::{DEFAULT_PARALLEL, Files, GetFileError, Reference, get};
 use crate::{Node, directory};
 
-/// A consumer that takes longer for a chunk halves its read-ahead, which leaves the memory to faster consumers.
+/// A consumer that takes longer for a chunk halves its read-ahead, which leaves the memory to
+/// faster consumers.
 const SLOW_CONSUMER: Duration = Duration::from_millis(250);
 
 /// The initial and the least read-ahead, in chunks.
@@ -44,8 +45,8 @@ pub struct OpenFile<A = QuicAddress> {
 }
 
 impl<A: WireAddress> Files<'_, A> {
-    /// Opens a file for reads of any range. Fetches its root, and the last chunk of an encrypted file, which has the
-    /// size. Records in this node's store need no peer.
+    /// Opens a file for reads of any range. Fetches its root, and the last chunk of an encrypted
+    /// file, which has the size. Records in this node's store need no peer.
     ///
     /// # Errors
     /// [`GetFileError`], as for [`get`](Self::get).
@@ -105,17 +106,20 @@ impl<A: WireAddress> OpenFile<A> {
         self.key
     }
 
-    /// The size in bytes. The publisher chooses it, and a few records can describe an enormous file.
+    /// The size in bytes. The publisher chooses it, and a few records can describe an enormous
+    /// file.
     #[must_use]
     pub const fn size(&self) -> u64 {
         self.size
     }
 
-    /// The verified bytes of a range, in pieces of at most 256 KiB. A range beyond the end of the file is shortened.
-    /// The stream ends after its first error, and dropping it cancels its requests.
+    /// The verified bytes of a range, in pieces of at most 256 KiB. A range beyond the end of the
+    /// file is shortened. The stream ends after its first error, and dropping it cancels its
+    /// requests.
     ///
-    /// It fetches the chunks of the range and the index nodes above them, and further chunks only to restore a lost
-    /// chunk. It reads up to 12 MiB ahead, and all streams of a node together up to 48 MiB.
+    /// It fetches the chunks of the range and the index nodes above them, and further chunks only
+    /// to restore a lost chunk. It reads up to 12 MiB ahead, and all streams of a node together up
+    /// to 48 MiB.
     pub fn read(&self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, GetFileError>> {
         let tail_offset = self.size - self.tail.len() as u64;
         let tail = Some(part_of(&self.tail, tail_offset, &range)).filter(|tail| !tail.is_empty());
@@ -240,7 +244,8 @@ impl<A: WireAddress> Chunks<A> {
     }
 }
 
-/// Returns consecutive chunks. Each chunk has a task, so a consumer that pauses holds no turn of the node.
+/// Returns consecutive chunks. Each chunk has a task, so a consumer that pauses holds no turn of
+/// the node.
 struct Reading<A> {
     chunks: Arc<Chunks<A>>,
     tree: TreeReader,

@@ -9,25 +9,28 @@ use crate::PutOptions;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PutFileOptions {
-    /// How each record is stored: time to live, needed copies, and with `pin` whether this node pins the file, that is, holds
-    /// all of it and republishes it.
+    /// How each record is stored: time to live, needed copies, and with `pin` whether this node
+    /// pins the file, that is, holds all of it and republishes it.
     pub put: PutOptions,
-    /// Most chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default [`DEFAULT_PARALLEL`]. Each
-    /// takes up to 256 KiB of memory.
+    /// Most chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default
+    /// [`DEFAULT_PARALLEL`]. Each takes up to 256 KiB of memory.
     pub parallel: usize,
-    /// Whether the file is encrypted with a new secret, which [`StoredFile::secret`](super::StoredFile::secret) returns
-    /// and the network never sees. Default false. Holders of an encrypted file learn its size, rounded up to 32 KiB.
+    /// Whether the file is encrypted with a new secret, which
+    /// [`StoredFile::secret`](super::StoredFile::secret) returns and the network never sees.
+    /// Default false. Holders of an encrypted file learn its size, rounded up to 32 KiB.
     pub encrypt: bool,
-    /// Encrypts the file with this secret instead of a new secret, also without `encrypt`. Default `None`. Any number of
-    /// files may have one secret, such as the versions of a name; holders cannot tell that they do.
+    /// Encrypts the file with this secret instead of a new secret, also without `encrypt`. Default
+    /// `None`. Any number of files may have one secret, such as the versions of a name; holders
+    /// cannot tell that they do.
     pub secret: Option<Secret>,
-    /// Parity chunks, which restore lost ones. Default `None`: [the network's parity](crate::Builder::parity). Other parity
-    /// gives the file another key. A file of one chunk has k copies and no parity, and a file of one stripe has no more
-    /// parity chunks than data chunks.
+    /// Parity chunks, which restore lost ones. Default `None`:
+    /// [the network's parity](crate::Builder::parity). Other parity gives the file another key. A
+    /// file of one chunk has k copies and no parity, and a file of one stripe has no more parity
+    /// chunks than data chunks.
     pub parity: Option<Parity>,
-    /// The expected size in bytes. Default `None`. With it, a file that cannot fit into a network of at most k nodes
-    /// fails with [`PutFileError::NoSpace`](super::PutFileError::NoSpace) before it takes any space.
-    /// Chunks at its beginning that are stored already need no space.
+    /// The expected size in bytes. Default `None`. With it, a file that cannot fit into a network
+    /// of at most k nodes fails with [`PutFileError::NoSpace`](super::PutFileError::NoSpace) before
+    /// it takes any space. Chunks at its beginning that are stored already need no space.
     pub size: Option<u64>,
 }
 
@@ -110,11 +113,12 @@ impl PutFileOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GetFileOptions {
-    /// Most chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default [`DEFAULT_PARALLEL`]. Each
-    /// takes up to 256 KiB of memory until it is written.
+    /// Most chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default
+    /// [`DEFAULT_PARALLEL`]. Each takes up to 256 KiB of memory until it is written.
     pub parallel: usize,
-    /// The largest file to fetch, in bytes. Default `u64::MAX`. Set it for keys from untrusted sources: a tree may name
-    /// the same chunk many times, so a few records can describe an enormous file.
+    /// The largest file to fetch, in bytes. Default `u64::MAX`. Set it for keys from untrusted
+    /// sources: a tree may name the same chunk many times, so a few records can describe an
+    /// enormous file.
     pub max_bytes: u64,
     /// How to restore missing replicas. Default `None`: they are not counted.
     pub repair: Option<RepairOptions>,
@@ -161,8 +165,8 @@ impl GetFileOptions {
     }
 }
 
-/// How to repair a file while it is fetched. The nodes closest to each record are asked whether they hold it; a record
-/// with too few replicas is stored again, restored from parity if necessary.
+/// How to repair a file while it is fetched. The nodes closest to each record are asked whether
+/// they hold it; a record with too few replicas is stored again, restored from parity if necessary.
 ///
 /// ```no_run
 /// # async fn example(node: kad_node::Node, key: kad_core::Key) -> Result<(), Box<dyn std::error::Error>> {
@@ -177,15 +181,16 @@ impl GetFileOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RepairOptions {
-    /// A record with fewer replicas than this is stored again. The number is scaled down by the record's replica class,
-    /// and in networks of fewer nodes. Default [`DEFAULT_MIN_REPLICAS`].
+    /// A record with fewer replicas than this is stored again. The number is scaled down by the
+    /// record's replica class, and in networks of fewer nodes. Default [`DEFAULT_MIN_REPLICAS`].
     pub min_replicas: usize,
     /// How missing replicas are stored. Their time to live may exceed that of the rest of the file.
     pub put: PutOptions,
 }
 
-/// The default number of sufficient replicas: three quarters of the default k, as many as a put waits for. With fewer,
-/// replicas have been lost since the holders' last hourly comparison of their stores.
+/// The default number of sufficient replicas: three quarters of the default k, as many as a put
+/// waits for. With fewer, replicas have been lost since the holders' last hourly comparison of
+/// their stores.
 pub const DEFAULT_MIN_REPLICAS: usize = 15;
 
 impl Default for RepairOptions {

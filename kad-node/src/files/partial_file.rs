@@ -20,14 +20,16 @@ use crate::atomic_file::{self, Existing, directory_of};
 use crate::disk::DiskSpace;
 use crate::private;
 
-/// The longest target name, in bytes, that the name of its partial file repeats. File systems allow names of 255 bytes.
+/// The longest target name, in bytes, that the name of its partial file repeats. File systems allow
+/// names of 255 bytes.
 const MAX_NAME: usize = 200;
 
-/// Digits of the file's key in the name of a partial file, which distinguish two files for one target.
+/// Digits of the file's key in the name of a partial file, which distinguish two files for one
+/// target.
 const KEY_DIGITS: usize = 16;
 
-/// A partial file, `NAME.KEY.part` in the directory of the target. It stays on disk when it is dropped, unless it is
-/// empty.
+/// A partial file, `NAME.KEY.part` in the directory of the target. It stays on disk when it is
+/// dropped, unless it is empty.
 #[derive(Debug)]
 pub(super) struct PartialFile {
     file: File,
@@ -37,9 +39,9 @@ pub(super) struct PartialFile {
 }
 
 impl PartialFile {
-    /// Opens the partial file of an earlier attempt or creates an empty one, and locks it until it is dropped. A file
-    /// with decrypted content is readable only by its owner. A file that replaces another is too until it is complete,
-    /// and then gets the mode of the other.
+    /// Opens the partial file of an earlier attempt or creates an empty one, and locks it until it
+    /// is dropped. A file with decrypted content is readable only by its owner. A file that
+    /// replaces another is too until it is complete, and then gets the mode of the other.
     pub(super) async fn open(target: &Path, file: &Reference) -> Result<Self, GetFileError> {
         let key = file.key;
         let is_decrypted = file.secret.is_some();
@@ -72,7 +74,8 @@ impl PartialFile {
         &mut self.file
     }
 
-    /// The size that the file can grow to: its length plus the free space of its disk. `None` if that is unknown.
+    /// The size that the file can grow to: its length plus the free space of its disk. `None` if
+    /// that is unknown.
     pub(super) async fn max_size(&self) -> Option<u64> {
         let length = self.file.metadata().await.ok()?.len();
         let disk = DiskSpace::of(directory_of(&self.target))?;
@@ -94,9 +97,10 @@ impl PartialFile {
         Ok(Some(PartialContent { file, secret }))
     }
 
-    /// Flushes the file to disk and renames it to its target, which replaces an existing file atomically. After that it
-    /// removes the partial files that interrupted attempts left for this target under other keys. It skips this for a
-    /// new target, which has none: otherwise 100,000 files in one directory would cost 100,000 directory scans.
+    /// Flushes the file to disk and renames it to its target, which replaces an existing file
+    /// atomically. After that it removes the partial files that interrupted attempts left for this
+    /// target under other keys. It skips this for a new target, which has none: otherwise 100,000
+    /// files in one directory would cost 100,000 directory scans.
     pub(super) async fn finish(self, bytes: u64) -> Result<(), GetFileError> {
         // This also waits for pending writes.
         self.file
@@ -132,7 +136,8 @@ impl Drop for PartialFile {
     }
 }
 
-/// The content of an earlier attempt. Each chunk is verified, because a crash may leave anything in the file.
+/// The content of an earlier attempt. Each chunk is verified, because a crash may leave anything in
+/// the file.
 #[derive(Debug)]
 pub(super) struct PartialContent {
     file: Mutex<File>,
@@ -141,8 +146,8 @@ pub(super) struct PartialContent {
 }
 
 impl PartialContent {
-    /// The chunk as stored in the network, if all of its content is present. This never returns the last chunk of an
-    /// encrypted file, because its length is unknown.
+    /// The chunk as stored in the network, if all of its content is present. This never returns the
+    /// last chunk of an encrypted file, because its length is unknown.
     pub(super) async fn chunk(&self, at: &Position, shape: Shape) -> Option<Bytes> {
         let index = at.offset / shape.chunk;
         let (offset, length) = match self.secret {
@@ -162,7 +167,8 @@ impl PartialContent {
     }
 }
 
-/// Removes the partial files of a target, except those that another command has locked. Errors are ignored.
+/// Removes the partial files of a target, except those that another command has locked. Errors are
+/// ignored.
 fn remove_abandoned(target: &Path) {
     let Ok(entries) = fs::read_dir(directory_of(target)) else {
         return;
@@ -235,11 +241,13 @@ fn lock(path: &Path, is_private: bool) -> io::Result<fs::File> {
     }
 }
 
-/// Refuses a file that another user of a shared directory may have planted, and could read or change later.
+/// Refuses a file that another user of a shared directory may have planted, and could read or
+/// change later.
 #[cfg(unix)]
 fn check_owner(file: &fs::File, path: &Path) -> io::Result<()> {
     use std::os::unix::fs::MetadataExt as _;
-    // On NFS and FAT, a user's files may have another owner than the process, so a new file is the reference.
+    // On NFS and FAT, a user's files may have another owner than the process, so a new file is the
+    // reference.
     let probe = path.with_extension(format!(
         "{:x}",
         getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?

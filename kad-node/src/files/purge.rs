@@ -10,8 +10,9 @@ use super::tree::{self, SizeLimits};
 use crate::storage::policy::Policy;
 use crate::storage::{self, Storage, slot};
 
-/// Removes the records on the deny list, and the records below denied index nodes that no other stored file has. Returns
-/// their number. Blocks, and takes about 50 bytes of memory for each index node and each record to remove.
+/// Removes the records on the deny list, and the records below denied index nodes that no other
+/// stored file has. Returns their number. Blocks, and takes about 50 bytes of memory for each index
+/// node and each record to remove.
 pub(crate) fn purge(
     reader: &Reader,
     storage: &Storage,

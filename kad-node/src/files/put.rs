@@ -30,13 +30,14 @@ const RECORD_OVERHEAD: u64 = 3;
 impl<'a, A: WireAddress> Files<'a, A> {
     /// Stores all bytes of `reader` as one file. The length need not be known, so pipes work too.
     ///
-    /// Each record needs [enough copies](PutOptions::min_copies) within [`CHUNK_ATTEMPTS`](super::CHUNK_ATTEMPTS)
-    /// attempts; [`StoredFile::copies`] says whether all wanted copies were made. The root is stored last, and gets
-    /// its time to live last, so its key always names a complete file.
+    /// Each record needs [enough copies](PutOptions::min_copies) within
+    /// [`CHUNK_ATTEMPTS`](super::CHUNK_ATTEMPTS) attempts; [`StoredFile::copies`] says whether all
+    /// wanted copies were made. The root is stored last, and gets its time to live last, so its key
+    /// always names a complete file.
     ///
-    /// Records get their time to live only when all of them are stored. Until then they live for an hour plus the
-    /// duration of the upload so far, so that a put that fails gives its space back. Files of one
-    /// chunk get their time to live at once.
+    /// Records get their time to live only when all of them are stored. Until then they live for an
+    /// hour plus the duration of the upload so far, so that a put that fails gives its space back.
+    /// Files of one chunk get their time to live at once.
     ///
     /// With [`PutFileOptions::pin`], the complete file gets a [pin](crate::pins) without a label.
     ///
@@ -45,11 +46,12 @@ impl<'a, A: WireAddress> Files<'a, A> {
     /// Identical content gives the same key, unless it is encrypted: each call draws a new salt.
     ///
     /// # Errors
-    /// [`PutFileError`], which names the chunk that failed. Chunks that were stored remain until they expire.
+    /// [`PutFileError`], which names the chunk that failed. Chunks that were stored remain until
+    /// they expire.
     ///
     /// # Cancel safety
-    /// Dropping the future cancels requests in flight. Chunks that were stored remain without a root until they expire,
-    /// and bytes that were read are lost.
+    /// Dropping the future cancels requests in flight. Chunks that were stored remain without a
+    /// root until they expire, and bytes that were read are lost.
     pub async fn put(
         self,
         mut reader: impl AsyncRead + Unpin + Send,
@@ -242,8 +244,8 @@ pub(super) async fn store<C: ChunkStore>(
     Ok(file)
 }
 
-/// The lack of space for a file, if all of its records were new. Records that exist need no space, so the put continues
-/// while its records exist, until the rest fits.
+/// The lack of space for a file, if all of its records were new. Records that exist need no space,
+/// so the put continues while its records exist, until the rest fits.
 #[derive(Clone, Copy)]
 struct Shortage {
     needed: u64,
@@ -370,8 +372,9 @@ impl Job {
         )
     }
 
-    /// Stores the record with the lifetime of `options`. A renewal does not reach the nodes beyond a Sybil cluster, so
-    /// near a cluster the record gets the lifetime of the complete file at once.
+    /// Stores the record with the lifetime of `options`. A renewal does not reach the nodes beyond
+    /// a Sybil cluster, so near a cluster the record gets the lifetime of the complete file at
+    /// once.
     async fn store<C: ChunkStore>(
         self,
         chunks: &C,
@@ -414,7 +417,8 @@ struct Chunker {
     shape: Shape,
     /// The shape of a file of one chunk: all replicas and no parity.
     short_shape: Shape,
-    /// The error for a second chunk, if the values of the network are too small for the requested code.
+    /// The error for a second chunk, if the values of the network are too small for the requested
+    /// code.
     second_chunk_error: Option<PutFileError>,
     cipher: Option<Cipher>,
     builder: TreeBuilder,
@@ -444,8 +448,8 @@ impl Chunker {
             ..Format::default()
         });
         let short_shape = short_shape.ok_or(PutFileError::MaxValueTooSmall { code: None })?;
-        // In a network of small values, an index node may not hold a stripe of a wide code. A single chunk needs
-        // neither.
+        // In a network of small values, an index node may not hold a stripe of a wide code. A
+        // single chunk needs neither.
         let long_shape = limits.shape(Format {
             code,
             commitment,
@@ -481,7 +485,8 @@ impl Chunker {
         self.limits.shape(format).unwrap_or(self.shape)
     }
 
-    /// An upper bound of the bytes that stores count for all records of this long file, if it has `size` bytes.
+    /// An upper bound of the bytes that stores count for all records of this long file, if it has
+    /// `size` bytes.
     fn counted_bytes(&self, size: u64) -> u64 {
         let full = size / self.shape.payload();
         let rest = size % self.shape.payload();
@@ -555,7 +560,8 @@ impl Chunker {
         Ok(())
     }
 
-    /// Completes the current stripe: computes its parity, if the file has a code, and adds it to the tree.
+    /// Completes the current stripe: computes its parity, if the file has a code, and adds it to
+    /// the tree.
     async fn end_stripe(&mut self) -> Result<(), PutFileError> {
         let format = self.shape.format;
         let stripe = (self.chunks - 1) / self.shape.data;

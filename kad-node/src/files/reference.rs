@@ -7,12 +7,15 @@ use zeroize::Zeroizing;
 
 use super::encryption::Secret;
 
-/// Separates key and secret. Browsers do not send what follows it, and shells do not interpret it within a word.
+/// Separates key and secret. Browsers do not send what follows it, and shells do not interpret it
+/// within a word.
 const SEPARATOR: char = '#';
 
-/// The key of a file and, if the file is encrypted, its secret: `KEY` or `KEY#SECRET`, 64 hexadecimal digits each.
+/// The key of a file and, if the file is encrypted, its secret: `KEY` or `KEY#SECRET`, 64
+/// hexadecimal digits each.
 ///
-/// `Debug` does not print the secret and there is no `Display`, so that secrets do not get into logs by mistake.
+/// `Debug` does not print the secret and there is no `Display`, so that secrets do not get into
+/// logs by mistake.
 ///
 /// ```
 /// use kad_node::files::Reference;
@@ -33,7 +36,8 @@ pub struct Reference {
     pub secret: Option<Secret>,
 }
 
-/// Why a text is not a reference. Messages do not repeat the text, which may contain most of a secret.
+/// Why a text is not a reference. Messages do not repeat the text, which may contain most of a
+/// secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReferenceError {

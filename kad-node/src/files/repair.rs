@@ -1,7 +1,7 @@
 //! Pins or repairs files without decrypting them.
 //!
-//! Index nodes are not encrypted, and parity is computed from encrypted chunks. So neither needs the secret of an
-//! encrypted file, and a node that pins it learns no more than any holder.
+//! Index nodes are not encrypted, and parity is computed from encrypted chunks. So neither needs
+//! the secret of an encrypted file, and a node that pins it learns no more than any holder.
 //!
 //! Pinned records count as this node's own, which it republishes periodically.
 
@@ -20,12 +20,14 @@ use super::{FetchedFile, Files, GetFileError, GetFileOptions, Plan, Progress, Re
 /// Chunks in flight for a pin. The file then holds two stripes with their parity in memory.
 const PARALLEL_FOR_PIN: usize = 20;
 
-/// Files up to this size in bytes, one stripe by default, do not wait for the downloads of larger files.
+/// Files up to this size in bytes, one stripe by default, do not wait for the downloads of larger
+/// files.
 const SMALL_PIN: u64 = 20 * MAX_CHUNK;
 
 impl<A: WireAddress> Lease<'_, A> {
-    /// Pins the records of a file that are not pinned yet, and restores their missing replicas. Returns the bytes of its
-    /// data chunks. A file that `is_new` is refused at once if it does not fit into the store.
+    /// Pins the records of a file that are not pinned yet, and restores their missing replicas.
+    /// Returns the bytes of its data chunks. A file that `is_new` is refused at once if it does not
+    /// fit into the store.
     pub(crate) async fn download(
         &self,
         key: Key,
@@ -66,7 +68,8 @@ impl<A: WireAddress> Lease<'_, A> {
         }
     }
 
-    /// Whether the chunks that the store lacks fit into it. Fetches only index nodes, and none if space is ample.
+    /// Whether the chunks that the store lacks fit into it. Fetches only index nodes, and none if
+    /// space is ample.
     async fn fits(&self, plan: Plan, root: &Root) -> Result<bool, GetFileError> {
         let storage = self.node.inner.storage.stats();
         let Some(mut tree) = root.reader.clone() else {
@@ -107,12 +110,12 @@ impl<A: WireAddress> Lease<'_, A> {
 }
 
 impl<A: WireAddress> Files<'_, A> {
-    /// Restores missing replicas of a file, as [`get`](Self::get) does with [`GetFileOptions::repair`] or its
-    /// default, but without writing or decrypting the file.
+    /// Restores missing replicas of a file, as [`get`](Self::get) does with
+    /// [`GetFileOptions::repair`] or its default, but without writing or decrypting the file.
     ///
     /// # Errors
-    /// [`GetFileError`]; records stored until then remain. Failures to repair a record are counted in
-    /// [`RepairStats::failed`](super::RepairStats::failed) and are not errors.
+    /// [`GetFileError`]; records stored until then remain. Failures to repair a record are counted
+    /// in [`RepairStats::failed`](super::RepairStats::failed) and are not errors.
     ///
     /// # Cancel safety
     /// Dropping the future cancels requests in flight.

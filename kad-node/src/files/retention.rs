@@ -1,5 +1,6 @@
-//! A member's part in a pin of its network: it retains the records of the file that it holds, and checks that other members
-//! hold the remaining records. Both read only index nodes. Repair decides which members hold a chunk.
+//! A member's part in a pin of its network: it retains the records of the file that it holds, and
+//! checks that other members hold the remaining records. Both read only index nodes. Repair decides
+//! which members hold a chunk.
 
 use std::collections::HashSet;
 
@@ -16,8 +17,8 @@ use crate::storage::pins::{PAGE_SIZE, leases};
 use crate::{NodeError, PutOptions};
 
 impl<A: WireAddress> Lease<'_, A> {
-    /// Adds all records of a file to the lease, and retains those that the store has, even if they have expired. It
-    /// continues after a missing index node, and fails at the end.
+    /// Adds all records of a file to the lease, and retains those that the store has, even if they
+    /// have expired. It continues after a missing index node, and fails at the end.
     pub(crate) async fn retain_file(&self, key: Key) -> Result<(), GetFileError> {
         let plan = self.node.files().plan(1);
         // An expired index node can be read only once it is retained.
@@ -50,8 +51,8 @@ impl<A: WireAddress> Lease<'_, A> {
         }
     }
 
-    /// Checks that a member which answers has each record of the lease, and returns the bytes of the file's data chunks.
-    /// Lost chunks are restored if the file has parity.
+    /// Checks that a member which answers has each record of the lease, and returns the bytes of
+    /// the file's data chunks. Lost chunks are restored if the file has parity.
     pub(crate) async fn check_file(&self, key: Key) -> Result<u64, GetFileError> {
         let files = self.node.files();
         let root = Root::fetch(self, files.plan(1), key).await?;
@@ -101,7 +102,8 @@ impl<A: WireAddress> Lease<'_, A> {
                 return Ok(None);
             };
             after = Some(last);
-            // A renewal asks about many keys in one request, but only the members that should hold them.
+            // A renewal asks about many keys in one request, but only the members that should hold
+            // them.
             let keys = page
                 .into_iter()
                 .map(|([_, key], ())| key)

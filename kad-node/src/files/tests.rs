@@ -54,8 +54,8 @@ impl AsyncRead for Pipe<'_> {
     }
 }
 
-/// Bytes of which no two chunks are equal and none is all zeros: equal chunks share one record, whose loss would count
-/// twice.
+/// Bytes of which no two chunks are equal and none is all zeros: equal chunks share one record,
+/// whose loss would count twice.
 fn contents(length: u64) -> Vec<u8> {
     let mut bytes = vec![0; length as usize];
     blake3::Hasher::new().finalize_xof().fill(&mut bytes);
@@ -457,7 +457,8 @@ async fn a_fetch_resumes_after_a_failed_or_interrupted_attempt() {
         )
         .await;
         assert_eq!(fetched.unwrap().bytes, 50 * CHUNK);
-        // The index nodes, the missing chunk, the last chunk, and one whose write may have been in progress.
+        // The index nodes, the missing chunk, the last chunk, and one whose write may have been in
+        // progress.
         let gets = map.calls.lock().unwrap().gets;
         assert!(gets <= stored.indexes + 3, "{gets} requests for {stored:?}");
         assert!(std::fs::read(&target).unwrap() == bytes);

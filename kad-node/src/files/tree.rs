@@ -1,8 +1,10 @@
-//! The layout of a stored file: a tree of content-addressed chunks. Pure code, without clock, network or disk.
+//! The layout of a stored file: a tree of content-addressed chunks. Pure code, without clock,
+//! network or disk.
 //!
-//! A file is split into chunks of equal size, except that the last may be shorter. A chunk is a plain immutable record.
-//! If there is more than one, index nodes list their keys, index nodes of the next level list the keys of these, and so
-//! on up to a single node, the root. The same bytes always give the same tree, and so the same key:
+//! A file is split into chunks of equal size, except that the last may be shorter. A chunk is a
+//! plain immutable record. If there is more than one, index nodes list their keys, index nodes of
+//! the next level list the keys of these, and so on up to a single node, the root. The same bytes
+//! always give the same tree, and so the same key:
 //!
 //! ```text
 //!   level 2                  [ root ]                  index nodes: Content::FileIndex
@@ -27,16 +29,18 @@
 //!            32*n  the keys of the n children, in the order of the file
 //! ```
 //!
-//! In an erasure-coded file, a level 1 node lists whole stripes: for each the keys of its data chunks, then those of
-//! its parity chunks. All stripes have the same number of data chunks, except the last of the file, and the same number
-//! of parity chunks. The total does not count parity chunks.
+//! In an erasure-coded file, a level 1 node lists whole stripes: for each the keys of its data
+//! chunks, then those of its parity chunks. All stripes have the same number of data chunks, except
+//! the last of the file, and the same number of parity chunks. The total does not count parity
+//! chunks.
 //!
-//! An index node is checked before anything below it is fetched: its total and level determine n, and the total of a
-//! child follows from its position. So depth, width and length of a tree are bounded. A node cannot contain itself,
-//! because its key is the hash of its content. All nodes of a tree have the same format.
+//! An index node is checked before anything below it is fetched: its total and level determine n,
+//! and the total of a child follows from its position. So depth, width and length of a tree are
+//! bounded. A node cannot contain itself, because its key is the hash of its content. All nodes of
+//! a tree have the same format.
 //!
-//! The format has no holes, attributes or names. Applications that need them store them in a record of their own, next
-//! to the key of the file.
+//! The format has no holes, attributes or names. Applications that need them store them in a record
+//! of their own, next to the key of the file.
 
 mod builder;
 mod index;
@@ -53,10 +57,12 @@ pub(super) use self::shape::{Format, Shape, SizeLimits};
 /// The largest chunk in bytes, 256 KiB.
 pub const MAX_CHUNK: u64 = kad_core::raw::MAX_VALUE as u64;
 
-/// The most levels of index nodes above the chunks. Networks with small values need four; by default, three address 100 PB.
+/// The most levels of index nodes above the chunks. Networks with small values need four; by
+/// default, three address 100 PB.
 pub const MAX_LEVEL: u8 = 4;
 
-/// The most children of an index node, 8191: the keys that fit into [`MAX_CHUNK`] bytes after the header.
+/// The most children of an index node, 8191: the keys that fit into [`MAX_CHUNK`] bytes after the
+/// header.
 pub const MAX_CHILDREN: u64 = (MAX_CHUNK - HEADER_BYTES as u64) / ID_BYTES as u64;
 
 /// Bytes of an index node before its keys, or before the commitment if there is one.
@@ -68,7 +74,8 @@ pub(super) fn keys(index: &bytes::Bytes, limits: SizeLimits) -> Option<Vec<kad_c
     Some((0..).map_while(|position| index.key(position)).collect())
 }
 
-/// Why an index node is invalid. Content addressing rules out damage in transit, so the publisher made it this way.
+/// Why an index node is invalid. Content addressing rules out damage in transit, so the publisher
+/// made it this way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IndexError {
@@ -92,7 +99,8 @@ pub enum IndexError {
     /// The replica class is unknown.
     #[error("replica class {0} is not supported")]
     Replicas(u8),
-    /// The largest value of the network is too small for an index node, a stripe or an encrypted chunk of this format.
+    /// The largest value of the network is too small for an index node, a stripe or an encrypted
+    /// chunk of this format.
     #[error("the largest value of this network is too small for its erasure code or encryption")]
     MaxValueTooSmall,
     /// It has another format than the root.

@@ -1,10 +1,11 @@
 //! The lifetime of a file's records while it is stored.
 //!
-//! Nodes delete nothing before it expires, so a put that fails or is killed must not leave records with the full
-//! lifetime. Records therefore get [`UPLOAD_LIFETIME`] at first, and are renewed by key once all of them are stored.
+//! Nodes delete nothing before it expires, so a put that fails or is killed must not leave records
+//! with the full lifetime. Records therefore get [`UPLOAD_LIFETIME`] at first, and are renewed by
+//! key once all of them are stored.
 //!
-//! A long upload adds its own duration to that lifetime, and renews its records when half of the lifetime is left. So
-//! the intervals grow, and all renewals together send each key a few times.
+//! A long upload adds its own duration to that lifetime, and renews its records when half of the
+//! lifetime is left. So the intervals grow, and all renewals together send each key a few times.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use crate::{CopyCount, PutOptions};
 /// Index nodes whose chunks are renewed together: about 16,000 keys, which take 0.5 MiB.
 const INDEXES_PER_BATCH: usize = 2;
 
-/// The stored records of an incomplete file. Takes 32 bytes of memory for each index node, which covers 1.7 GB.
+/// The stored records of an incomplete file. Takes 32 bytes of memory for each index node, which
+/// covers 1.7 GB.
 pub(super) struct Upload<'a, C> {
     chunks: &'a C,
     plan: Plan,
@@ -38,7 +40,8 @@ pub(super) struct Upload<'a, C> {
 /// The copies of a number of records.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    /// The copies of an incomplete record if there is one, and of the record with the fewest copies among those.
+    /// The copies of an incomplete record if there is one, and of the record with the fewest copies
+    /// among those.
     pub(super) weakest: CopyCount,
     pub(super) min: usize,
     pub(super) sum: usize,
@@ -93,7 +96,8 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
         self.indexes.push((level, key));
     }
 
-    /// Renews the stored index nodes, their chunks, and the chunks that no stored index node lists yet.
+    /// Renews the stored index nodes, their chunks, and the chunks that no stored index node lists
+    /// yet.
     pub(super) async fn renew(
         &mut self,
         unindexed: Vec<Key>,
@@ -121,8 +125,9 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
         Ok(tally)
     }
 
-    /// Gives all records their full lifetime. `last_indexes` are the index nodes that the end of the file completed,
-    /// children before parents, so the root lives long only if all other records do.
+    /// Gives all records their full lifetime. `last_indexes` are the index nodes that the end of
+    /// the file completed, children before parents, so the root lives long only if all other
+    /// records do.
     pub(super) async fn finish(
         &mut self,
         unindexed: Vec<Key>,

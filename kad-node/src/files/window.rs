@@ -1,8 +1,9 @@
 //! The number of chunks that one transfer has in flight.
 //!
-//! A fast path with a long round trip needs many chunks in flight. On a slow path, many chunks would only wait in queues
-//! and reach their deadlines. So the window grows by one for each chunk that completes within [`TARGET_DURATION`], and
-//! shrinks by one for each slower chunk. By Little's law it settles at the chunks that the path carries in that time.
+//! A fast path with a long round trip needs many chunks in flight. On a slow path, many chunks
+//! would only wait in queues and reach their deadlines. So the window grows by one for each chunk
+//! that completes within [`TARGET_DURATION`], and shrinks by one for each slower chunk. By Little's
+//! law it settles at the chunks that the path carries in that time.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -71,8 +72,8 @@ mod tests {
 
     use super::*;
 
-    /// Sends 2,000 chunks over a path that carries `rate` of them in a second. Returns the share of that rate that was
-    /// used, and the longest duration of a chunk.
+    /// Sends 2,000 chunks over a path that carries `rate` of them in a second. Returns the share of
+    /// that rate that was used, and the longest duration of a chunk.
     async fn transfer(rate: u32, round_trips: Duration) -> (f64, Duration) {
         let window = Window::new(48);
         let link = Mutex::new(());

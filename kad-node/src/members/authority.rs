@@ -1,4 +1,5 @@
-//! The operations that need the authority's key: creating a network, and adding and revoking members.
+//! The operations that need the authority's key: creating a network, and adding and revoking
+//! members.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -24,7 +25,8 @@ const MAX_BOOTSTRAP: usize = 16;
 pub struct MemberOptions {
     /// Whether the member holds copies for others. Default true.
     pub stores: bool,
-    /// The address at which the other members dial the member while it is absent. Default none: the member dials them.
+    /// The address at which the other members dial the member while it is absent. Default none: the
+    /// member dials them.
     pub address: Option<Peer>,
 }
 
@@ -60,11 +62,13 @@ impl MemberOptions {
 pub struct Revoked {
     /// The revoked node.
     pub id: NodeId,
-    /// The other storing members that have acknowledged the revocation. The rest get it from any member that has it.
+    /// The other storing members that have acknowledged the revocation. The rest get it from any
+    /// member that has it.
     pub notified: usize,
 }
 
-/// Why an operation on the members failed. Nothing has changed, except perhaps after [`MemberError::Node`].
+/// Why an operation on the members failed. Nothing has changed, except perhaps after
+/// [`MemberError::Node`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MemberError {
@@ -107,8 +111,9 @@ pub enum MemberError {
 }
 
 impl Members<'_> {
-    /// The join file of this node as the first member of a new network, with its present key and parameters. Nothing
-    /// changes until the node is started again with [`Builder::membership`](crate::Builder::membership).
+    /// The join file of this node as the first member of a new network, with its present key and
+    /// parameters. Nothing changes until the node is started again with
+    /// [`Builder::membership`](crate::Builder::membership).
     ///
     /// # Errors
     /// [`MemberError::AlreadyAMember`].
@@ -130,7 +135,8 @@ impl Members<'_> {
         ))
     }
 
-    /// Checks that this node can be started again with `file` as its membership, and keep its store.
+    /// Checks that this node can be started again with `file` as its membership, and keep its
+    /// store.
     ///
     /// # Errors
     /// [`MemberError::AlreadyAMember`] if the node is a member with another name or network, or
@@ -145,8 +151,9 @@ impl Members<'_> {
         }
     }
 
-    /// Adds a member with a new key, and returns its join file. No other copy of that key exists. The file has this node's
-    /// copies and parity, and up to 16 addresses of members. No other member needs to be online.
+    /// Adds a member with a new key, and returns its join file. No other copy of that key exists.
+    /// The file has this node's copies and parity, and up to 16 addresses of members. No other
+    /// member needs to be online.
     ///
     /// # Errors
     /// [`MemberError::WrongAuthority`], [`MemberError::NameTaken`], and the other [`MemberError`]s.
@@ -199,11 +206,13 @@ impl Members<'_> {
         Ok(file)
     }
 
-    /// Revokes a member for good. Each member that gets the revocation closes its connections with that member, and no
-    /// longer counts its copies. Its pins and names remain. Revoking an id again is not an error.
+    /// Revokes a member for good. Each member that gets the revocation closes its connections with
+    /// that member, and no longer counts its copies. Its pins and names remain. Revoking an id
+    /// again is not an error.
     ///
     /// # Errors
-    /// [`MemberError::WrongAuthority`], [`MemberError::OwnRevocation`], and the other [`MemberError`]s.
+    /// [`MemberError::WrongAuthority`], [`MemberError::OwnRevocation`], and the other
+    /// [`MemberError`]s.
     ///
     /// # Cancel safety
     /// The member may have been revoked; the revocation then spreads in the background.
@@ -258,8 +267,8 @@ impl Members<'_> {
         file
     }
 
-    /// The addresses at which a new member may reach a member: those that the operator has given, then public addresses,
-    /// then private addresses.
+    /// The addresses at which a new member may reach a member: those that the operator has given,
+    /// then public addresses, then private addresses.
     async fn addresses(&self, own: &JoinFile, entries: &Entries) -> Result<Vec<Peer>, NodeError> {
         let node = self.node;
         let mut sockets = Vec::from_iter(node.inner.external_address);
@@ -285,7 +294,8 @@ impl Members<'_> {
             .collect())
     }
 
-    /// The bound addresses. A wildcard stands for the addresses of the machine, or for loopback if it has none.
+    /// The bound addresses. A wildcard stands for the addresses of the machine, or for loopback if
+    /// it has none.
     fn listening_addresses(&self) -> Vec<SocketAddr> {
         let mut interfaces = if_addrs::get_if_addrs().unwrap_or_default();
         interfaces.retain(|interface| !interface.is_loopback() && !interface.is_link_local());

@@ -52,7 +52,8 @@ impl Entries {
     }
 }
 
-/// A certificate, followed by the member's address if it has one. The address is only a hint, and is not signed.
+/// A certificate, followed by the member's address if it has one. The address is only a hint, and
+/// is not signed.
 pub(super) fn certificate_entry(file: &JoinFile) -> Vec<u8> {
     let address = file
         .address

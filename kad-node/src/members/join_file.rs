@@ -24,8 +24,9 @@ pub(crate) const MAX_BYTES: u64 = 1 << 20;
 
 const SEED_CONTEXT: &str = "nautilus-kad 2026-12 mainline seed";
 
-/// All that one member needs to join its network, for [`Builder::membership`](crate::Builder::membership). It contains
-/// the member's private key, and serialises as JSON.
+/// All that one member needs to join its network, for
+/// [`Builder::membership`](crate::Builder::membership). It contains the member's private key, and
+/// serialises as JSON.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "Fields", into = "Fields")]
 pub struct JoinFile {
@@ -41,8 +42,9 @@ pub struct JoinFile {
     pub bootstrap: Vec<Peer>,
     /// The address at which the other members dial this member. Default none.
     pub address: Option<Peer>,
-    /// Whether the network has had another member. With an empty store, the node then accepts no write before it has met a
-    /// member. Set it in the saved file of the first member when you add the second member. Default false.
+    /// Whether the network has had another member. With an empty store, the node then accepts no
+    /// write before it has met a member. Set it in the saved file of the first member when you add
+    /// the second member. Default false.
     pub has_other_members: bool,
     /// The revocations at the time when the member was added.
     pub(crate) revocations: Vec<Revocation>,
@@ -54,8 +56,9 @@ pub struct JoinFile {
 }
 
 impl JoinFile {
-    /// Certifies `keypair` as the member `name` of the network of `authority`, with the default parameters. The first
-    /// call with a new authority creates a network. `stores` says whether the member holds copies for others.
+    /// Certifies `keypair` as the member `name` of the network of `authority`, with the default
+    /// parameters. The first call with a new authority creates a network. `stores` says whether the
+    /// member holds copies for others.
     #[must_use]
     pub fn new(
         authority: &Keypair,
@@ -129,13 +132,15 @@ impl JoinFile {
             .any(|revocation| revocation.id() == other.certificate().id())
     }
 
-    /// The id of the network. Handshakes and mDNS show a part of it, so it does not depend on the network's name.
+    /// The id of the network. Handshakes and mDNS show a part of it, so it does not depend on the
+    /// network's name.
     #[must_use]
     pub fn network_id(&self) -> NetworkId {
         NetworkId::new(&self.authority.to_string(), &self.parameters)
     }
 
-    /// Whether both files are for the same name in the same network, as after a member was revoked and added again.
+    /// Whether both files are for the same name in the same network, as after a member was revoked
+    /// and added again.
     #[must_use]
     pub fn can_replace(&self, current: &Self) -> bool {
         self.network_id() == current.network_id()

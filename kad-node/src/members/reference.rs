@@ -6,7 +6,8 @@ use std::str::FromStr;
 use kad_core::NodeId;
 use kad_net::membership::MemberName;
 
-/// The name of a member, or the id of any node. [`Members::resolve`](super::Members::resolve) returns the id.
+/// The name of a member, or the id of any node. [`Members::resolve`](super::Members::resolve)
+/// returns the id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NameOrId {
     /// The name of a member.

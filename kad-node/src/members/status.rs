@@ -38,7 +38,8 @@ pub struct MemberStatus {
 }
 
 impl Members<'_> {
-    /// Asks all members, and returns them by name, the revoked members last. Takes at most 3 s for every 32 members.
+    /// Asks all members, and returns them by name, the revoked members last. Takes at most 3 s for
+    /// every 32 members.
     ///
     /// # Errors
     /// [`MemberError::NotAMember`], or [`NodeError::Stopped`].

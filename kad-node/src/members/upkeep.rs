@@ -1,5 +1,5 @@
-//! The task of a member: it keeps the transport, the store and the storing nodes in agreement about the members, and dials
-//! the members that have an address.
+//! The task of a member: it keeps the transport, the store and the storing nodes in agreement about
+//! the members, and dials the members that have an address.
 
 use std::time::Duration;
 
@@ -81,7 +81,8 @@ async fn follow_changes<A: WireAddress>(
     }
 }
 
-/// Loads the entries of the store, and saves what the node knows only from its join file or from a closed connection.
+/// Loads the entries of the store, and saves what the node knows only from its join file or from a
+/// closed connection.
 async fn reconcile<A: WireAddress>(
     node: &Node<A>,
     membership: &Membership,
@@ -130,8 +131,9 @@ pub(super) async fn drop_revoked<A: WireAddress>(node: &Node<A>) -> Result<(), N
     Ok(())
 }
 
-/// Dials the absent members that were added with an address, as a new server cannot dial a member behind a NAT. A member
-/// without peers also dials the addresses of its join file, where a new server may have replaced a lost server.
+/// Dials the absent members that were added with an address, as a new server cannot dial a member
+/// behind a NAT. A member without peers also dials the addresses of its join file, where a new
+/// server may have replaced a lost server.
 async fn dial<A: WireAddress>(node: &Node<A>, file: &JoinFile, entries: &watch::Sender<Entries>) {
     let mut online = node.peers().await.unwrap_or_default();
     online.retain(|peer| peer.failures == 0);

@@ -1,7 +1,8 @@
 //! Signs and stores provider announcements, one or many with the same payload.
 //!
-//! The version of an announcement is the second in which it was issued. If this node or the holders have another version
-//! that is not older, as after a withdrawal in the same second, the announcement is signed with the next second.
+//! The version of an announcement is the second in which it was issued. If this node or the holders
+//! have another version that is not older, as after a withdrawal in the same second, the
+//! announcement is signed with the next second.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use kad_net::wire::announcement::{with_address, without_address};
 use crate::node::{Node, PutOptions, Stored};
 use crate::{BatchReport, KeyOutcome, NodeError, storage};
 
-/// Versions of one announcement that are tried. The third attempt covers holders that report different versions.
+/// Versions of one announcement that are tried. The third attempt covers holders that report
+/// different versions.
 const MAX_ATTEMPTS: usize = 3;
 
 /// Keys that are announced together: as many as a bulk write sorts into regions at once.
@@ -31,8 +33,8 @@ pub(crate) struct Announcer {
 }
 
 impl Announcer {
-    /// Announces with this payload. If `provider` is this node, in server mode, the announcement includes its address,
-    /// which a few contacts are asked for once.
+    /// Announces with this payload. If `provider` is this node, in server mode, the announcement
+    /// includes its address, which a few contacts are asked for once.
     pub(crate) async fn new<A: WireAddress>(
         node: &Node<A>,
         provider: &Keypair,
@@ -58,7 +60,8 @@ impl Announcer {
         }
     }
 
-    /// Withdraws. The withdrawal lives as long as the longest-lived announcement that it may replace.
+    /// Withdraws. The withdrawal lives as long as the longest-lived announcement that it may
+    /// replace.
     pub(crate) fn withdrawing<A: WireAddress>(node: &Node<A>, provider: &Keypair) -> Self {
         Self {
             provider: provider.clone(),
@@ -138,7 +141,8 @@ impl Announcer {
         }
     }
 
-    /// For each key, the time of issue that replaces the version in this node's store, if there is one.
+    /// For each key, the time of issue that replaces the version in this node's store, if there is
+    /// one.
     async fn issued_after_stored<A: WireAddress>(
         &self,
         node: &Node<A>,

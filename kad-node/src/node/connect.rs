@@ -1,7 +1,8 @@
 //! Connections of applications to a peer, given only its id.
 //!
-//! A peer behind a NAT lists its relays in its peer record (`connectivity/peer_record.rs`). This module looks that
-//! record up and caches it; `kad-net/src/peer/connect.rs` then dials, uses a relay and does hole punching.
+//! A peer behind a NAT lists its relays in its peer record (`connectivity/peer_record.rs`). This
+//! module looks that record up and caches it; `kad-net/src/peer/connect.rs` then dials, uses a
+//! relay and does hole punching.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -34,8 +35,8 @@ const MAX_PEER_RECORDS: usize = 256;
 /// Timeout for dialling a peer in the local network.
 const LOCAL_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often the peer record of a connected peer is read while there is no path to it: a dozen times until the
-/// connection fails.
+/// How often the peer record of a connected peer is read while there is no path to it: a dozen
+/// times until the connection fails.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why a connection failed.
@@ -44,7 +45,8 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 pub enum ConnectError {
     /// No node knows the peer.
     #[error(
-        "the node {id} was not found: check the id, that the node is running, and that it has joined the same network"
+        "the node {id} was not found: check the id, that the node is running, and that it has \
+         joined the same network"
     )]
     NotFound {
         /// The peer that was looked up.
@@ -106,7 +108,8 @@ pub(crate) struct PeerConnector {
     transport: Arc<QuicTransport>,
     mdns_addresses: MdnsAddresses,
     peer_records: Mutex<PeerRecordCache>,
-    /// Peers whose records are refreshed when the path is lost; limited by the connections of the transport.
+    /// Peers whose records are refreshed when the path is lost; limited by the connections of the
+    /// transport.
     monitored: Mutex<BTreeSet<NodeId>>,
 }
 
@@ -140,8 +143,8 @@ impl PeerConnector {
         }
     }
 
-    /// Dials the mDNS addresses of a peer. If it answers, the transport tries that address first, as firewalls
-    /// evidently let the connection pass.
+    /// Dials the mDNS addresses of a peer. If it answers, the transport tries that address first,
+    /// as firewalls evidently let the connection pass.
     async fn dial_neighbour(&self, id: &NodeId) {
         if let Some(local) = QuicAddress::new(&(self.mdns_addresses)(id)) {
             // A failure does not matter: the peer is also looked up.
@@ -154,7 +157,8 @@ impl PeerConnector {
 #[derive(Debug, Default)]
 struct PeerRecordCache(BTreeMap<NodeId, (Instant, KnownAddresses)>);
 
-/// A peer record completed with other known addresses, and the IP addresses at which other nodes know the peer.
+/// A peer record completed with other known addresses, and the IP addresses at which other nodes
+/// know the peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct KnownAddresses {
     peer_record: PeerRecord<QuicAddress>,
@@ -201,15 +205,17 @@ impl PeerRecordCache {
 }
 
 impl Node<QuicAddress> {
-    /// Connects to a peer over the best path, and moves the connection to better paths as they are found, without
-    /// interrupting it. Both ends verify the other's id, and the connection is encrypted end to end. A peer record that
-    /// was read in the last minute is reused, and read again if it does not help. Members need no peer record, as
-    /// they keep their paths to each other; a connection to a member fails after 5 s without a path.
+    /// Connects to a peer over the best path, and moves the connection to better paths as they are
+    /// found, without interrupting it. Both ends verify the other's id, and the connection is
+    /// encrypted end to end. A peer record that was read in the last minute is reused, and read
+    /// again if it does not help. Members need no peer record, as they keep their paths to each
+    /// other; a connection to a member fails after 5 s without a path.
     ///
-    /// A [`Provider`] can be given instead of an id: its announced address is tried during the lookup.
+    /// A [`Provider`] can be given instead of an id: its announced address is tried during the
+    /// lookup.
     ///
-    /// [`Connection::close`] delivers written data, and reports whether it arrived. [`Node::shutdown`] does not wait
-    /// for that: it ends all connections and notifies the peers.
+    /// [`Connection::close`] delivers written data, and reports whether it arrived.
+    /// [`Node::shutdown`] does not wait for that: it ends all connections and notifies the peers.
     ///
     /// # Errors
     /// [`ConnectError`], whose message says what to do.
@@ -277,8 +283,9 @@ impl Node<QuicAddress> {
         Ok(connection?)
     }
 
-    /// The path that requests to a peer take, with its current round-trip time. `None` without a connection, and for a
-    /// member whose path has fallen silent, which takes up to 9 s to detect. It sends nothing.
+    /// The path that requests to a peer take, with its current round-trip time. `None` without a
+    /// connection, and for a member whose path has fallen silent, which takes up to 9 s to detect.
+    /// It sends nothing.
     #[must_use]
     pub fn path_to(&self, peer: NodeId) -> Option<PathReport> {
         self.inner.quic.as_ref()?.path_to(&peer)
@@ -307,12 +314,12 @@ impl Node<QuicAddress> {
         Ok(connection)
     }
 
-    /// The peer record of a peer, at most a minute old. [`connect`](Self::connect) reads it by itself; call this before
-    /// to measure the time of the lookup.
+    /// The peer record of a peer, at most a minute old. [`connect`](Self::connect) reads it by
+    /// itself; call this before to measure the time of the lookup.
     ///
     /// # Errors
-    /// [`ConnectError::NotFound`] if no record of this peer is found, [`ConnectError::Stopped`] if its record says that
-    /// it has stopped.
+    /// [`ConnectError::NotFound`] if no record of this peer is found, [`ConnectError::Stopped`] if
+    /// its record says that it has stopped.
     pub async fn peer_record(&self, peer: NodeId) -> Result<PeerRecord<QuicAddress>, ConnectError> {
         Ok(self.resolve(peer).await?.peer_record)
     }
@@ -325,8 +332,8 @@ impl Node<QuicAddress> {
         Ok(self.connector()?.transport.listen(protocol)?)
     }
 
-    /// Like [`listen`](Self::listen), for the peers that `rule` admits. Other peers are refused before anything is reserved
-    /// for them. `rule` must return at once.
+    /// Like [`listen`](Self::listen), for the peers that `rule` admits. Other peers are refused
+    /// before anything is reserved for them. `rule` must return at once.
     ///
     /// # Errors
     /// As for [`listen`](Self::listen).
@@ -352,8 +359,8 @@ impl Node<QuicAddress> {
         Ok(connector)
     }
 
-    /// The peer, once it has answered at the first known address: the given one, or that of a contact. A lookup adds
-    /// the peer to the contacts, often long before the lookup ends.
+    /// The peer, once it has answered at the first known address: the given one, or that of a
+    /// contact. A lookup adds the peer to the contacts, often long before the lookup ends.
     async fn ping_first_address(
         &self,
         id: NodeId,
@@ -440,8 +447,8 @@ impl Node<QuicAddress> {
     }
 }
 
-/// Reads the peer record again whenever the path to the peer is lost, until the transport drops the peer: after being
-/// offline, a peer uses other relays.
+/// Reads the peer record again whenever the path to the peer is lost, until the transport drops the
+/// peer: after being offline, a peer uses other relays.
 async fn monitor(
     node: Weak<Inner<QuicAddress>>,
     peer: NodeId,
@@ -486,7 +493,8 @@ fn with_known_addresses(
     for (address, kind) in answered.chain(local) {
         let candidates = &mut peer_record.candidates;
         if candidates.iter().all(|known| known.address != address) {
-            // First, as it is more reliable than those of the record, and the last ones are dropped at the limit.
+            // First, as it is more reliable than those of the record, and the last ones are dropped
+            // at the limit.
             candidates.insert(0, Candidate { address, kind });
         }
     }

@@ -9,8 +9,8 @@ use crate::NodeError;
 
 /// The copies that a write has made of one record, and the nodes that took none.
 ///
-/// Without [`PutOptions::wait_for_all`](super::PutOptions::wait_for_all), a write may succeed before all nodes have
-/// answered. These nodes then count as `unreachable`.
+/// Without [`PutOptions::wait_for_all`](super::PutOptions::wait_for_all), a write may succeed
+/// before all nodes have answered. These nodes then count as `unreachable`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CopyCount {
@@ -20,12 +20,13 @@ pub struct CopyCount {
     pub subnets: Option<usize>,
     /// The copies that the record has in a large network.
     pub configured: usize,
-    /// `configured`, or the number of storing nodes if that is smaller. Among one's own machines, full and unreachable
-    /// nodes count too. In an open network this is a number of subnets.
+    /// `configured`, or the number of storing nodes if that is smaller. Among one's own machines,
+    /// full and unreachable nodes count too. In an open network this is a number of subnets.
     pub wanted: usize,
     /// Nodes that have no space for the record.
     pub full: u16,
-    /// Nodes whose disk fails, that are overloaded, or that could not fetch the record from another holder.
+    /// Nodes whose disk fails, that are overloaded, or that could not fetch the record from another
+    /// holder.
     pub failing: u16,
     /// Nodes that refused the record for another reason, such as their deny list.
     pub refusing: u16,
@@ -56,20 +57,23 @@ impl CopyCount {
         }
     }
 
-    /// The number that is compared with [`wanted`](Self::wanted): `subnets` in an open network, else `copies`.
+    /// The number that is compared with [`wanted`](Self::wanted): `subnets` in an open network,
+    /// else `copies`.
     #[must_use]
     pub fn counted(&self) -> usize {
         self.subnets.unwrap_or(self.copies)
     }
 
-    /// Whether the record has all wanted copies, and no refusal has left it with fewer than the configured copies.
+    /// Whether the record has all wanted copies, and no refusal has left it with fewer than the
+    /// configured copies.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         let has_refusals = self.full + self.failing + self.refusing > 0;
         self.counted() >= self.wanted && (self.copies >= self.configured || !has_refusals)
     }
 
-    /// Fails unless the write has succeeded; see [`PutOptions::min_copies`](super::PutOptions::min_copies).
+    /// Fails unless the write has succeeded; see
+    /// [`PutOptions::min_copies`](super::PutOptions::min_copies).
     pub(super) fn check(self, min_copies: Option<usize>) -> Result<Self, NodeError> {
         let is_enough = match min_copies {
             Some(min) => self.copies >= min,

@@ -1,4 +1,5 @@
-//! The transport as a trait object, so that the type of a [`Node`](crate::Node) names only its addresses.
+//! The transport as a trait object, so that the type of a [`Node`](crate::Node) names only its
+//! addresses.
 
 use bytes::Bytes;
 use kad_core::Contact;
@@ -11,7 +12,8 @@ pub(crate) trait DynTransport<A>: Send + Sync {
     /// Finds the contact at an address; the error is a sentence for the user.
     fn identify_peer<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, Result<Contact<A>, String>>;
 
-    /// Sends a frame that the state machine does not know, and waits for the answer without a time limit.
+    /// Sends a frame that the state machine does not know, and waits for the answer without a time
+    /// limit.
     fn exchange<'a>(
         &'a self,
         to: &'a Contact<A>,

@@ -16,8 +16,9 @@ const OBSERVERS: usize = 3;
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// The address that the user has given. Otherwise the addresses that most of the asked contacts see, and the
-    /// listening addresses except loopback and wildcard ones. `None` if there are none.
+    /// The address that the user has given. Otherwise the addresses that most of the asked contacts
+    /// see, and the listening addresses except loopback and wildcard ones. `None` if there are
+    /// none.
     pub(super) async fn external_address(&self) -> Option<A> {
         if let Some(given) = self.inner.external_address {
             return A::from_sockets(&[given]);
@@ -49,8 +50,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 }
 
-/// The addresses that a majority of the answers contains. At least two must agree if several contacts were asked:
-/// otherwise a single malicious node would decide when the others do not answer.
+/// The addresses that a majority of the answers contains. At least two must agree if several
+/// contacts were asked: otherwise a single malicious node would decide when the others do not
+/// answer.
 fn majority_addresses<A: kad_net::WireAddress>(answers: &[A], asked: usize) -> Vec<SocketAddr> {
     let quorum = 2.min(asked);
     let mut votes: BTreeMap<SocketAddr, usize> = BTreeMap::new();

@@ -30,8 +30,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Health<A> {
     /// What is wrong, the gravest first; empty if the node is healthy.
     pub problems: Vec<Problem<A>>,
-    /// The records that lack replicas: all records of this node among one's own machines, and a sample of its pins in
-    /// an open network.
+    /// The records that lack replicas: all records of this node among one's own machines, and a
+    /// sample of its pins in an open network.
     pub copies: Copies,
     /// An estimate of the records that this node has yet to fetch.
     pub left_to_fetch: u64,
@@ -79,8 +79,8 @@ pub enum Problem<A> {
     Fetching(u64),
     /// One of the operator's machines does not answer, and no other one can replace it.
     Unreachable(StoringNode<A>),
-    /// The node has no records and no peers. It may be a first node that was set up again, and that its network has not
-    /// contacted yet.
+    /// The node has no records and no peers. It may be a first node that was set up again, and that
+    /// its network has not contacted yet.
     Alone,
     /// The comparison with the other nodes has not ended, or a node failed during it.
     Incomplete,
@@ -155,15 +155,17 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
 }
 
 impl<A: WireAddress> Node<A> {
-    /// Compares the records of this node with those of the other holders now, and starts to repair what is missing.
+    /// Compares the records of this node with those of the other holders now, and starts to repair
+    /// what is missing.
     ///
-    /// The node is healthy if its records have their wanted replicas on nodes that answer, two at least, and nothing is
-    /// left to fetch. A full node is replaced by the next one, and an unreachable one counts until it is
-    /// [forgotten](Self::forget). In an open network the verdict covers what is left to fetch and the node's pins, in
-    /// up to 16 regions of the key space. A member also checks a sample of the pinned chunks that it does not hold.
+    /// The node is healthy if its records have their wanted replicas on nodes that answer, two at
+    /// least, and nothing is left to fetch. A full node is replaced by the next one, and an
+    /// unreachable one counts until it is [forgotten](Self::forget). In an open network the verdict
+    /// covers what is left to fetch and the node's pins, in up to 16 regions of the key space. A
+    /// member also checks a sample of the pinned chunks that it does not hold.
     ///
-    /// If nothing is missing, this takes a few round trips, whatever the number of records. While a repair transfers
-    /// records, it returns after about 3 s with the progress.
+    /// If nothing is missing, this takes a few round trips, whatever the number of records. While a
+    /// repair transfers records, it returns after about 3 s with the progress.
     ///
     /// # Errors
     /// [`NodeError::Stopped`]; [`NodeError::Query`] if too many queries are running.
@@ -202,7 +204,8 @@ impl<A: WireAddress> Node<A> {
             })
             .await?;
         let storage = self.inner.storage.stats();
-        // The next nodes replace a full one. None replaces a node that refuses records because of a peer's share.
+        // The next nodes replace a full one. None replaces a node that refuses records because of a
+        // peer's share.
         let is_full = is_complete && storage.free_bytes < MAX_RECORD as u64;
         let left_to_fetch = if is_full { 0 } else { stats.left_to_fetch };
 
@@ -274,7 +277,8 @@ impl<A: WireAddress> Node<A> {
     /// Counts the records of this node that lack replicas at other nodes, and transfers none.
     ///
     /// # Errors
-    /// [`NodeError::Query`] with [`QueryError::Incomplete`] if the store fails; [`NodeError::Stopped`].
+    /// [`NodeError::Query`] with [`QueryError::Incomplete`] if the store fails;
+    /// [`NodeError::Stopped`].
     pub async fn copies(&self) -> Result<Copies, NodeError> {
         self.count(false).await
     }
@@ -288,8 +292,8 @@ impl<A: WireAddress> Node<A> {
             .0)
     }
 
-    /// Runs a repair. Returns what is missing, and whether the repair has ended without a failure. The counts of a
-    /// repair are exact, because it knows which peers refuse a record.
+    /// Runs a repair. Returns what is missing, and whether the repair has ended without a failure.
+    /// The counts of a repair are exact, because it knows which peers refuse a record.
     async fn compare(&self) -> Result<(Copies, bool), NodeError> {
         // Without peers, every record has one copy, in any kind of network.
         let is_open =

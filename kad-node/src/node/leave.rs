@@ -1,4 +1,5 @@
-//! Takes a machine out of its network: [`Node::leave`] on a machine that works, [`Node::forget`] for one that is gone.
+//! Takes a machine out of its network: [`Node::leave`] on a machine that works, [`Node::forget`]
+//! for one that is gone.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -52,7 +53,8 @@ pub enum LeaveError {
         records: u64,
     },
     /// The other nodes have too little space for the records that are only here.
-    #[error("the other nodes have too little space for {records} chunk{} that only this node holds", if *.records == 1 { "" } else { "s" })]
+    #[error("the other nodes have too little space for {records} chunk{} that only this node \
+             holds", if *.records == 1 { "" } else { "s" })]
     NoSpace {
         /// The number of records that no other node holds.
         records: u64,
@@ -99,16 +101,17 @@ impl<A: WireAddress> Drop for ResumeOnDrop<'_, A> {
 
 impl<A: WireAddress> Node<A> {
     /// Hands all records over to the other nodes, which then no longer count this one. Call
-    /// [`shutdown`](Self::shutdown) next; until then the node serves reads, takes no records, and counts as no holder.
+    /// [`shutdown`](Self::shutdown) next; until then the node serves reads, takes no records, and
+    /// counts as no holder.
     ///
-    /// It succeeds once each record is at all nodes that should hold it and have space, and at one at least, with
-    /// the lifetime that it has here. Pins are
-    /// handed over as ordinary records, which expire unless another node pins them; the pins of a network of members
-    /// stay. `progress` must not block.
+    /// It succeeds once each record is at all nodes that should hold it and have space, and at one
+    /// at least, with the lifetime that it has here. Pins are handed over as ordinary records,
+    /// which expire unless another node pins them; the pins of a network of members stay.
+    /// `progress` must not block.
     ///
     /// # Errors
-    /// [`LeaveError::NoOtherNode`] and [`LeaveError::NoSpace`] before anything is sent; [`LeaveError::NotTaken`]. The
-    /// node then stores records again.
+    /// [`LeaveError::NoOtherNode`] and [`LeaveError::NoSpace`] before anything is sent;
+    /// [`LeaveError::NotTaken`]. The node then stores records again.
     ///
     /// # Cancel safety
     /// Dropping the future makes the node store records again. Replicas that were sent stay.
@@ -116,7 +119,8 @@ impl<A: WireAddress> Node<A> {
         &self,
         mut progress: impl FnMut(LeaveProgress) + Send,
     ) -> Result<Copies, LeaveError> {
-        // A node that is still joining does not know its peers yet. Without peers, the count below decides.
+        // A node that is still joining does not know its peers yet. Without peers, the count below
+        // decides.
         let _ = self.joined().await;
         let pushed_before = self.stats().await?.core.records_pushed;
         let mut resume = ResumeOnDrop(Some(self));
@@ -161,8 +165,9 @@ impl<A: WireAddress> Node<A> {
         Ok(copies)
     }
 
-    /// Renews each value at its holders until its expiry here. A holder that has missed a renewal lists the same mark
-    /// until shortly before its replica expires, so the census has not found it.
+    /// Renews each value at its holders until its expiry here. A holder that has missed a renewal
+    /// lists the same mark until shortly before its replica expires, so the census has not found
+    /// it.
     async fn hand_over_lifetimes(&self, mut copies: Copies) -> Result<(), LeaveError> {
         let options = PutOptions {
             min_copies: Some(1),
@@ -216,9 +221,9 @@ impl<A: WireAddress> Node<A> {
         }
     }
 
-    /// Stops counting a machine that is gone for good, here and on the other machines that answer. Returns the number
-    /// of these. Puts then want one replica fewer, and the [`health`](Self::health) no longer waits for the machine. If
-    /// it returns, it counts again.
+    /// Stops counting a machine that is gone for good, here and on the other machines that answer.
+    /// Returns the number of these. Puts then want one replica fewer, and the
+    /// [`health`](Self::health) no longer waits for the machine. If it returns, it counts again.
     ///
     /// # Errors
     /// [`ForgetError::Unknown`], [`ForgetError::Answers`], or [`NodeError::Stopped`].
@@ -248,9 +253,9 @@ impl<A: WireAddress> Node<A> {
         Ok(answers.iter().flatten().count())
     }
 
-    /// The other machines that count as storing nodes, whether they answer or not; empty in an open network. A machine
-    /// counts until it has [left](Self::leave) or is [forgotten](Self::forget), another node answers at its address, or
-    /// it has not answered for a week.
+    /// The other machines that count as storing nodes, whether they answer or not; empty in an open
+    /// network. A machine counts until it has [left](Self::leave) or is [forgotten](Self::forget),
+    /// another node answers at its address, or it has not answered for a week.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
@@ -261,8 +266,8 @@ impl<A: WireAddress> Node<A> {
             .await
     }
 
-    /// Asks a node how much it would accept from this one, and how many storing nodes it counts. A client uses that
-    /// number for the wanted replicas of its later writes.
+    /// Asks a node how much it would accept from this one, and how many storing nodes it counts. A
+    /// client uses that number for the wanted replicas of its later writes.
     ///
     /// # Errors
     /// [`NodeError::Query`]: with [`QueryError::Refused`] if the node stores nothing for others or its store fails,
@@ -280,7 +285,8 @@ impl<A: WireAddress> Node<A> {
 /// Keys of values by their replica class and their expiry.
 type ExpiryGroups = BTreeMap<(ReplicaClass, UnixTime), Vec<Key>>;
 
-/// Reads about [`MAX_RENEWED_KEYS`] values that are not about to expire, and returns the scan of the rest.
+/// Reads about [`MAX_RENEWED_KEYS`] values that are not about to expire, and returns the scan of
+/// the rest.
 fn values_by_expiry(
     reader: &Reader,
     mut scan: Scan,

@@ -11,7 +11,8 @@ use crate::NodeError;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeAddresses<A> {
-    /// The node itself, if it answered during the lookup: it is in server mode and can be dialled there.
+    /// The node itself, if it answered during the lookup: it is in server mode and can be dialled
+    /// there.
     pub contact: Option<Contact<A>>,
     /// The newest peer record that the nodes closest to its id hold. If it [has no
     /// addresses](PeerRecord::is_unreachable), the node has announced that it stops.
@@ -23,8 +24,8 @@ pub struct NodeAddresses<A> {
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// Looks up a node: its contact, if it is in server mode, and the peer record that it has stored at the nodes
-    /// closest to its id. `None` if neither is found.
+    /// Looks up a node: its contact, if it is in server mode, and the peer record that it has
+    /// stored at the nodes closest to its id. `None` if neither is found.
     ///
     /// # Errors
     /// As for [`closest`](Self::closest).

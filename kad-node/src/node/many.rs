@@ -1,12 +1,13 @@
 //! Storing and reading many keys in one call.
 //!
-//! Keys with the same prefix have the same holders. So records are collected up to a memory limit, sorted by key, and
-//! stored region by region: one lookup for a region, then batches of STORE. The more keys fall into one region, the
-//! more requests this saves: 1,200 small values in a network of 150 nodes take 0.7 requests each, instead of 24.
+//! Keys with the same prefix have the same holders. So records are collected up to a memory limit,
+//! sorted by key, and stored region by region: one lookup for a region, then batches of STORE. The
+//! more keys fall into one region, the more requests this saves: 1,200 small values in a network of
+//! 150 nodes take 0.7 requests each, instead of 24.
 //!
-//! Reads only run in parallel. A read ends at the first holder, after two to four requests, while a lookup of a whole
-//! region takes forty. In simulations of 150 and 1,000 nodes, reads in the order of the keys took 3.3 and 2.3 requests
-//! each, and 3.6 and 2.2 in random order.
+//! Reads only run in parallel. A read ends at the first holder, after two to four requests, while a
+//! lookup of a whole region takes forty. In simulations of 150 and 1,000 nodes, reads in the order
+//! of the keys took 3.3 and 2.3 requests each, and 3.6 and 2.2 in random order.
 
 mod batches;
 
@@ -21,16 +22,19 @@ use super::announcer::Announcer;
 use super::{Node, PutOptions, Stored, Value};
 use crate::NodeError;
 
-/// Records that a call holds in memory at once. Small ones take about 8 MiB with their keys and signatures.
+/// Records that a call holds in memory at once. Small ones take about 8 MiB with their keys and
+/// signatures.
 const MAX_BUFFERED: usize = 16_384;
 
-/// Bytes of records that a call holds in memory at once: 500 of the largest values. Exceeded by at most one record.
+/// Bytes of records that a call holds in memory at once: 500 of the largest values. Exceeded by at
+/// most one record.
 const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
 /// Regions that are stored in parallel. Each has up to 2 k STOREs in flight.
 pub(super) const PARALLEL_REGIONS: usize = 4;
 
-/// Writes and reads of single keys that run in parallel: a sixteenth of the queries that an application can run.
+/// Writes and reads of single keys that run in parallel: a sixteenth of the queries that an
+/// application can run.
 const PARALLEL_KEYS: usize = 16;
 
 /// Records that are created between two yields to the runtime: signing them takes a millisecond.
@@ -107,21 +111,23 @@ impl<F> Reporter<F> {
 }
 
 impl<A: WireAddress> Node<A> {
-    /// Stores many values of at most 256 KiB each, as [`put`](Self::put) does for one. `done` is called for each
-    /// of them, in no particular order, once all of its holders have answered; it must not block. A failure does not
-    /// stop the others.
+    /// Stores many values of at most 256 KiB each, as [`put`](Self::put) does for one. `done` is
+    /// called for each of them, in no particular order, once all of its holders have answered; it
+    /// must not block. A failure does not stop the others.
     ///
-    /// A node that has just started first waits until it has [`joined`](Self::joined).
-    /// At most 16,384 values or 32 MiB are taken from the iterator at once. [`PutOptions::wait_for_all`] has no effect:
-    /// all holders are always awaited. The effort of each value is that of the whole query that stored it.
+    /// A node that has just started first waits until it has [`joined`](Self::joined). At most
+    /// 16,384 values or 32 MiB are taken from the iterator at once. [`PutOptions::wait_for_all`]
+    /// has no effect: all holders are always awaited. The effort of each value is that of the whole
+    /// query that stored it.
     ///
     /// # Errors
-    /// [`NodeError::LifetimeTooShort`] if the values are to be pinned and expire too soon for that; nothing is stored
-    /// then. [`NodeError::Stopped`]; values without an outcome may have been stored or not.
+    /// [`NodeError::LifetimeTooShort`] if the values are to be pinned and expire too soon for that;
+    /// nothing is stored then. [`NodeError::Stopped`]; values without an outcome may have been
+    /// stored or not.
     ///
     /// # Cancel safety
-    /// Dropping the future cancels the requests in flight. Values without an outcome may be stored by some nodes, and
-    /// pinned.
+    /// Dropping the future cancels the requests in flight. Values without an outcome may be stored
+    /// by some nodes, and pinned.
     pub async fn put_many<V: AsRef<[u8]>>(
         &self,
         values: impl IntoIterator<Item = V, IntoIter: Send> + Send,
@@ -141,8 +147,8 @@ impl<A: WireAddress> Node<A> {
         self.store_many(records, options, done).await
     }
 
-    /// Announces that `provider` has the content of each key, as [`provide`](Self::provide) does for one. The address
-    /// of this node is determined once.
+    /// Announces that `provider` has the content of each key, as [`provide`](Self::provide) does
+    /// for one. The address of this node is determined once.
     ///
     /// # Errors
     /// As for [`put_many`](Self::put_many), which also describes cancellation.
@@ -182,8 +188,9 @@ impl<A: WireAddress> Node<A> {
             .await
     }
 
-    /// Reads many values by their hashes, as [`get`](Self::get) does for one, sixteen in parallel. `done` is
-    /// called for each as it arrives; it must not block. At most sixteen values are in memory at once.
+    /// Reads many values by their hashes, as [`get`](Self::get) does for one, sixteen in parallel.
+    /// `done` is called for each as it arrives; it must not block. At most sixteen values are in
+    /// memory at once.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].

@@ -14,13 +14,15 @@ use crate::{NodeError, Refusal};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MutableOptions {
-    /// Options as for any record. A version expires no earlier than the one that it replaces, or holders that missed it
-    /// would bring the old version back. [`Node::delete_mutable`] ends both at once.
+    /// Options as for any record. A version expires no earlier than the one that it replaces, or
+    /// holders that missed it would bring the old version back. [`Node::delete_mutable`] ends both
+    /// at once.
     pub put: PutOptions,
-    /// The version number to write. Default: one more than the newest version that a quorum or this node has.
+    /// The version number to write. Default: one more than the newest version that a quorum or this
+    /// node has.
     pub seq: Option<u64>,
-    /// Write only if this is the newest version, 0 if there is none or it has expired. Detects a concurrent writer, but
-    /// elects no winner.
+    /// Write only if this is the newest version, 0 if there is none or it has expired. Detects a
+    /// concurrent writer, but elects no winner.
     pub expected: Option<u64>,
 }
 
@@ -64,8 +66,8 @@ impl MutableOptions {
 
 /// Result of a read.
 pub(super) struct NewestVersion {
-    /// The newest version that a quorum or this node has, which may be a tombstone. If it has expired, there is no
-    /// value, and older versions do not count.
+    /// The newest version that a quorum or this node has, which may be a tombstone. If it has
+    /// expired, there is no value, and older versions do not count.
     pub(super) record: Option<Record>,
     /// Number of holders that answered.
     pub(super) holders: usize,
@@ -75,13 +77,15 @@ pub(super) struct NewestVersion {
 impl<A: kad_net::WireAddress> Node<A> {
     /// Writes a version of the record of `owner` under `salt`.
     ///
-    /// With [`expected`](MutableOptions::expected), the write succeeds if three quarters of the closest nodes that
-    /// answered have stored it, and none of them reports a concurrent version afterwards. A conflict does not mean that
-    /// another version has won: read again. The writes of one record through one node take turns.
+    /// With [`expected`](MutableOptions::expected), the write succeeds if three quarters of the
+    /// closest nodes that answered have stored it, and none of them reports a concurrent version
+    /// afterwards. A conflict does not mean that another version has won: read again. The writes of
+    /// one record through one node take turns.
     ///
     /// # Errors
-    /// As for [`put`](Self::put); [`NodeError::Conflict`] if there is a newer version, another version than expected,
-    /// or another value with the same version; [`NodeError::RateLimited`] if it is written faster than holders accept.
+    /// As for [`put`](Self::put); [`NodeError::Conflict`] if there is a newer version, another
+    /// version than expected, or another value with the same version; [`NodeError::RateLimited`] if
+    /// it is written faster than holders accept.
     pub async fn put_mutable(
         &self,
         owner: &Keypair,
@@ -93,7 +97,8 @@ impl<A: kad_net::WireAddress> Node<A> {
             .await
     }
 
-    /// Deletes the record of `owner` under `salt`, with a signed tombstone that outlives every older version.
+    /// Deletes the record of `owner` under `salt`, with a signed tombstone that outlives every
+    /// older version.
     ///
     /// # Errors
     /// As for [`put_mutable`](Self::put_mutable).
@@ -114,7 +119,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         options: MutableOptions,
     ) -> Result<Stored<A>, NodeError> {
         let key = mutable_key(owner.node_id(), salt);
-        // Two concurrent writes of the same value would sign the same record, and both would succeed.
+        // Two concurrent writes of the same value would sign the same record, and both would
+        // succeed.
         let _turn = self.inner.transfers.lock_record(key).await;
         let seq_of = |record: &Option<Record>| record.as_ref().map_or(0, |record| record.seq());
         let mut before = self
@@ -125,7 +131,8 @@ impl<A: kad_net::WireAddress> Node<A> {
             before = self.newest(key, usize::MAX).await?.record;
         }
         let current = seq_of(&before);
-        // Only this node remembers a version that has expired. Another writer may have begun again at version 1.
+        // Only this node remembers a version that has expired. Another writer may have begun again
+        // at version 1.
         let live = seq_of(
             &before
                 .clone()
@@ -142,12 +149,14 @@ impl<A: kad_net::WireAddress> Node<A> {
         if before.is_some_and(|before| is_older(&record, &before)) {
             return Err(NodeError::Conflict { current });
         }
-        // Pin a tombstone. Otherwise this node would renew an older pinned version, which would outlive the tombstone.
+        // Pin a tombstone. Otherwise this node would renew an older pinned version, which would
+        // outlive the tombstone.
         let put = options.put.pin(options.put.pin || value.is_none());
         let written = self.write(&record, options.expected, put).await?;
         let reported = written.votes.reported_version;
         if options.expected.is_some() || reported.is_some() {
-            // Reported versions are not verified, and holders of a concurrent one may not have been asked.
+            // Reported versions are not verified, and holders of a concurrent one may not have been
+            // asked.
             let after = self.newest_or_cached(key, usize::MAX).await?;
             if let Some(after) = after.filter(|after| is_older(&record, after)) {
                 return Err(NodeError::Conflict {
@@ -166,7 +175,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(stored)
     }
 
-    /// The newest version that a quorum or this node has. Without contacts it is the one remembered here.
+    /// The newest version that a quorum or this node has. Without contacts it is the one remembered
+    /// here.
     async fn newest_or_cached(&self, key: Key, quorum: usize) -> Result<Option<Record>, NodeError> {
         match self.newest(key, quorum).await {
             Ok(newest) => Ok(newest.record),
@@ -175,16 +185,16 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
     }
 
-    /// The newest version of the record of `owner` under `salt` that a quorum of its holders has; `None` if there is
-    /// none or it was deleted. Holders of older versions are repaired.
+    /// The newest version of the record of `owner` under `salt` that a quorum of its holders has;
+    /// `None` if there is none or it was deleted. Holders of older versions are repaired.
     ///
-    /// Reads through one node never go back: if the quorum has an older version than this node has seen, the newer one
-    /// is returned, and stored again at most once a minute. This holds for the 1,024 records (4 MiB) read or written
-    /// last, until the node stops.
+    /// Reads through one node never go back: if the quorum has an older version than this node has
+    /// seen, the newer one is returned, and stored again at most once a minute. This holds for the
+    /// 1,024 records (4 MiB) read or written last, until the node stops.
     ///
     /// # Errors
-    /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key or the owner is on
-    /// this node's deny list.
+    /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key
+    /// or the owner is on this node's deny list.
     pub async fn get_mutable(
         &self,
         owner: &PublicKey,
@@ -207,7 +217,8 @@ impl<A: kad_net::WireAddress> Node<A> {
             .version())
     }
 
-    /// The newest version that this node or `quorum` holders have (all holders, if there are fewer).
+    /// The newest version that this node or `quorum` holders have (all holders, if there are
+    /// fewer).
     pub(super) async fn newest(&self, key: Key, quorum: usize) -> Result<NewestVersion, NodeError> {
         let (found, stats) = self.find(key, Kind::Mutable, Read::Quorum(quorum)).await?;
         let holders = found.holders.len();

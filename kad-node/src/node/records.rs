@@ -9,8 +9,9 @@ use super::announcer::Announcer;
 use super::{Node, Provider, PutOptions, Stored, Value};
 use crate::{NodeError, Refusal};
 
-/// The key of a topic, to [announce](Node::provide) a service and to find its [providers](Node::providers) by name. It
-/// is the key that [`put`](Node::put) returns for the name as a value.
+/// The key of a topic, to [announce](Node::provide) a service and to find its
+/// [providers](Node::providers) by name. It is the key that [`put`](Node::put) returns for the name
+/// as a value.
 #[must_use]
 pub fn topic_key(name: impl AsRef<[u8]>) -> Key {
     immutable_key(Content::PLAIN, name.as_ref())
@@ -20,8 +21,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Stores a value of at most 256 KiB at the nodes closest to its hash.
     ///
     /// # Errors
-    /// [`NodeError::Record`] if the value is too large or the lifetime too long, [`NodeError::Denied`] if the deny list
-    /// or the validator of this node refuses it, [`NodeError::TooFewCopies`], [`NodeError::Query`].
+    /// [`NodeError::Record`] if the value is too large or the lifetime too long,
+    /// [`NodeError::Denied`] if the deny list or the validator of this node refuses it,
+    /// [`NodeError::TooFewCopies`], [`NodeError::Query`].
     pub async fn put(
         &self,
         value: impl AsRef<[u8]>,
@@ -35,8 +37,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// The value with this hash, or `None` if none of the closest nodes has it.
     ///
     /// # Errors
-    /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key is on this node's
-    /// deny list.
+    /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key
+    /// is on this node's deny list.
     pub async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
         self.read_value(key, Read::First).await
     }
@@ -52,9 +54,9 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     /// Announces that `provider` has the content that `key` names, with a payload of at most 1 KiB.
     ///
-    /// If `provider` is this node, in server mode, the announcement includes its address, as seen by a few contacts. It
-    /// has no address if none is known, or if it does not fit beside the payload. Renewals do not update the address:
-    /// announce again when it changes.
+    /// If `provider` is this node, in server mode, the announcement includes its address, as seen
+    /// by a few contacts. It has no address if none is known, or if it does not fit beside the
+    /// payload. Renewals do not update the address: announce again when it changes.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -79,14 +81,15 @@ impl<A: kad_net::WireAddress> Node<A> {
         key: Key,
     ) -> Result<Stored<A>, NodeError> {
         let announcer = Announcer::withdrawing(self, provider);
-        // Pin the withdrawal, so that it replaces a pinned announcement, which would be renewed otherwise.
+        // Pin the withdrawal, so that it replaces a pinned announcement, which would be renewed
+        // otherwise.
         announcer
             .announce(self, key, PutOptions::default().pin(true))
             .await
     }
 
-    /// Providers of the content that a key names: at least `count` different ones if there are enough, chosen at
-    /// random.
+    /// Providers of the content that a key names: at least `count` different ones if there are
+    /// enough, chosen at random.
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.

@@ -18,8 +18,8 @@ pub(crate) struct Renewed {
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// Extends the lifetime of immutable values of one class. Holders that lack a value fetch it from the others. A key
-    /// succeeds by the same rule as a put with `options`.
+    /// Extends the lifetime of immutable values of one class. Holders that lack a value fetch it
+    /// from the others. A key succeeds by the same rule as a put with `options`.
     pub(crate) async fn renew(
         &self,
         mut keys: Vec<Key>,

@@ -36,8 +36,8 @@ pub struct PeerInfo<A> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerContacts<A> {
-    /// The contacts that it knows closest to the target, at most [`MAX_CLOSER`](kad_core::raw::MAX_CLOSER); closest first,
-    /// if it follows the protocol.
+    /// The contacts that it knows closest to the target, at most
+    /// [`MAX_CLOSER`](kad_core::raw::MAX_CLOSER); closest first, if it follows the protocol.
     pub contacts: Vec<Contact<A>>,
     /// The round-trip time, without dialling.
     pub rtt: Duration,
@@ -99,8 +99,9 @@ pub struct Stored<A> {
     pub expires: UnixTime,
     /// Requests and time until the put succeeded.
     pub stats: QueryStats,
-    /// The id of the write in [`Node::events`](super::Node::events). If the put succeeded before all of the closest
-    /// nodes had answered, an [`Event::Placed`](kad_core::raw::Event::Placed) with this id reports the final result.
+    /// The id of the write in [`Node::events`](super::Node::events). If the put succeeded before
+    /// all of the closest nodes had answered, an [`Event::Placed`](kad_core::raw::Event::Placed)
+    /// with this id reports the final result.
     pub query: QueryId,
 }
 
@@ -136,8 +137,8 @@ pub struct MutableValue {
 pub struct Provider<A = kad_net::quic::QuicAddress> {
     /// The node id of the provider.
     pub id: NodeId,
-    /// The address that the provider has signed. `None` if the announcement has none, or only addresses outside of this
-    /// node's scope.
+    /// The address that the provider has signed. `None` if the announcement has none, or only
+    /// addresses outside of this node's scope.
     pub address: Option<A>,
     /// The public key of the provider.
     pub public_key: PublicKey,

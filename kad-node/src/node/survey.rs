@@ -1,4 +1,5 @@
-//! Asks the closest peers for their space: how many storing nodes there are, and how large a file still fits.
+//! Asks the closest peers for their space: how many storing nodes there are, and how large a file
+//! still fits.
 
 use futures::future::join_all;
 use kad_core::QueryError;
@@ -8,9 +9,10 @@ use super::{Node, PutOptions};
 use crate::NodeError;
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// Asks the k closest contacts how many storing nodes they count. Among one's own machines, a client that has just
-    /// started should call this before it writes: it knows only the nodes that answer, and would want too few copies
-    /// while machines are down. Contacts that fail are ignored. Does nothing in an open network.
+    /// Asks the k closest contacts how many storing nodes they count. Among one's own machines, a
+    /// client that has just started should call this before it writes: it knows only the nodes that
+    /// answer, and would want too few copies while machines are down. Contacts that fail are
+    /// ignored. Does nothing in an open network.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
@@ -29,8 +31,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(join_all(contacts.into_iter().map(|(_, contact)| self.space(contact))).await)
     }
 
-    /// The bytes of new records of a class that writes with these options can still store. `None` if that is unknown:
-    /// the network has more than k nodes, or too few of them answer.
+    /// The bytes of new records of a class that writes with these options can still store. `None`
+    /// if that is unknown: the network has more than k nodes, or too few of them answer.
     pub(crate) async fn capacity(
         &self,
         replicas: ReplicaClass,
@@ -72,8 +74,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 }
 
-/// The bytes that nodes with this free space take until fewer than `needed` of them have space. Each byte goes to
-/// `copies` of the nodes that have space, or to all of them, so these nodes fill at the same rate.
+/// The bytes that nodes with this free space take until fewer than `needed` of them have space.
+/// Each byte goes to `copies` of the nodes that have space, or to all of them, so these nodes fill
+/// at the same rate.
 fn capacity(mut free: Vec<u64>, copies: usize, needed: usize) -> u64 {
     free.sort_unstable();
     let mut total = 0_u64;

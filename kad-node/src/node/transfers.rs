@@ -8,17 +8,21 @@ use tokio::sync::{Mutex, Notify, OwnedMutexGuard, Semaphore, broadcast, watch};
 
 use crate::storage::pins::leases::LeaseId;
 
-/// Chunks that all uploads have in flight, and chunks that all open files have in flight: three quarters of the requests
-/// that one peer accepts. Further chunks wait here, where the wait does not count as a failure of the peer.
+/// Chunks that all uploads have in flight, and chunks that all open files have in flight: three
+/// quarters of the requests that one peer accepts. Further chunks wait here, where the wait does
+/// not count as a failure of the peer.
 const MAX_IN_FLIGHT: usize = 48;
 
-/// Chunks that all open files have read ahead: 48 MiB. Beyond that, each reader fetches one chunk at a time.
+/// Chunks that all open files have read ahead: 48 MiB. Beyond that, each reader fetches one chunk
+/// at a time.
 const MAX_READ_AHEAD: usize = 192;
 
-/// Stripes that open files restore from parity at a time, each with about 20 MiB. Further stripes wait.
+/// Stripes that open files restore from parity at a time, each with about 20 MiB. Further stripes
+/// wait.
 const MAX_RESTORES: usize = 2;
 
-/// Large files that are downloaded for pins at a time, each with about 40 MiB, and small files. Further files wait.
+/// Large files that are downloaded for pins at a time, each with about 40 MiB, and small files.
+/// Further files wait.
 const MAX_LARGE_PINS: usize = 2;
 const MAX_SMALL_PINS: usize = 4;
 

@@ -1,8 +1,9 @@
-//! The newest versions of mutable records that this node has read or written, so that reads through it never go back to
-//! older ones.
+//! The newest versions of mutable records that this node has read or written, so that reads through
+//! it never go back to older ones.
 //!
-//! Holders change, so a quorum may have an older version than the one before. The node therefore remembers the newest
-//! version until the maximum lifetime after its signing has passed: no older version can be left then.
+//! Holders change, so a quorum may have an older version than the one before. The node therefore
+//! remembers the newest version until the maximum lifetime after its signing has passed: no older
+//! version can be left then.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -10,10 +11,12 @@ use std::time::Instant;
 use kad_core::record::precedence;
 use kad_core::{Duration, Key, Record, UnixTime};
 
-/// Mutable records of which a node remembers the newest version. The least recently used one is dropped first.
+/// Mutable records of which a node remembers the newest version. The least recently used one is
+/// dropped first.
 const MAX_CACHED_VERSIONS: usize = 1024;
 
-/// Total size of these versions: 4 MiB are sixty of the largest. The least recently used one is dropped first.
+/// Total size of these versions: 4 MiB are sixty of the largest. The least recently used one is
+/// dropped first.
 const MAX_CACHED_BYTES: usize = 4 << 20;
 
 /// Minimum interval between repairs of one record.
@@ -37,7 +40,8 @@ struct Entry {
 }
 
 impl VersionCache {
-    /// Remembers and returns the newer one of the version found and the one remembered. It may have expired.
+    /// Remembers and returns the newer one of the version found and the one remembered. It may have
+    /// expired.
     pub(crate) fn newest(
         &mut self,
         key: Key,
@@ -60,7 +64,8 @@ impl VersionCache {
         Some(newest)
     }
 
-    /// Whether the newest version may be stored again now. The limit matters if holders refuse it at each read.
+    /// Whether the newest version may be stored again now. The limit matters if holders refuse it
+    /// at each read.
     pub(crate) fn try_start_repair(&mut self, key: Key, now: Instant) -> bool {
         let Some(entry) = self.records.get_mut(&key) else {
             return false;

@@ -30,7 +30,8 @@ use super::mutable::NewestVersion;
 use super::{MutableValue, Node, Provider};
 use crate::NodeError;
 
-/// The longest wait for an expiry. Timers do not follow the wall clock when it is set, or while the machine sleeps.
+/// The longest wait for an expiry. Timers do not follow the wall clock when it is set, or while the
+/// machine sleeps.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Options of a watch.
@@ -80,12 +81,14 @@ impl Change {
     }
 }
 
-/// The newer versions of a mutable record, in order; see [`Node::watch`]. It starts when the first item is awaited.
-/// A slow consumer or a fast writer may skip intermediate versions, but never the newest version.
+/// The newer versions of a mutable record, in order; see [`Node::watch`]. It starts when the first
+/// item is awaited. A slow consumer or a fast writer may skip intermediate versions, but never the
+/// newest version.
 pub struct Watch(BoxStream<'static, Result<Change, NodeError>>);
 
 impl Watch {
-    /// The next change; `None` once the node has stopped. If the future is dropped, the next call returns the change.
+    /// The next change; `None` once the node has stopped. If the future is dropped, the next call
+    /// returns the change.
     ///
     /// # Errors
     /// The error of a failed read. The watch continues with the next call.
@@ -109,7 +112,8 @@ impl std::fmt::Debug for Watch {
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// Like [`get_mutable`](Self::get_mutable), by the [key](crate::Name::key) of the record. It also reports a deletion.
+    /// Like [`get_mutable`](Self::get_mutable), by the [key](crate::Name::key) of the record. It
+    /// also reports a deletion.
     ///
     /// # Errors
     /// As for [`get_mutable`](Self::get_mutable).
@@ -119,11 +123,12 @@ impl<A: kad_net::WireAddress> Node<A> {
         ))
     }
 
-    /// Watches the providers of a key: yields the current list, and another list as soon as a provider appears, withdraws,
-    /// expires, or changes its address or payload. Of more than `count` providers, it lists a random but stable choice.
+    /// Watches the providers of a key: yields the current list, and another list as soon as a
+    /// provider appears, withdraws, expires, or changes its address or payload. Of more than
+    /// `count` providers, it lists a random but stable choice.
     ///
-    /// It works like [`watch`](Self::watch), continues after errors, and ends with the node. Dropping the future of an
-    /// item loses no change.
+    /// It works like [`watch`](Self::watch), continues after errors, and ends with the node.
+    /// Dropping the future of an item loses no change.
     pub fn watch_providers(
         &self,
         key: Key,
@@ -154,15 +159,17 @@ impl<A: kad_net::WireAddress> Node<A> {
         changes.boxed()
     }
 
-    /// Watches the mutable record with this key ([`mutable_key`](crate::mutable_key) of an owner and a
-    /// salt): reports the current version, then each newer one, deletions included. A version that is only signed again
-    /// with another expiry is no change.
+    /// Watches the mutable record with this key ([`mutable_key`](crate::mutable_key) of an owner
+    /// and a salt): reports the current version, then each newer one, deletions included. A version
+    /// that is only signed again with another expiry is no change.
     ///
-    /// The record need not exist yet. A request waits at three of its holders, and the first holder that stores a new
-    /// version sends it. All watches of a node share one request for each holder, and at most half of its connections. If
-    /// no holder is available, the node logs a warning, and reads the record at least once a minute.
+    /// The record need not exist yet. A request waits at three of its holders, and the first holder
+    /// that stores a new version sends it. All watches of a node share one request for each holder,
+    /// and at most half of its connections. If no holder is available, the node logs a warning, and
+    /// reads the record at least once a minute.
     ///
-    /// The watch keeps the node alive until it is dropped, and ends after a [`shutdown`](Self::shutdown).
+    /// The watch keeps the node alive until it is dropped, and ends after a
+    /// [`shutdown`](Self::shutdown).
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {

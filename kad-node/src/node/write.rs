@@ -18,22 +18,24 @@ use crate::engine::driver::DriverCommand;
 pub struct PutOptions {
     /// Lifetime of the record. Default 24 h; the maximum is set by the network, 7 days by default.
     ///
-    /// With [`pin`](Self::pin), records are renewed with the same lifetime, immutable values with at least 24 h, so
-    /// other nodes have them for half of it or more after this node has gone.
+    /// With [`pin`](Self::pin), records are renewed with the same lifetime, immutable values with
+    /// at least 24 h, so other nodes have them for half of it or more after this node has gone.
     pub ttl: Duration,
-    /// Whether to pin the record: this node keeps a copy and republishes it before it expires. Default false. If it
-    /// cannot, the put fails with [`NodeError::StoreFull`] or [`NodeError::NotPinned`], even if other nodes have stored
-    /// the record. With a `ttl` below 10 s the put fails with [`NodeError::LifetimeTooShort`], and nothing is stored.
+    /// Whether to pin the record: this node keeps a copy and republishes it before it expires.
+    /// Default false. If it cannot, the put fails with [`NodeError::StoreFull`] or
+    /// [`NodeError::NotPinned`], even if other nodes have stored the record. With a `ttl` below
+    /// 10 s the put fails with [`NodeError::LifetimeTooShort`], and nothing is stored.
     pub pin: bool,
-    /// The nodes that must acknowledge the record. Default `None`: the put needs more than half of the
-    /// [wanted copies](CopyCount::wanted), and a deletion or a withdrawal needs one copy.
+    /// The nodes that must acknowledge the record. Default `None`: the put needs more than half of
+    /// the [wanted copies](CopyCount::wanted), and a deletion or a withdrawal needs one copy.
     pub min_copies: Option<usize>,
-    /// Limit on the wanted copies. The record still gets all copies of its own class, but needs only these to count as
-    /// complete. Default [`ReplicaClass::All`]; a put of a file sets it to the class of its chunks.
+    /// Limit on the wanted copies. The record still gets all copies of its own class, but needs
+    /// only these to count as complete. Default [`ReplicaClass::All`]; a put of a file sets it to
+    /// the class of its chunks.
     pub wanted: ReplicaClass,
-    /// Whether to wait for the answers of all k closest nodes. Default false: the put succeeds once three quarters of
-    /// them ([`Config::write_quorum`](kad_core::raw::Config::write_quorum)), or `min_copies` if that is more, have acknowledged
-    /// it, and continues in the background.
+    /// Whether to wait for the answers of all k closest nodes. Default false: the put succeeds once
+    /// three quarters of them ([`Config::write_quorum`](kad_core::raw::Config::write_quorum)), or
+    /// `min_copies` if that is more, have acknowledged it, and continues in the background.
     pub wait_for_all: bool,
 }
 
@@ -95,8 +97,8 @@ impl PutOptions {
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// Stores a complete record, for example a record that another program has signed. Its own expiry applies instead of
-    /// [`PutOptions::ttl`], and only its signer can renew it.
+    /// Stores a complete record, for example a record that another program has signed. Its own
+    /// expiry applies instead of [`PutOptions::ttl`], and only its signer can renew it.
     ///
     /// # Errors
     /// As for [`put_mutable`](Self::put_mutable).
@@ -121,7 +123,8 @@ impl<A: kad_net::WireAddress> Node<A> {
             record: record.clone(),
             expected,
             pin: options.pin,
-            // Any of the holders may have a concurrent version, so a conditional write needs all answers.
+            // Any of the holders may have a concurrent version, so a conditional write needs all
+            // answers.
             quorum: if options.wait_for_all || expected.is_some() {
                 usize::MAX
             } else {
@@ -183,7 +186,8 @@ impl<A: kad_net::WireAddress> Node<A> {
             .replicas(replicas)
             .min(config.replicas(options.wanted));
         let mut count = CopyCount::new(outcome, self.network_kind(), configured);
-        // If copies are missing, all nodes were asked. The outcome has the refusals of the other nodes only.
+        // If copies are missing, all nodes were asked. The outcome has the refusals of the other
+        // nodes only.
         if self.is_storing()
             && !outcome.local
             && count.subnets.is_none()
@@ -222,7 +226,8 @@ pub(super) struct WriteOutcome<A> {
 }
 
 impl<A> WriteOutcome<A> {
-    /// Fails if more holders report a newer version than have stored this one, or as [`Self::check_copies`] does.
+    /// Fails if more holders report a newer version than have stored this one, or as
+    /// [`Self::check_copies`] does.
     pub(super) fn check(self) -> Result<Stored<A>, NodeError> {
         match self.votes.outvoted_by() {
             Some(current) => Err(NodeError::Conflict { current }),
@@ -230,7 +235,8 @@ impl<A> WriteOutcome<A> {
         }
     }
 
-    /// Fails if the record has too few copies or fewer than `quorum`, or if this node could not pin it.
+    /// Fails if the record has too few copies or fewer than `quorum`, or if this node could not pin
+    /// it.
     pub(super) fn check_copies(self, quorum: usize) -> Result<Stored<A>, NodeError> {
         if self.votes.is_rate_limited() {
             return Err(NodeError::RateLimited {

@@ -31,10 +31,12 @@ pub enum PinError {
     /// The signed record with this name has another content than the key of a file.
     #[error("{0} is a signed record that does not point to a file")]
     NotAName(Name),
-    /// The current version of the name is encrypted, and the new version has another secret or none. Nothing was pinned.
+    /// The current version of the name is encrypted, and the new version has another secret or
+    /// none. Nothing was pinned.
     #[error("{} is encrypted, and its next version needs the same secret", .0.salt())]
     OtherSecret(Name),
-    /// The root of the current version is unavailable, so its secret cannot be compared. Nothing was pinned.
+    /// The root of the current version is unavailable, so its secret cannot be compared. Nothing
+    /// was pinned.
     #[error("the current version of {} may be encrypted, and cannot be checked: {source}", .name.salt())]
     UnknownSecret {
         /// The name.
@@ -45,8 +47,8 @@ pub enum PinError {
     /// The name belongs to another node.
     #[error("only the owner of {0} can change it")]
     NotOwner(Name),
-    /// The file is stored and pinned, but the write of the name has failed. It may still take effect; otherwise the node
-    /// unpins the file.
+    /// The file is stored and pinned, but the write of the name has failed. It may still take
+    /// effect; otherwise the node unpins the file.
     #[error("the name may or may not point to the new version {}: {source}", .file.key)]
     Unconfirmed {
         /// The file, with its secret.
@@ -54,7 +56,8 @@ pub enum PinError {
         /// Why the write has failed.
         source: NodeError,
     },
-    /// The file is stored, but too few members have acknowledged its pin. This node has the pin, and keeps passing it on.
+    /// The file is stored, but too few members have acknowledged its pin. This node has the pin,
+    /// and keeps passing it on.
     #[error("the file {} is stored, but too few members have its pin: {source}", .file.key)]
     NotShared {
         /// The file, with its secret.

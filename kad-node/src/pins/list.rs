@@ -31,13 +31,15 @@ pub struct Pin {
     pub key: Key,
     /// What is pinned.
     pub kind: PinKind,
-    /// The label of a file, the name of a version with its owner, or the salt of a record. May be empty.
+    /// The label of a file, the name of a version with its owner, or the salt of a record. May be
+    /// empty.
     pub label: String,
     /// The sequence number of a version or of a mutable record.
     pub seq: Option<u64>,
     /// When the pin was added.
     pub since: UnixTime,
-    /// The size of a file in bytes, once it is known. A node that has downloaded an encrypted file counts its padding.
+    /// The size of a file in bytes, once it is known. A node that has downloaded an encrypted file
+    /// counts its padding.
     pub bytes: Option<u64>,
     /// Whether this node has all of it.
     pub state: PinState,
@@ -63,9 +65,11 @@ pub enum PinState {
     Queued,
     /// The download has pinned this number of bytes.
     Pinning(u64),
-    /// This node has all of it. Among members: this node has done its part, and has missed no chunk.
+    /// This node has all of it. Among members: this node has done its part, and has missed no
+    /// chunk.
     Pinned,
-    /// The last download failed with this message. The node retries after 5 s at first, and after 10 min at most.
+    /// The last download failed with this message. The node retries after 5 s at first, and after
+    /// 10 min at most.
     Failed(String),
 }
 
@@ -92,7 +96,8 @@ pub struct PinPage {
     pub next: Option<Cursor>,
 }
 
-/// A position in the list of pins, which stays valid while pins change. Its text has 128 hexadecimal digits.
+/// A position in the list of pins, which stays valid while pins change. Its text has 128
+/// hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cursor([Key; 2]);
 
@@ -107,8 +112,9 @@ pub struct PinCopies {
 }
 
 impl<A: WireAddress> Pins<'_, A> {
-    /// A page of at most `limit` pins, from 1 to [`MAX_PAGE`]. Reads no record. Before the first page, a member
-    /// compares its list with those of the members that answer, for at most 2 s, or 30 s after its start.
+    /// A page of at most `limit` pins, from 1 to [`MAX_PAGE`]. Reads no record. Before the first
+    /// page, a member compares its list with those of the members that answer, for at most 2 s, or
+    /// 30 s after its start.
     ///
     /// # Errors
     /// [`NodeError::Store`].
@@ -152,8 +158,8 @@ impl<A: WireAddress> Pins<'_, A> {
         Ok(self.lease_of(key).await?.is_some())
     }
 
-    /// Asks the holders of a sample of a pinned file's records for their copies. [`Node::health`](crate::Node::health)
-    /// covers all records.
+    /// Asks the holders of a sample of a pinned file's records for their copies.
+    /// [`Node::health`](crate::Node::health) covers all records.
     ///
     /// # Errors
     /// [`PinError::NotPinned`] or [`PinError::Node`].
@@ -165,8 +171,8 @@ impl<A: WireAddress> Pins<'_, A> {
         })
     }
 
-    /// Samples up to [`SAMPLE_SIZE`] random files for a record that this node lacks, and that has fewer than two copies. The
-    /// census counts only the records of this node.
+    /// Samples up to [`SAMPLE_SIZE`] random files for a record that this node lacks, and that has
+    /// fewer than two copies. The census counts only the records of this node.
     pub(crate) async fn find_file_at_risk(self) -> Result<Option<Key>, NodeError> {
         let files = self.node.read_meta(|meta| {
             let mut files = BTreeMap::from_iter(FILES.list(
@@ -191,7 +197,8 @@ impl<A: WireAddress> Pins<'_, A> {
             let Ok(counts) = self.count_holders(sample).await else {
                 return Ok(Some(file));
             };
-            // The next sample may miss this file. An incomplete file is reported until all its records are found.
+            // The next sample may miss this file. An incomplete file is reported until all its
+            // records are found.
             if counts.contains(&0) {
                 self.node
                     .inner

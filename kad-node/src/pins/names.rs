@@ -25,11 +25,12 @@ const PREFIX: &str = "kad:";
 
 /// The names of a node, as returned by [`Node::names`].
 ///
-/// A name is a mutable record with the value `kad:KEY`. It never contains the secret of an encrypted file. Its owner
-/// renews it, and it expires 3.5 to 7 days after its owner has stopped.
+/// A name is a mutable record with the value `kad:KEY`. It never contains the secret of an
+/// encrypted file. Its owner renews it, and it expires 3.5 to 7 days after its owner has stopped.
 ///
-/// In a network of [members](crate::members), a name belongs to the network instead: it never expires, any member changes it,
-/// and an owner after its `@` is ignored. Of two concurrent versions the higher or later one wins, and both stay pinned.
+/// In a network of [members](crate::members), a name belongs to the network instead: it never
+/// expires, any member changes it, and an owner after its `@` is ignored. Of two concurrent
+/// versions the higher or later one wins, and both stay pinned.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -76,7 +77,8 @@ impl<A: WireAddress> Node<A> {
 }
 
 impl<'a, A: WireAddress> Names<'a, A> {
-    /// Whether a member keeps full copies of the versions that this handle stores or follows; see [`Pins::local`].
+    /// Whether a member keeps full copies of the versions that this handle stores or follows; see
+    /// [`Pins::local`].
     #[must_use]
     pub const fn local(self, is_local: bool) -> Self {
         Self { is_local, ..self }
@@ -89,18 +91,20 @@ impl<'a, A: WireAddress> Names<'a, A> {
             .then(|| self.node.pins().local(self.is_local))
     }
 
-    /// Stores and pins a file, and points a name of this node to it once the file has its copies. The last `keep`
-    /// versions stay pinned; the default is the name's previous number, or [`DEFAULT_KEEP`]. The file of the current
-    /// version makes no new version.
+    /// Stores and pins a file, and points a name of this node to it once the file has its copies.
+    /// The last `keep` versions stay pinned; the default is the name's previous number, or
+    /// [`DEFAULT_KEEP`]. The file of the current version makes no new version.
     ///
-    /// If the current version is encrypted, [`PutFileOptions::secret`] must be its secret, so that one saved secret reads
-    /// all versions. Only [`publish`](Self::publish) changes the secret of a name.
+    /// If the current version is encrypted, [`PutFileOptions::secret`] must be its secret, so that
+    /// one saved secret reads all versions. Only [`publish`](Self::publish) changes the secret of a
+    /// name.
     ///
     /// # Errors
     /// [`PinError`]. The name is unchanged, except after [`PinError::Unconfirmed`].
     ///
     /// # Cancel safety
-    /// After dropping the future, or after a crash, the name points to the old or the new version, which is pinned.
+    /// After dropping the future, or after a crash, the name points to the old or the new version,
+    /// which is pinned.
     pub async fn put(
         self,
         name: &Name,
@@ -134,8 +138,8 @@ impl<'a, A: WireAddress> Names<'a, A> {
         Ok((stored, version))
     }
 
-    /// Like [`put`](Self::put), for a file that this node has pinned: an older version, or a file with another
-    /// secret.
+    /// Like [`put`](Self::put), for a file that this node has pinned: an older version, or a file
+    /// with another secret.
     ///
     /// # Errors
     /// As for [`put`](Self::put), and [`PinError::NotPinned`].
@@ -170,7 +174,8 @@ impl<'a, A: WireAddress> Names<'a, A> {
         Ok(())
     }
 
-    /// Proposes a version in the same update as `prepare`, writes the record, and promotes the version.
+    /// Proposes a version in the same update as `prepare`, writes the record, and promotes the
+    /// version.
     async fn point(
         self,
         name: &Name,
@@ -230,8 +235,8 @@ impl<'a, A: WireAddress> Names<'a, A> {
         Ok(self.version(name, version))
     }
 
-    /// Makes the pins of this node's own name agree with its record: after an interrupted write, or after the store was
-    /// restored from a backup. The caller holds the lock for naming.
+    /// Makes the pins of this node's own name agree with its record: after an interrupted write, or
+    /// after the store was restored from a backup. The caller holds the lock for naming.
     async fn settle(self, name: &Name) -> Result<(), NodeError> {
         let key = name.key(self.node.id());
         let storage = &self.node.inner.storage;
@@ -264,8 +269,8 @@ impl<'a, A: WireAddress> Names<'a, A> {
         settled.await
     }
 
-    /// The version that a name points to. For a followed name this is the latest version that this node has completely,
-    /// which needs no peer and outlasts the record.
+    /// The version that a name points to. For a followed name this is the latest version that this
+    /// node has completely, which needs no peer and outlasts the record.
     ///
     /// # Errors
     /// [`PinError::UnknownName`], [`PinError::NotAName`] or [`PinError::Node`].
@@ -282,8 +287,9 @@ impl<'a, A: WireAddress> Names<'a, A> {
         }
     }
 
-    /// Mirrors a name, and waits until its current version is pinned. From then on the node watches the name,
-    /// and pins each new version completely before it serves that version. `keep` is as for [`put`](Self::put).
+    /// Mirrors a name, and waits until its current version is pinned. From then on the node watches
+    /// the name, and pins each new version completely before it serves that version. `keep` is as
+    /// for [`put`](Self::put).
     ///
     /// # Errors
     /// As for [`resolve`](Self::resolve) and [`Pins::add`].
@@ -341,8 +347,9 @@ impl<'a, A: WireAddress> Names<'a, A> {
         Ok(self.version(name, version))
     }
 
-    /// The current version of a name, once it has one, and then its changes; `None` means that the name was removed. Versions
-    /// that follow each other quickly may be skipped. Errors are those of [`Node::watch`].
+    /// The current version of a name, once it has one, and then its changes; `None` means that the
+    /// name was removed. Versions that follow each other quickly may be skipped. Errors are those
+    /// of [`Node::watch`].
     #[must_use]
     pub fn watch(self, name: &Name) -> BoxStream<'static, Result<Option<Version>, NodeError>> {
         if let Some(pins) = self.shared() {
@@ -374,8 +381,8 @@ impl<'a, A: WireAddress> Names<'a, A> {
         }
     }
 
-    /// Unpins all versions of a name, and stops following it. A name of this node is deleted; its followers keep their
-    /// versions.
+    /// Unpins all versions of a name, and stops following it. A name of this node is deleted; its
+    /// followers keep their versions.
     ///
     /// # Errors
     /// [`PinError::NotPinned`], or [`PinError::Node`] if the store fails.
@@ -404,8 +411,8 @@ impl<'a, A: WireAddress> Names<'a, A> {
         Ok(unpinned)
     }
 
-    /// Pins the newest version of a name, unless an earlier version is being downloaded: a name that changes
-    /// faster than its files arrive would never get a version.
+    /// Pins the newest version of a name, unless an earlier version is being downloaded: a name
+    /// that changes faster than its files arrive would never get a version.
     pub(super) async fn update(self, name: &Name) -> Result<(), PinError> {
         if name.belongs_to(self.node.id()) {
             let _turn = self.node.inner.transfers.naming.lock().await;
@@ -530,8 +537,8 @@ fn row_or_new(
     })
 }
 
-/// Whether a follower changes to a version that it has found. A holder cannot roll a name back, but an owner whose record
-/// has expired begins again at version 1.
+/// Whether a follower changes to a version that it has found. A holder cannot roll a name back, but
+/// an owner whose record has expired begins again at version 1.
 fn replaces(found: VersionRow, known: VersionRow) -> bool {
     found.seq > known.seq
         || found.file != known.file && known.expires <= UnixTime::system().as_secs()

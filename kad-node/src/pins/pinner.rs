@@ -1,4 +1,5 @@
-//! The background task that completes pins, follows names, releases leases, and notices lost copies.
+//! The background task that completes pins, follows names, releases leases, and notices lost
+//! copies.
 //!
 //! All its work is listed in the store, so it continues after a restart.
 
@@ -28,22 +29,25 @@ use crate::{Name, Node, NodeError, WatchOptions};
 /// Downloads that run or wait for their turn. Further files wait in the store.
 const MAX_DOWNLOADS: usize = 32;
 
-/// The delay after the first failed download of a file, which doubles up to [`MAX_RETRY_DELAY`]. Also the longest
-/// interval between two looks at the tables.
+/// The delay after the first failed download of a file, which doubles up to [`MAX_RETRY_DELAY`].
+/// Also the longest interval between two looks at the tables.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// The shortest interval between two looks at the tables.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The longest interval between two looks at the table of names, and the number of own names that are read at a time.
+/// The longest interval between two looks at the table of names, and the number of own names that
+/// are read at a time.
 const NAMES_INTERVAL: Duration = Duration::from_secs(10);
 const PARALLEL_NAMES: usize = 8;
 
-/// This node's own names are read after the start and then once an hour, unless a write was interrupted.
+/// This node's own names are read after the start and then once an hour, unless a write was
+/// interrupted.
 const ROUNDS_PER_OWN_NAME: u32 = 360;
 
-/// The copies of pins are counted after this time for each contact, as a count asks each node of a region.
+/// The copies of pins are counted after this time for each contact, as a count asks each node of a
+/// region.
 const COUNT_INTERVAL_PER_CONTACT: Duration = Duration::from_secs(10);
 
 /// The pause after a count lasts at least this many times as long as the count.
@@ -137,7 +141,8 @@ async fn start_downloads<A: WireAddress>(
     Ok(())
 }
 
-/// A restart or a new contact may have removed the cause of a failure, and the clock may have been set back.
+/// A restart or a new contact may have removed the cause of a failure, and the clock may have been
+/// set back.
 fn is_due(attempts: &Attempts, retry_before: UnixTime) -> bool {
     let delay =
         RETRY_DELAY.saturating_mul(2_u32.saturating_pow(attempts.failures.saturating_sub(1)));
@@ -200,7 +205,8 @@ async fn follow_names<A: WireAddress>(node: &Node<A>) -> Infallible {
     }
 }
 
-/// Updates a name after each change of its record, and again while a version is incomplete or the update fails.
+/// Updates a name after each change of its record, and again while a version is incomplete or the
+/// update fails.
 async fn follow<A: WireAddress>(node: Node<A>, name: Name) {
     let key = name.key(node.id());
     let is_complete = || async {
@@ -248,8 +254,8 @@ async fn settle_names<A: WireAddress>(node: &Node<A>) -> Infallible {
     }
 }
 
-/// A count that misses copies starts a repair. A storing node among one's own machines needs no count, because a peer
-/// that has lost records compares its store with this node's.
+/// A count that misses copies starts a repair. A storing node among one's own machines needs no
+/// count, because a peer that has lost records compares its store with this node's.
 async fn count_copies<A: WireAddress>(node: &Node<A>) -> Infallible {
     let mut pause = COUNT_INTERVAL_PER_CONTACT;
     loop {

@@ -7,8 +7,8 @@ use super::PinError;
 use crate::files::{GetFileError, Reference, Secret};
 use crate::{Name, Node, NodeError};
 
-/// Refuses a new version without the secret of the current version. Otherwise a nightly backup could replace all versions
-/// that the saved secret reads, or publish their content.
+/// Refuses a new version without the secret of the current version. Otherwise a nightly backup
+/// could replace all versions that the saved secret reads, or publish their content.
 pub(super) async fn check_secret<A: WireAddress>(
     node: &Node<A>,
     name: &Name,

@@ -1,5 +1,5 @@
-//! Pins that belong to a network of members. Each operation writes an edit to the shared set, and the store derives the list
-//! of pins from the edits (`storage/pins/additions.rs`).
+//! Pins that belong to a network of members. Each operation writes an edit to the shared set, and
+//! the store derives the list of pins from the edits (`storage/pins/additions.rs`).
 
 mod import;
 mod names;
@@ -18,17 +18,19 @@ use crate::storage::pins::additions::{self, Addition, AdditionId, Edit};
 use crate::storage::pins::{self as tables, PAGE_SIZE, PINS, PinRow, Reason, UNRETAINED, leases};
 use crate::{Name, NodeError};
 
-/// The bytes of an edit without its removals, with the longest label, and the bytes of each removal.
+/// The bytes of an edit without its removals, with the longest label, and the bytes of each
+/// removal.
 const ADDITION_BYTES: usize = 1900;
 const REMOVAL_BYTES: usize = 67;
 
 impl<'a, A: WireAddress> Pins<'a, A> {
-    /// Undoes the removal of the pins with this label or name in a network of members, and returns them. That is possible
-    /// until [`Unpinned::expires`], on each member that had the pins.
+    /// Undoes the removal of the pins with this label or name in a network of members, and returns
+    /// them. That is possible until [`Unpinned::expires`], on each member that had the pins.
     ///
     /// # Errors
-    /// [`PinError::NotPinned`] if there are no such pins, and otherwise as for [`add`](Self::add). If the root of a file
-    /// is unavailable, only the other pins are restored, and the error is [`PinError::Get`].
+    /// [`PinError::NotPinned`] if there are no such pins, and otherwise as for [`add`](Self::add).
+    /// If the root of a file is unavailable, only the other pins are restored, and the error is
+    /// [`PinError::Get`].
     ///
     /// # Cancel safety
     /// After dropping the future, some of the pins may be restored.
@@ -53,7 +55,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
                     keep,
                     ..
                 } = removed;
-                // A member that was off remembers a removal for longer than the holders keep the file.
+                // A member that was off remembers a removal for longer than the holders keep the
+                // file.
                 if let Err(error) = self.node.files().size(file).await {
                     availability = Err(PinError::Get(error));
                     continue;
@@ -103,7 +106,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         Ok(stored)
     }
 
-    /// Adds a pin, and returns its reason. `bytes` is the size of the file, if this node has found the file.
+    /// Adds a pin, and returns its reason. `bytes` is the size of the file, if this node has found
+    /// the file.
     pub(super) async fn add_shared(
         self,
         file: Key,
@@ -122,8 +126,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         Ok(reason)
     }
 
-    /// Waits until the members are known to have all of a pinned file, or this node if the handle is
-    /// [local](Self::local).
+    /// Waits until the members are known to have all of a pinned file, or this node if the handle
+    /// is [local](Self::local).
     pub(super) async fn verify(
         self,
         file: Key,
@@ -146,7 +150,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         }
     }
 
-    /// Removes the pin of a file with this reason, or all pins of the file. Returns `None` if there are none.
+    /// Removes the pin of a file with this reason, or all pins of the file. Returns `None` if there
+    /// are none.
     pub(super) async fn remove_shared(
         self,
         file: Key,
@@ -200,7 +205,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         Ok(Some(unpinned))
     }
 
-    /// Stores a file for the lifetime within which the members retain its records. The lease has a full copy.
+    /// Stores a file for the lifetime within which the members retain its records. The lease has a
+    /// full copy.
     async fn upload(
         self,
         reader: &mut (dyn AsyncRead + Unpin + Send),
@@ -222,7 +228,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         Ok((stored, Some(lease)))
     }
 
-    /// Pins the full copy of an upload on this node. After a crash, [`import`](Self::import) adds the pin to the shared set.
+    /// Pins the full copy of an upload on this node. After a crash, [`import`](Self::import) adds
+    /// the pin to the shared set.
     async fn keep_copy(
         self,
         lease: Option<Lease<'_, A>>,
@@ -239,7 +246,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         }
     }
 
-    /// Waits until the pin of an upload has as many copies as its chunks need, and this node has retained its share.
+    /// Waits until the pin of an upload has as many copies as its chunks need, and this node has
+    /// retained its share.
     async fn confirm(
         self,
         entries: Vec<Record>,
@@ -279,7 +287,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         Ok(())
     }
 
-    /// Writes an edit to this node's store, and returns its entries: one, unless its removals exceed the largest value.
+    /// Writes an edit to this node's store, and returns its entries: one, unless its removals
+    /// exceed the largest value.
     async fn edit_locally(
         self,
         plan: impl FnOnce(&Meta<'_>) -> Result<Edit, StoreError> + Send + 'static,

@@ -15,7 +15,8 @@ const MAX_NAME: usize = 40;
 /// The most providers in one address.
 const MAX_PROVIDERS: usize = 16;
 
-/// Why a text is not a name, an address, a target or an invitation. It never repeats the text, which may be secret.
+/// Why a text is not a name, an address, a target or an invitation. It never repeats the text,
+/// which may be secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ParseError(pub(super) &'static str);
@@ -29,7 +30,8 @@ pub struct ServiceName(String);
 pub struct ServiceAddress {
     /// The name of the service.
     pub name: ServiceName,
-    /// The nodes that may answer, at most 16. Empty: the members that own the name, or else this node.
+    /// The nodes that may answer, at most 16. Empty: the members that own the name, or else this
+    /// node.
     pub providers: Vec<NameOrId>,
 }
 
@@ -42,7 +44,8 @@ pub enum Allowed {
     Peer(NameOrId),
 }
 
-/// A node that [listens](super::Services::listen) for a pipe: `NODE#SECRET`, or `NODE` if it admits peers by id.
+/// A node that [listens](super::Services::listen) for a pipe: `NODE#SECRET`, or `NODE` if it admits
+/// peers by id.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Invitation {
     /// The listening node.
@@ -65,7 +68,8 @@ impl ServiceName {
     }
 }
 
-/// What a list of allowed peers says about a peer. The transport of a member has refused all nodes but members.
+/// What a list of allowed peers says about a peer. The transport of a member has refused all nodes
+/// but members.
 pub(super) fn admission(node: &Node, allowed: &[Allowed], peer: NodeId) -> Admission {
     let by_entry = |entry: &Allowed| match entry {
         Allowed::Anyone if node.is_member() => Admission::Named,
@@ -92,7 +96,8 @@ impl FromStr for ServiceName {
                 .bytes()
                 .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'));
         is_valid.then(|| Self(text.to_owned())).ok_or(ParseError(
-            "the name of a service has 1 to 40 lower-case letters, digits, '-' or '_', and begins with a letter",
+            "the name of a service has 1 to 40 lower-case letters, digits, '-' or '_', and begins \
+             with a letter",
         ))
     }
 }

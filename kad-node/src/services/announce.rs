@@ -1,5 +1,5 @@
-//! Announces a service as a topic while its target accepts connections. Tunnels do not depend on announcements, which
-//! any node can make.
+//! Announces a service as a topic while its target accepts connections. Tunnels do not depend on
+//! announcements, which any node can make.
 
 use std::time::Duration;
 

@@ -1,8 +1,10 @@
-//! Who owns the name of a service: signed entries of the shared set (`docs/protocol.md`, "Services").
+//! Who owns the name of a service: signed entries of the shared set (`docs/protocol.md`,
+//! "Services").
 //!
-//! The latest claim of each member to a name counts, unless the member is revoked. A member can sign any time, so claims
-//! of different members have no order. A node makes no claim that conflicts with a known claim, and if claims conflict
-//! nevertheless, the name alone leads to none of their members.
+//! The latest claim of each member to a name counts, unless the member is revoked. A member can
+//! sign any time, so claims of different members have no order. A node makes no claim that
+//! conflicts with a known claim, and if claims conflict nevertheless, the name alone leads to none
+//! of their members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +21,8 @@ use crate::{NodeError, storage};
 
 const SIGNATURE_CONTEXT: &str = "nautilus-kad 2026-12 service claim";
 
-/// A verified statement of a member about a name. The order of the fields decides which claim is the latest.
+/// A verified statement of a member about a name. The order of the fields decides which claim is
+/// the latest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Claim {
     pub(super) name: ServiceName,
@@ -31,7 +34,8 @@ pub(super) struct Claim {
 
 type Latest = Arc<BTreeMap<(ServiceName, NodeId), Claim>>;
 
-/// The latest claims, until the shared set changes. So a tunnel costs neither a read of the store nor a signature.
+/// The latest claims, until the shared set changes. So a tunnel costs neither a read of the store
+/// nor a signature.
 #[derive(Default)]
 pub(super) struct ClaimCache(Mutex<Option<(watch::Receiver<()>, Latest)>>);
 

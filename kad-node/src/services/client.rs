@@ -23,10 +23,12 @@ use super::tunnel::Tunnel;
 use super::{Services, claims, lock};
 use crate::Node;
 
-/// The time for a provider, besides its round trip, before the next provider is asked too (RFC 8305, section 5).
+/// The time for a provider, besides its round trip, before the next provider is asked too (RFC
+/// 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Limit on the wait for an answer: the provider has 10 s to reach its target, and a dead path is noticed after 15 s.
+/// Limit on the wait for an answer: the provider has 10 s to reach its target, and a dead path is
+/// noticed after 15 s.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The pause after a failed accept, which means that the process has too many open files.
@@ -45,11 +47,13 @@ pub struct Forwarded {
 impl Services<'_> {
     /// Opens a tunnel to a service, which may be on this node.
     ///
-    /// Of several providers, this node is asked first, then the provider that answered last. The next provider is asked
-    /// after a refusal, or after 250 ms and a round trip without an answer. A tunnel stays with its provider.
+    /// Of several providers, this node is asked first, then the provider that answered last. The
+    /// next provider is asked after a refusal, or after 250 ms and a round trip without an answer.
+    /// A tunnel stays with its provider.
     ///
     /// # Errors
-    /// [`ServiceError::Tunnel`] if all providers fail; other variants if the address leads to no provider.
+    /// [`ServiceError::Tunnel`] if all providers fail; other variants if the address leads to no
+    /// provider.
     pub async fn connect(self, address: &ServiceAddress) -> Result<Tunnel, ServiceError> {
         self.ask_any(address, OPEN).await
     }
@@ -62,10 +66,12 @@ impl Services<'_> {
         Ok(self.ask_any(address, CHECK).await?.peer())
     }
 
-    /// Connects each client of a listener to a service, and reports the end of each connection. A client for which no
-    /// tunnel can be opened is reset. The limits of the service and on open files bound their number.
+    /// Connects each client of a listener to a service, and reports the end of each connection. A
+    /// client for which no tunnel can be opened is reset. The limits of the service and on open
+    /// files bound their number.
     ///
-    /// Clients are accepted while the stream is polled. It never ends, and dropping it resets all connections.
+    /// Clients are accepted while the stream is polled. It never ends, and dropping it resets all
+    /// connections.
     pub fn forward(
         self,
         listener: TcpListener,

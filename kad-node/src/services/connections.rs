@@ -1,5 +1,5 @@
-//! The connections that carry tunnels. All tunnels to one service of one peer share a connection, and tunnels from a node
-//! to itself need none.
+//! The connections that carry tunnels. All tunnels to one service of one peer share a connection,
+//! and tunnels from a node to itself need none.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -15,15 +15,15 @@ use super::lock;
 use super::tunnel::Tunnel;
 use crate::{ConnectError, Node};
 
-/// A connection without tunnels is closed once it has opened none for this long. Its keep-alives would cost more than
-/// another handshake.
+/// A connection without tunnels is closed once it has opened none for this long. Its keep-alives
+/// would cost more than another handshake.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Tunnels from this node that wait to be accepted. Full: the caller waits.
 const LOCAL_BACKLOG: usize = 32;
 
-/// How long an unknown peer is looked up, and the pause between lookups. A node publishes its addresses some seconds
-/// after it has joined, and both ends may be started at the same time.
+/// How long an unknown peer is looked up, and the pause between lookups. A node publishes its
+/// addresses some seconds after it has joined, and both ends may be started at the same time.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(9);
 const LOOKUP_DELAY: Duration = Duration::from_secs(1);
 

@@ -33,10 +33,11 @@ pub struct Service {
     pub allow: Vec<Allowed>,
     /// The claim to the name, in a network of members. Default exclusive.
     pub naming: Naming,
-    /// Open tunnels of all peers, 1 to 10,000. Default 1,024. Further tunnels are refused with that reason. Of the peers
-    /// that only [`Allowed::Anyone`] admits, one host gets at most half.
+    /// Open tunnels of all peers, 1 to 10,000. Default 1,024. Further tunnels are refused with that
+    /// reason. Of the peers that only [`Allowed::Anyone`] admits, one host gets at most half.
     pub max_connections: u16,
-    /// A tunnel ends if one direction has ended, and the other direction is silent for this long. Default 60 s.
+    /// A tunnel ends if one direction has ended, and the other direction is silent for this long.
+    /// Default 60 s.
     pub half_close_timeout: Duration,
 }
 

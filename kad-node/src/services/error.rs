@@ -21,7 +21,8 @@ pub enum ServiceError {
     /// Neither this node nor a member has such a service.
     #[error("no service is named {0}")]
     Unknown(ServiceName),
-    /// The name alone leads nowhere: its providers do not claim it, or have claimed it while they were separated.
+    /// The name alone leads nowhere: its providers do not claim it, or have claimed it while they
+    /// were separated.
     #[error("the name {name} does not say which member is meant")]
     Ambiguous {
         /// The name of the service.
@@ -29,7 +30,8 @@ pub enum ServiceError {
         /// The members that provide it.
         providers: Vec<NameOrId>,
     },
-    /// Any node can announce any name, so outside a network of members the caller has to name the provider.
+    /// Any node can announce any name, so outside a network of members the caller has to name the
+    /// provider.
     #[error("this node has no service {0}, and only a network of members says who owns a name")]
     NeedsProvider(ServiceName),
     /// Outside a network of members, the admitted peers have to be listed.
@@ -59,7 +61,8 @@ pub enum ServiceError {
     /// A name stands for no member.
     #[error(transparent)]
     Member(#[from] ResolveError),
-    /// The node listens for this service or pipe already, has too many listeners, or does not use QUIC.
+    /// The node listens for this service or pipe already, has too many listeners, or does not use
+    /// QUIC.
     #[error(transparent)]
     Listen(ConnectError),
     /// The store has failed, or the node has stopped.

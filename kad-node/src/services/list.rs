@@ -60,7 +60,8 @@ pub enum ServiceState {
 }
 
 impl Services<'_> {
-    /// The services of this node and of all members, by name. Each provider has 3 s to report the state of its service.
+    /// The services of this node and of all members, by name. Each provider has 3 s to report the
+    /// state of its service.
     ///
     /// # Errors
     /// [`ServiceError::Node`] if the store cannot be read.
@@ -109,7 +110,8 @@ impl Services<'_> {
         }
     }
 
-    /// Asks over a connection that is closed afterwards, as a member may have more services than connections.
+    /// Asks over a connection that is closed afterwards, as a member may have more services than
+    /// connections.
     async fn ask_state(self, name: &ServiceName, provider: NodeId) -> ServiceState {
         let asking = async {
             let connection = dial(self.node, provider, name.protocol()).await?;

@@ -1,7 +1,7 @@
 //! Pipes: a single tunnel to a program that waits for it, without a name or a port.
 //!
-//! The secret of an invitation selects the protocol of the connection. A request travels encrypted to the node whose id
-//! the invitation has, and a peer without the secret finds no listener.
+//! The secret of an invitation selects the protocol of the connection. A request travels encrypted
+//! to the node whose id the invitation has, and a peer without the secret finds no listener.
 
 use std::time::Duration;
 
@@ -28,12 +28,12 @@ const STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct PipeListener(Acceptor);
 
 impl Services<'_> {
-    /// Listens for a peer that has the `secret`, if there is one, and that `allow` lists. An empty list admits any node
-    /// with the secret or, without a secret, all members.
+    /// Listens for a peer that has the `secret`, if there is one, and that `allow` lists. An empty
+    /// list admits any node with the secret or, without a secret, all members.
     ///
     /// # Errors
-    /// [`ServiceError::Listen`] if the node has a listener with this secret, or a second listener without a secret;
-    /// [`ServiceError::NoneAllowed`], [`ServiceError::Member`].
+    /// [`ServiceError::Listen`] if the node has a listener with this secret, or a second listener
+    /// without a secret; [`ServiceError::NoneAllowed`], [`ServiceError::Member`].
     pub fn listen(
         self,
         secret: Option<Key>,

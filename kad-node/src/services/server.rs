@@ -1,6 +1,7 @@
 //! The providing end: connects the tunnels of admitted peers to the target of a service.
 //!
-//! A tunnel begins with one byte in each direction: a request and its answer (`docs/protocol.md`, "Services").
+//! A tunnel begins with one byte in each direction: a request and its answer (`docs/protocol.md`,
+//! "Services").
 
 use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -32,7 +33,8 @@ pub(super) const READY: u8 = 0;
 pub(super) const DOWN: u8 = 1;
 pub(super) const FULL: u8 = 2;
 
-/// Streams of a connection beyond the limit of its service. With them, a caller gets a refusal instead of waiting.
+/// Streams of a connection beyond the limit of its service. With them, a caller gets a refusal
+/// instead of waiting.
 pub(super) const SPARE_STREAMS: u16 = 256;
 
 /// Tunnels of a service that are being refused. Full: further tunnels are reset without an answer.
@@ -65,7 +67,8 @@ struct Slot<'a> {
     _share: Permit,
 }
 
-/// Closes a connection at once, so that it accepts no further streams while its last data is delivered.
+/// Closes a connection at once, so that it accepts no further streams while its last data is
+/// delivered.
 struct AbortOnDrop(Arc<Connection>);
 
 impl RunningService {
@@ -180,7 +183,8 @@ impl Server {
         }
     }
 
-    /// Applies the current definition to a connection. Returns whose share it uses; `None` if its peer is not admitted.
+    /// Applies the current definition to a connection. Returns whose share it uses; `None` if its
+    /// peer is not admitted.
     fn admit(&self, connection: &Connection) -> Option<Source> {
         let service = self.service.borrow();
         let peer = connection.peer();

@@ -1,4 +1,5 @@
-//! Copies between a tunnel and a local socket. Each direction ends by itself, and a failure is passed on as a reset.
+//! Copies between a tunnel and a local socket. Each direction ends by itself, and a failure is
+//! passed on as a reset.
 
 use std::future::pending;
 use std::io;
@@ -30,8 +31,8 @@ pub(super) enum Socket {
     Unix(tokio::net::UnixStream),
 }
 
-/// Resets a TCP connection when it is dropped, unless all data of the peer was written to it. After a regular end, a
-/// program would take half a file for a complete file.
+/// Resets a TCP connection when it is dropped, unless all data of the peer was written to it. After
+/// a regular end, a program would take half a file for a complete file.
 pub(super) struct ResetOnDrop {
     socket: TcpStream,
     is_complete: SetOnce<()>,
@@ -47,7 +48,8 @@ impl ResetOnDrop {
     pub(super) fn new(socket: TcpStream) -> Self {
         // Typed characters must not wait for more. This fails only for a connection that has ended.
         let _ = socket.set_nodelay(true);
-        // Set from the start, so that the kernel also resets the connection if this process is killed.
+        // Set from the start, so that the kernel also resets the connection if this process is
+        // killed.
         let _ = socket.set_zero_linger();
         Self {
             socket,
@@ -95,8 +97,8 @@ impl Tunnel {
     /// Copies in both directions until both have ended, and the peer's node has all data.
     ///
     /// # Errors
-    /// If one side fails, or if one direction has ended and the other is silent for `half_close_timeout`. A tunnel to a
-    /// service needs no timeout, as its provider has one.
+    /// If one side fails, or if one direction has ended and the other is silent for
+    /// `half_close_timeout`. A tunnel to a service needs no timeout, as its provider has one.
     ///
     /// # Cancel safety
     /// Dropping the future resets the tunnel.
@@ -145,7 +147,8 @@ async fn splice(
     Ok(Transferred { sent, received })
 }
 
-/// Copies one direction with its end. Once the other direction has ended, a read may take at most `half_close`.
+/// Copies one direction with its end. Once the other direction has ended, a read may take at most
+/// `half_close`.
 async fn copy(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,

@@ -72,7 +72,8 @@ impl Target {
         timeout(CONNECT_TIMEOUT, connecting).await?
     }
 
-    /// Whether the target accepts connections. A test connection is the last resort, as sshd logs and penalises each.
+    /// Whether the target accepts connections. A test connection is the last resort, as sshd logs
+    /// and penalises each.
     pub(super) async fn is_up(&self) -> bool {
         if let Self::Port(port) = *self
             && matches!(
@@ -86,7 +87,8 @@ impl Target {
     }
 }
 
-/// Whether Linux lists a socket that listens on this port at loopback or at all addresses; see proc_net(5).
+/// Whether Linux lists a socket that listens on this port at loopback or at all addresses; see
+/// proc_net(5).
 fn is_listed(port: u16) -> bool {
     const LISTEN: &str = "0A";
     let word = u32::from_ne_bytes;

@@ -15,9 +15,11 @@ use tokio::sync::watch;
 /// Unread bytes of a tunnel within one node, in each direction.
 const LOCAL_BUFFER: usize = 64 * 1024;
 
-/// An encrypted byte stream to a service, or to the other end of a pipe. It survives changes of the path.
+/// An encrypted byte stream to a service, or to the other end of a pipe. It survives changes of the
+/// path.
 ///
-/// As with TCP, `shutdown` ends one direction. Dropping the tunnel before that is an error at the other end.
+/// As with TCP, `shutdown` ends one direction. Dropping the tunnel before that is an error at the
+/// other end.
 #[derive(Debug)]
 pub struct Tunnel {
     peer: NodeId,
@@ -29,7 +31,8 @@ pub struct Tunnel {
 enum End {
     /// The clones of the `Arc` count the tunnels of a connection.
     Remote(Stream, Arc<Connection>),
-    /// A buffer does not tell a shutdown from a drop, so each end publishes whether it was shut down.
+    /// A buffer does not tell a shutdown from a drop, so each end publishes whether it was shut
+    /// down.
     Local {
         buffer: DuplexStream,
         is_shut_down: watch::Sender<bool>,
@@ -70,7 +73,8 @@ impl Tunnel {
         self.peer
     }
 
-    /// The time that it took to find the addresses of the peer, at the connecting end of a pipe. Members need no lookup.
+    /// The time that it took to find the addresses of the peer, at the connecting end of a pipe.
+    /// Members need no lookup.
     #[must_use]
     pub const fn lookup_time(&self) -> Option<Duration> {
         self.lookup_time
@@ -85,7 +89,8 @@ impl Tunnel {
         }
     }
 
-    /// Waits until this end is shut down and the peer's node has all data. Fails if the peer stops reading before.
+    /// Waits until this end is shut down and the peer's node has all data. Fails if the peer stops
+    /// reading before.
     pub(super) fn acknowledged(&self) -> BoxFuture<'static, io::Result<()>> {
         let (mut own, mut other) = match &self.end {
             End::Remote(stream, _) => return stream.acknowledged().err_into().boxed(),

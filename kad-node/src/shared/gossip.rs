@@ -1,7 +1,9 @@
-//! The background task that keeps the shared set equal on all members: push-pull anti-entropy (Demers et al. 1987).
+//! The background task that keeps the shared set equal on all members: push-pull anti-entropy
+//! (Demers et al. 1987).
 //!
-//! A comparison fetches entries from a peer, and shows the peer this node's fingerprint. So the node compares with a contact
-//! whenever either fingerprint has changed since their last comparison, and each change spreads in both directions.
+//! A comparison fetches entries from a peer, and shows the peer this node's fingerprint. So the
+//! node compares with a contact whenever either fingerprint has changed since their last
+//! comparison, and each change spreads in both directions.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -27,7 +29,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The interval at which a contact is compared although nothing is known to have changed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The interval while the store fails. The node may then answer no peer, so it has to ask for revocations.
+/// The interval while the store fails. The node may then answer no peer, so it has to ask for
+/// revocations.
 const FAILING_STORE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The pause after each comparison, so that a burst of entries causes few comparisons.
@@ -38,7 +41,8 @@ const BATCH_DELAY: Duration = Duration::from_millis(20);
 struct Partner {
     /// The latest fingerprint that the contact has sent.
     theirs: Option<Fingerprint>,
-    /// The start of the last comparison with this node's fingerprint at that time; `None` if a comparison is due.
+    /// The start of the last comparison with this node's fingerprint at that time; `None` if a
+    /// comparison is due.
     compared: Option<(Instant, Fingerprint)>,
     is_comparing: bool,
 }
@@ -123,7 +127,8 @@ async fn next_news<A: Clone>(
     loop {
         match events.recv().await {
             Ok(Event::ContactAdded(_)) => return Ok(()),
-            // A repeated fingerprint is ignored, or two nodes would compare without end if one of them refuses an entry.
+            // A repeated fingerprint is ignored, or two nodes would compare without end if one of
+            // them refuses an entry.
             Ok(Event::SharedSetSeen(id, theirs)) => {
                 if let Some(partner) = partners.get_mut(&id)
                     && partner.theirs.replace(theirs) != Some(theirs)

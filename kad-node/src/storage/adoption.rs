@@ -1,7 +1,8 @@
 //! Takes the store of a node into a network of members.
 //!
-//! Chunks and pins are valid in any network. Signatures cover the network, so the node's pinned records are signed again,
-//! and all other signed records are removed. The new identity is recorded last: a start after a crash continues the work.
+//! Chunks and pins are valid in any network. Signatures cover the network, so the node's pinned
+//! records are signed again, and all other signed records are removed. The new identity is recorded
+//! last: a start after a crash continues the work.
 
 use std::time::Duration;
 

@@ -39,7 +39,8 @@ impl ChangeLog {
         self.end
     }
 
-    /// The slots after a cursor, each with the cursor before it. `None` if the cursor is not in the log.
+    /// The slots after a cursor, each with the cursor before it. `None` if the cursor is not in the
+    /// log.
     pub(crate) fn since(&self, cursor: u64) -> Option<impl Iterator<Item = (u64, Slot)>> {
         let count = usize::try_from(self.end.checked_sub(cursor)?).ok()?;
         let first = self.slots.len().checked_sub(count)?;

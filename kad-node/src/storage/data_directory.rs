@@ -25,7 +25,8 @@ impl DataDirectory {
         private::create_dir(path).map_err(failed)?;
         if private::is_listable(path) {
             tracing::warn!(
-                "other users of this machine can see the names of files in {0}; 'chmod 700 {0}' keeps them out",
+                "other users of this machine can see the names of files in {0}; 'chmod 700 {0}' \
+                 keeps them out",
                 path.display()
             );
         }
@@ -55,8 +56,8 @@ impl DataDirectory {
 
 impl Drop for DataDirectory {
     fn drop(&mut self) {
-        // Closing is not enough: a child process that another thread is starting shares the lock until it calls exec.
-        // After a failure, the lock ends with the last descriptor.
+        // Closing is not enough: a child process that another thread is starting shares the lock
+        // until it calls exec. After a failure, the lock ends with the last descriptor.
         let _ = self.lock.unlock();
     }
 }

@@ -25,10 +25,12 @@ pub const MAX_DENIED: usize = 65_536;
 /// The largest file: [`MAX_DENIED`] lines with a comment on each.
 const MAX_BYTES: u64 = 16 << 20;
 
-/// Keys and publishers that a node does not serve. See [`Builder::deny_list`](crate::Builder::deny_list).
+/// Keys and publishers that a node does not serve. See
+/// [`Builder::deny_list`](crate::Builder::deny_list).
 ///
-/// The text form has one entry per line: `KEY` or `key KEY` denies a key, `publisher PUBLIC_KEY` or `node NODE_ID` all
-/// records of a publisher. Each value has 64 hexadecimal digits. `#` begins a comment.
+/// The text form has one entry per line: `KEY` or `key KEY` denies a key, `publisher PUBLIC_KEY` or
+/// `node NODE_ID` all records of a publisher. Each value has 64 hexadecimal digits. `#` begins a
+/// comment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DenyList {
     keys: HashSet<Key>,
@@ -41,7 +43,8 @@ pub struct DenyList {
 pub enum DenyListError {
     /// A line is malformed.
     #[error(
-        "line {line} {what}; write a key in 64 hexadecimal digits, or 'publisher' and a public key, or 'node' and an id"
+        "line {line} {what}; write a key in 64 hexadecimal digits, or 'publisher' and a public \
+         key, or 'node' and an id"
     )]
     Line {
         /// Number of the line, from 1.
@@ -77,7 +80,8 @@ impl DenyList {
     /// Reads a file.
     ///
     /// # Errors
-    /// If the file cannot be read or is invalid. The message names the file, and the line if one is malformed.
+    /// If the file cannot be read or is invalid. The message names the file, and the line if one is
+    /// malformed.
     pub fn read(path: &Path) -> Result<Self, DenyFileError> {
         let read = || {
             let bytes = fs::metadata(path)?.len();

@@ -6,8 +6,8 @@ use kad_store::DiskBudget;
 
 use crate::DiskSpace;
 
-/// New data leaves 1 GB of the disk free, or a twentieth of a disk of less than 20 GB. Small signed records leave half as
-/// much.
+/// New data leaves 1 GB of the disk free, or a twentieth of a disk of less than 20 GB. Small signed
+/// records leave half as much.
 const MAX_MARGIN: u64 = 1_000_000_000;
 
 /// By how much a store with this database file may grow.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use kad_store::{CallMonitor, StoreError};
 use tokio::sync::watch;
 
-/// The time without a commit after which a failing store may soon belong to another node. It leaves a third of
-/// [`TAKEOVER_DELAY`](kad_store::TAKEOVER_DELAY) as a margin.
+/// The time without a commit after which a failing store may soon belong to another node. It leaves
+/// a third of [`TAKEOVER_DELAY`](kad_store::TAKEOVER_DELAY) as a margin.
 const CLAIM_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Statistics of the store.
@@ -38,11 +38,14 @@ pub struct StorageStats {
     pub flush_micros: u64,
     /// Writes that failed or found the queue full.
     pub failures: u64,
-    /// Whether the store refuses records at the moment, because its disk or database is full, fails or hangs.
+    /// Whether the store refuses records at the moment, because its disk or database is full, fails
+    /// or hangs.
     pub is_failing: bool,
-    /// How often the index was rebuilt, because the database had lost commits or applied a commit late.
+    /// How often the index was rebuilt, because the database had lost commits or applied a commit
+    /// late.
     pub rebuilds: u64,
-    /// Damaged records that were removed, so that the next comparison with other holders restores them.
+    /// Damaged records that were removed, so that the next comparison with other holders restores
+    /// them.
     pub discarded: u64,
     /// Bytes of the records that the scrub has checked for damage.
     pub scrubbed_bytes: u64,
@@ -94,7 +97,8 @@ impl Health {
         } else {
             tracing::error!(
                 %error,
-                "the store fails; this node accepts no records until it works again, and serves those that it can read"
+                "the store fails; this node accepts no records until it works again, and serves \
+                 those that it can read"
             );
         }
     }

@@ -5,13 +5,14 @@
 //!        1:n      n:1      1:1       n:m
 //! ```
 //!
-//! A *pin* is one reason to keep a file: a label, or a version of a name. A *lease* is a set of records that stay
-//! pinned, as in containerd. An upload takes a lease before the key of its file is known, and adds each record before it
-//! stores the record. A lease without a file is *released* once no task uses it, also after a crash: that unpins the
-//! records which no other lease has. So the cost of an operation depends on its own file, and no body is read.
+//! A *pin* is one reason to keep a file: a label, or a version of a name. A *lease* is a set of
+//! records that stay pinned, as in containerd. An upload takes a lease before the key of its file
+//! is known, and adds each record before it stores the record. A lease without a file is *released*
+//! once no task uses it, also after a crash: that unpins the records which no other lease has. So
+//! the cost of an operation depends on its own file, and no body is read.
 //!
-//! Among members, the pins of files are derived from the shared set (`additions.rs`). A lease then lists all records of its
-//! file, and the store *retains* those that it holds or gets later.
+//! Among members, the pins of files are derived from the shared set (`additions.rs`). A lease then
+//! lists all records of its file, and the store *retains* those that it holds or gets later.
 
 pub(crate) mod additions;
 pub(crate) mod leases;
@@ -43,13 +44,16 @@ pub(crate) const FILES: Table<1, FileRow> = Table::new("file/");
 /// The pinned files of which this node lacks records.
 pub(crate) const INCOMPLETE: Table<1, Attempts> = Table::new("incomplete/");
 
-/// The pins of files that are not in the shared set, by tag and key. A member adds them to that set.
+/// The pins of files that are not in the shared set, by tag and key. A member adds them to that
+/// set.
 pub(crate) const UNSHARED: Table<2> = Table::new("unshared/");
 
-/// The files of the network's pins whose records may not be retained yet. A member deletes nothing while it has any.
+/// The files of the network's pins whose records may not be retained yet. A member deletes nothing
+/// while it has any.
 pub(crate) const UNRETAINED: Table<1> = Table::new("unretained/");
 
-/// The files of the network's pins whose leases are empty, because this member stored nothing when they were pinned.
+/// The files of the network's pins whose leases are empty, because this member stored nothing when
+/// they were pinned.
 pub(crate) const SKIPPED: Table<1> = Table::new("skipped/");
 
 /// Rows that one read or one commit handles.
@@ -73,7 +77,8 @@ pub(crate) struct PinRow {
 pub(crate) enum Reason {
     /// A file has this label, which may be empty.
     Label(String),
-    /// A file is a version of this name, which includes its owner unless it belongs to a network of members.
+    /// A file is a version of this name, which includes its owner unless it belongs to a network of
+    /// members.
     Name(#[serde(with = "as_text")] Name),
     /// A mutable record with this salt is renewed.
     Record(String),
@@ -140,7 +145,8 @@ impl Reason {
         })
     }
 
-    /// A topic has the key of the file that contains its text, so one key can have announcements and a file.
+    /// A topic has the key of the file that contains its text, so one key can have announcements
+    /// and a file.
     fn index(&self) -> Table<2> {
         match self {
             Self::Label(_) | Self::Name(_) => PINS_BY_KEY,
@@ -205,8 +211,8 @@ pub(crate) fn remove_signed(
     Ok(())
 }
 
-/// Gives a file a lease in place of its old one. `bytes` is its size if the lease has all records. The same update must
-/// leave the file with a pin.
+/// Gives a file a lease in place of its old one. `bytes` is its size if the lease has all records.
+/// The same update must leave the file with a pin.
 pub(crate) fn attach(
     meta: &mut Meta<'_>,
     key: Key,
@@ -244,7 +250,8 @@ fn detach(meta: &mut Meta<'_>, key: Key) -> Result<Option<LeaseId>, StoreError> 
     Ok(Some(lease))
 }
 
-/// Records the result of a download: the size of the file, or the error. Does nothing if the file has lost the lease.
+/// Records the result of a download: the size of the file, or the error. Does nothing if the file
+/// has lost the lease.
 pub(crate) fn end_attempt(
     meta: &mut Meta<'_>,
     key: Key,
@@ -293,7 +300,8 @@ pub(crate) fn request_check(meta: &mut Meta<'_>, key: Key) -> Result<(), StoreEr
     Ok(())
 }
 
-/// Marks a page of files as incomplete, so that the node checks their records. Returns the last file of the page.
+/// Marks a page of files as incomplete, so that the node checks their records. Returns the last
+/// file of the page.
 pub(crate) fn mark_incomplete(
     meta: &mut Meta<'_>,
     after: Option<[Key; 1]>,
@@ -332,8 +340,8 @@ pub(crate) fn count_incomplete(meta: &Meta<'_>) -> Result<(u64, Option<String>),
     }
 }
 
-/// Lists a record that the store has just pinned, unless it belongs to a file or a name. So each pinned record can be
-/// found and removed, however it was written.
+/// Lists a record that the store has just pinned, unless it belongs to a file or a name. So each
+/// pinned record can be found and removed, however it was written.
 pub(super) fn on_pinned(meta: &mut Meta<'_>, record: &Record) -> Result<(), StoreError> {
     let key = record.key();
     let (reason, seq) = match record.kind() {
@@ -359,7 +367,8 @@ pub(super) fn on_pinned(meta: &mut Meta<'_>, record: &Record) -> Result<(), Stor
     }
 }
 
-/// The store has dropped a damaged or denied record. Its files become incomplete, and a signed record loses its pin.
+/// The store has dropped a damaged or denied record. Its files become incomplete, and a signed
+/// record loses its pin.
 pub(super) fn on_lost(meta: &mut Meta<'_>, slot: &Slot) -> Result<(), StoreError> {
     if slot.kind != Kind::Immutable {
         for ([key, tag], ()) in SIGNED_BY_KEY.list(meta, &[slot.key], None, PAGE_SIZE)? {

@@ -1,8 +1,10 @@
-//! The records that this node refuses: those on its deny list, and those that the application's validator rejects.
+//! The records that this node refuses: those on its deny list, and those that the application's
+//! validator rejects.
 //!
-//! Both are applied to incoming records in the task that has verified them: to the records of STORE requests, of
-//! responses to FIND_VALUE and FETCH, and to puts of the application. In a STORE, the core sees only
-//! [`RecordError::Denied`] in place of a refused record, and answers the peer with it.
+//! Both are applied to incoming records in the task that has verified them: to the records of STORE
+//! requests, of responses to FIND_VALUE and FETCH, and to puts of the application. In a STORE, the
+//! core sees only [`RecordError::Denied`] in place of a refused record, and answers the peer with
+//! it.
 //!
 //! ```text
 //!   STORE ──► verified ─┐                  ┌─ no ──► the peer gets: denied
@@ -23,23 +25,25 @@ use kad_core::{Key, Record, RecordError, Rules, UnixTime};
 
 use crate::DenyList;
 
-/// Refused records that repair does not fetch again, although peers offer them. When the list is full, the oldest is
-/// dropped, and may be fetched and refused once more.
+/// Refused records that repair does not fetch again, although peers offer them. When the list is
+/// full, the oldest is dropped, and may be fetched and refused once more.
 const MAX_REFUSED: usize = 4096;
 
 /// Records refused for their content stay refused.
 const FOREVER: UnixTime = UnixTime::from_secs(u64::MAX);
 
-/// Decides which records a node accepts, registered with [`Builder::validator`](crate::Builder::validator).
+/// Decides which records a node accepts, registered with
+/// [`Builder::validator`](crate::Builder::validator).
 ///
-/// It is called for every incoming record, from several tasks in parallel, so it should take microseconds and must not
-/// block. The node neither stores a refused record nor returns it to the application; other nodes are not affected.
-/// Records that were stored before stay until they expire.
+/// It is called for every incoming record, from several tasks in parallel, so it should take
+/// microseconds and must not block. The node neither stores a refused record nor returns it to the
+/// application; other nodes are not affected. Records that were stored before stay until they
+/// expire.
 ///
 /// # Panics
-/// A panic counts as a refusal, unless the program is built to abort. The log reports only the first one, the panic
-/// hook all of them. The node continues to call the validator, so a mutex poisoned by the panic causes the refusal of
-/// all further records.
+/// A panic counts as a refusal, unless the program is built to abort. The log reports only the
+/// first one, the panic hook all of them. The node continues to call the validator, so a mutex
+/// poisoned by the panic causes the refusal of all further records.
 ///
 /// ```
 /// use kad_node::{MutableOptions, Node, Record, Refusal, Validator};
@@ -68,8 +72,8 @@ const FOREVER: UnixTime = UnixTime::from_secs(u64::MAX);
 /// # }
 /// ```
 pub trait Validator: Send + Sync + 'static {
-    /// Whether to accept a record, be it to store it for others, to return it to the application, or to publish it. The
-    /// record has been verified. The default accepts all.
+    /// Whether to accept a record, be it to store it for others, to return it to the application,
+    /// or to publish it. The record has been verified. The default accepts all.
     ///
     /// # Errors
     /// The reason for the refusal, which the application gets for its own puts, but peers do not.
@@ -78,12 +82,13 @@ pub trait Validator: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Whether a newer version may replace `held`, which this node stores for others or has pinned. Not called for puts
-    /// of the application itself. The default accepts.
+    /// Whether a newer version may replace `held`, which this node stores for others or has pinned.
+    /// Not called for puts of the application itself. The default accepts.
     ///
-    /// Refusing deviates from the network's order of versions: nodes with other validators keep other versions, readers
-    /// may get either, and the older version spreads again from this node. So refuse only by rules that all nodes of a
-    /// network share, such as "a final record stays". The refused version is not fetched again before `held` expires.
+    /// Refusing deviates from the network's order of versions: nodes with other validators keep
+    /// other versions, readers may get either, and the older version spreads again from this node.
+    /// So refuse only by rules that all nodes of a network share, such as "a final record stays".
+    /// The refused version is not fetched again before `held` expires.
     fn may_replace(&self, held: &Record, new: &Record) -> bool {
         let _ = (held, new);
         true
@@ -171,8 +176,8 @@ impl Policy {
             .filter(|_| record.content() != Content::SHARED)
     }
 
-    /// Calls the validator; returns `None` if it panics, as a received record must end neither the verifying task nor
-    /// the store's thread.
+    /// Calls the validator; returns `None` if it panics, as a received record must end neither the
+    /// verifying task nor the store's thread.
     fn catch_panic<T>(&self, ask: impl FnOnce() -> T) -> Option<T> {
         // Records are immutable, and the validator is responsible for its own state.
         let answer = catch_unwind(AssertUnwindSafe(ask)).ok();
@@ -261,7 +266,8 @@ impl Policy {
         self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a received record may replace the stored one, which is read only if there is a validator.
+    /// Whether a received record may replace the stored one, which is read only if there is a
+    /// validator.
     ///
     /// # Errors
     /// If it may not, the expiry of the stored record.

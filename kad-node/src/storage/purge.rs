@@ -11,11 +11,11 @@ use crate::storage::policy::Policy;
 /// Records checked at a time, so that other writes are not delayed for long.
 const PAGE_SIZE: usize = 1024;
 
-/// Removes all stored records that are on the deny list, durably, and returns their number. This reads the whole store
-/// and blocks until the disk has written; do not call it from an async task.
+/// Removes all stored records that are on the deny list, durably, and returns their number. This
+/// reads the whole store and blocks until the disk has written; do not call it from an async task.
 ///
-/// Records accepted under the previous list are flushed before the first page is read, and later ones are checked
-/// against the new list.
+/// Records accepted under the previous list are flushed before the first page is read, and later
+/// ones are checked against the new list.
 ///
 /// # Errors
 /// If the store cannot be read or written, or is closed. Some records may have been removed.
@@ -51,8 +51,8 @@ pub(crate) fn purge(
     }
 }
 
-/// Whether the record in a slot is on the deny list. Only mutable records are read, because their keys do not contain
-/// the publisher.
+/// Whether the record in a slot is on the deny list. Only mutable records are read, because their
+/// keys do not contain the publisher.
 fn is_denied(denied: &DenyList, reader: &Reader, slot: &Slot) -> Result<bool, StoreError> {
     let is_signed_by_denied = match slot.kind {
         Kind::Provider => denied.contains_publisher(slot.provider),

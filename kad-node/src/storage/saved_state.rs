@@ -1,7 +1,8 @@
 //! Small JSON documents that a node needs at its next start.
 //!
-//! They are files in the data directory. A node with [its own backend](crate::Builder::store) also keeps them in rows of
-//! the store, so that it can start on another machine without that directory. A file takes precedence over its row.
+//! They are files in the data directory. A node with [its own backend](crate::Builder::store) also
+//! keeps them in rows of the store, so that it can start on another machine without that directory.
+//! A file takes precedence over its row.
 
 use std::collections::HashMap;
 use std::fs::File;

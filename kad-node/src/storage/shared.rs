@@ -1,7 +1,8 @@
 //! The shared set in the store: the layout of its entries, and the rows that are derived from them.
 //!
-//! An entry is an immutable value with [`Content::SHARED`]. Its first byte is the number of
-//! its collection. Its rows are written in the commit of the entry, and do not depend on the order in which entries arrive.
+//! An entry is an immutable value with [`Content::SHARED`]. Its first byte is the number of its
+//! collection. Its rows are written in the commit of the entry, and do not depend on the order in
+//! which entries arrive.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -53,7 +54,8 @@ pub(crate) struct SharedState {
     pub(crate) changes: [watch::Sender<()>; Collection::EACH.len()],
     /// The files whose pins a durable entry has changed.
     pub(crate) changed_files: broadcast::Sender<Key>,
-    /// Whether the node has compared the set with another member since it last had no contact, or is the only member.
+    /// Whether the node has compared the set with another member since it last had no contact, or
+    /// is the only member.
     pub(crate) is_current: AtomicBool,
 }
 
@@ -101,8 +103,8 @@ pub(crate) fn revocation_of(record: &Record) -> Option<Revocation> {
     Revocation::parse(value.strip_prefix(&[Collection::Revocations as u8])?)
 }
 
-/// Derives the rows of an entry. Idempotent. An entry that this release cannot read is stored and passed on, and waits for
-/// [`apply_unread`] of a later release.
+/// Derives the rows of an entry. Idempotent. An entry that this release cannot read is stored and
+/// passed on, and waits for [`apply_unread`] of a later release.
 pub(super) fn apply(store: &mut Store, entry: &Record) -> Result<Option<Applied>, StoreError> {
     // The next call of `guard_deletion` finds out whether the entry has pinned a new file.
     store.suspend_deletion(true);
@@ -118,7 +120,8 @@ pub(super) fn apply(store: &mut Store, entry: &Record) -> Result<Option<Applied>
     })
 }
 
-/// Applies the entries that an earlier release has stored but could not read, as repair does not fetch them again. Blocks.
+/// Applies the entries that an earlier release has stored but could not read, as repair does not
+/// fetch them again. Blocks.
 pub(crate) fn apply_unread(store: &mut Store) -> Result<(), StoreError> {
     let mut after = None::<Bytes>;
     loop {

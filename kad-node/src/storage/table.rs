@@ -1,4 +1,5 @@
-//! Typed tables in the rows of [`Meta`]. A key consists of one or two ids of 32 bytes, and a value is JSON.
+//! Typed tables in the rows of [`Meta`]. A key consists of one or two ids of 32 bytes, and a value
+//! is JSON.
 
 use std::marker::PhantomData;
 
@@ -29,7 +30,8 @@ impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
             .transpose()
     }
 
-    /// The first `limit` rows after the key `after`, of those whose keys begin with the ids of `within`.
+    /// The first `limit` rows after the key `after`, of those whose keys begin with the ids of
+    /// `within`.
     pub(crate) fn list(
         &self,
         meta: &Meta<'_>,

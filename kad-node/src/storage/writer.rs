@@ -23,19 +23,21 @@ use super::{disk, pins};
 /// The most writes that share one flush, which limits how long the first one waits.
 const MAX_BATCH: usize = 256;
 
-/// The most damaged records that could not be removed and are not tried again before a restart. Beyond this number the
-/// disk is failing, and no further removal is tried.
+/// The most damaged records that could not be removed and are not tried again before a restart.
+/// Beyond this number the disk is failing, and no further removal is tried.
 const MAX_UNDELETABLE: usize = 1024;
 
-/// The interval at which an idle writer updates its statistics, as records expire and other programs fill the disk.
+/// The interval at which an idle writer updates its statistics, as records expire and other
+/// programs fill the disk.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A message to the store's thread.
 pub(super) enum Write {
-    /// A change, with a callback that gets its result after the next flush, and the slots that it reads.
+    /// A change, with a callback that gets its result after the next flush, and the slots that it
+    /// reads.
     Change(Change, Callback, Prefetch),
-    /// A change that only removes records. It has a flush of its own, and is tried even while the store fails, because it
-    /// makes space on a full disk.
+    /// A change that only removes records. It has a flush of its own, and is tried even while the
+    /// store fails, because it makes space on a full disk.
     Removal(Change, Callback),
     /// Ask for the space that an address group has. The callback gets it without a flush.
     Space(Source, Callback),
@@ -70,21 +72,23 @@ pub(super) struct Writer {
     pub(super) store: Store,
     reader: Reader,
     file: Option<PathBuf>,
-    /// Whether the log has said that the store refuses records, and the store has had little space since.
+    /// Whether the log has said that the store refuses records, and the store has had little space
+    /// since.
     has_warned: bool,
     policy: Arc<Policy>,
     health: Arc<Health>,
     shared: Arc<SharedState>,
     /// The entries of the shared set that were stored since the last flush.
     unreported: Vec<Applied>,
-    /// Signed records stored since the last flush, which `reader` does not see. The store flushes after
-    /// [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS) slots, which limits its size.
+    /// Signed records stored since the last flush, which `reader` does not see. The store flushes
+    /// after [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS) slots, which limits its size.
     unflushed: HashMap<Slot, RawRecord>,
     pub(super) change_log: watch::Sender<ChangeLog>,
     undeletable: BTreeSet<Slot>,
     /// Writes that are answered after the next flush.
     replies: Vec<(Callback, StoreReply)>,
-    /// When a failed store is checked again, and the delay before that check. `None` while the store works.
+    /// When a failed store is checked again, and the delay before that check. `None` while the
+    /// store works.
     retry: Option<(Instant, Duration)>,
     next_maintenance: Instant,
     next_heartbeat: Instant,
@@ -164,7 +168,8 @@ impl Writer {
                     done(StoreReply::Space(space));
                 }
                 Write::Discard(slot) => {
-                    // In a batch of its own: if the removal fails, other writes must not fail with it.
+                    // In a batch of its own: if the removal fails, other writes must not fail with
+                    // it.
                     self.flush();
                     self.discard(slot);
                 }
@@ -316,7 +321,8 @@ impl Writer {
     }
 
     fn admits(&self, put: &Put<'_>) -> bool {
-        // The deny list may have changed since the record was accepted, and own records are republished unchecked.
+        // The deny list may have changed since the record was accepted, and own records are
+        // republished unchecked.
         if self.policy.denied().has_record(put.record) {
             return false;
         }
@@ -336,8 +342,9 @@ impl Writer {
                 .policy
                 .may_replace(stored, put.record, UnixTime::system())
         {
-            // Otherwise each comparison with a holder of this version would fetch it again. If the current record is
-            // removed earlier, this version returns with a STORE request or a comparison after `until`.
+            // Otherwise each comparison with a holder of this version would fetch it again. If the
+            // current record is removed earlier, this version returns with a STORE request or a
+            // comparison after `until`.
             self.policy.mark_refused(put.record, until);
             return false;
         }
@@ -398,8 +405,8 @@ impl Writer {
         }
     }
 
-    /// Flushes once for all waiting writes, and answers them. If the flush fails, none of them is acknowledged. Returns
-    /// whether it succeeded.
+    /// Flushes once for all waiting writes, and answers them. If the flush fails, none of them is
+    /// acknowledged. Returns whether it succeeded.
     fn flush(&mut self) -> bool {
         let started = Instant::now();
         // If the store has failed, earlier writes of this batch must not be acknowledged either.
@@ -465,7 +472,8 @@ impl Writer {
             tracing::warn!(
                 before = before.records,
                 records = usage.records,
-                "the database has lost commits or applied a commit late; repair restores the records, but recent pins may be missing"
+                "the database has lost commits or applied a commit late; repair restores the \
+                 records, but recent pins may be missing"
             );
         }
         self.health.count(|stats| {
@@ -493,7 +501,8 @@ fn put_and_list(
 ) -> Result<Verdict, StoreError> {
     let record = put.record;
     let is_member = store.has_shared_set();
-    // The rows come first, as a full batch may be flushed in between, and repair fetches only a missing entry.
+    // The rows come first, as a full batch may be flushed in between, and repair fetches only a
+    // missing entry.
     if is_member && record.content() == Content::SHARED {
         applied.extend(shared::apply(store, record)?);
     }

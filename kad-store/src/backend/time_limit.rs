@@ -7,7 +7,8 @@ use super::{Commit, Table};
 /// The limit of a small call.
 pub(crate) const BASE: Duration = Duration::from_secs(10);
 
-/// A store reads the version to find out whether its database is back, so a long limit would delay the recovery.
+/// A store reads the version to find out whether its database is back, so a long limit would delay
+/// the recovery.
 pub(crate) const VERSION: Duration = Duration::from_secs(3);
 
 const PER_ROW: Duration = Duration::from_millis(1);

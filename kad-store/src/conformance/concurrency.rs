@@ -49,7 +49,8 @@ pub(super) fn whole_values(backend: &Tested) {
     );
 }
 
-/// Each commit writes its version to many rows. If any part appears before another, a reader sees the number go back.
+/// Each commit writes its version to many rows. If any part appears before another, a reader sees
+/// the number go back.
 pub(super) fn atomic(backend: &Tested) {
     read_while(
         || (0..30).for_each(|_| backend.stamp()),
@@ -108,7 +109,8 @@ pub(super) fn racing(backend: &Tested) {
     }
 }
 
-/// Repeats `read` on two threads until `write` has ended. Each thread has a number for the latest commit that it has seen.
+/// Repeats `read` on two threads until `write` has ended. Each thread has a number for the latest
+/// commit that it has seen.
 fn read_while(write: impl FnOnce() + Send, read: impl Fn(&mut u64) + Sync) {
     thread::scope(|scope| {
         let writer = scope.spawn(write);

@@ -1,5 +1,5 @@
-//! Kills a process while it commits. This finds backends that finish their writes in the background or when they are
-//! dropped, and commits that a crash leaves incomplete.
+//! Kills a process while it commits. This finds backends that finish their writes in the background
+//! or when they are dropped, and commits that a crash leaves incomplete.
 //!
 //! The killed process is usually the same test, started again with the location of the database:
 //!
@@ -34,7 +34,8 @@ const ACKNOWLEDGED: &str = "acknowledged version ";
 /// Commits without end, and reports each commit on standard output.
 ///
 /// # Panics
-/// If the backend returns an error, or standard output is closed. So the process does not outlive [`run`].
+/// If the backend returns an error, or standard output is closed. So the process does not outlive
+/// [`run`].
 pub fn write_until_killed(backend: impl Backend) -> ! {
     let backend = Tested(Box::new(backend));
     loop {
@@ -44,11 +45,13 @@ pub fn write_until_killed(backend: impl Backend) -> ! {
     }
 }
 
-/// Starts `writer` ten times, kills it at different moments of a commit, and checks the database that `open` returns.
-/// `writer` must call [`write_until_killed`] with the same database, which is empty at first.
+/// Starts `writer` ten times, kills it at different moments of a commit, and checks the database
+/// that `open` returns. `writer` must call [`write_until_killed`] with the same database, which is
+/// empty at first.
 ///
 /// # Panics
-/// If a finished commit is lost, a commit is incomplete, the backend returns an error, or the writer ends by itself.
+/// If a finished commit is lost, a commit is incomplete, the backend returns an error, or the
+/// writer ends by itself.
 pub fn run<B: Backend>(writer: &mut Command, mut open: impl FnMut() -> B) {
     for kill in 0..KILLS {
         let mut child = writer

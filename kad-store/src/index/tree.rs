@@ -1,9 +1,11 @@
-//! A set of the positions of records. It returns the [`Fingerprint`] of any prefix, in logarithmic time.
+//! A set of the positions of records. It returns the [`Fingerprint`] of any prefix, in logarithmic
+//! time.
 //!
-//! The set is the Merkle tree that [`kad_core::summary`] defines: a binary tree over the positions of the records, in
-//! which each inner node has more than 32 records and two children that are not empty. A change to a record discards
-//! the hashes from its leaf up to the root. The next request for a fingerprint computes them again, so opening a store
-//! or writing a batch hashes nothing. Each record takes about 40 bytes.
+//! The set is the Merkle tree that [`kad_core::summary`] defines: a binary tree over the positions
+//! of the records, in which each inner node has more than 32 records and two children that are not
+//! empty. A change to a record discards the hashes from its leaf up to the root. The next request
+//! for a fingerprint computes them again, so opening a store or writing a batch hashes nothing.
+//! Each record takes about 40 bytes.
 
 use std::sync::OnceLock;
 
@@ -33,7 +35,8 @@ struct Inner {
     count: usize,
     /// The first bit in which the positions of the records differ.
     bit: u8,
-    /// A position that equals those of all records before that bit. Its record may have been removed.
+    /// A position that equals those of all records before that bit. Its record may have been
+    /// removed.
     position: Position,
     /// The records with bit 0 and those with bit 1; neither is empty.
     halves: [Node; 2],
@@ -131,7 +134,8 @@ impl Node {
         is_new
     }
 
-    /// Replaces this node by a parent of its old value and of a new record, whose position differs at this bit.
+    /// Replaces this node by a parent of its old value and of a new record, whose position differs
+    /// at this bit.
     fn insert_sibling(&mut self, position: Position, bit: u8) {
         let rest = std::mem::take(self);
         let single = Self::leaf(vec![position]);
@@ -188,7 +192,8 @@ impl Node {
         })
     }
 
-    /// The smallest node with all records under a prefix; `None` if there are none. A leaf may have other records too.
+    /// The smallest node with all records under a prefix; `None` if there are none. A leaf may have
+    /// other records too.
     fn subtree(&self, prefix: Prefix) -> Option<&Self> {
         let first = Position::new(prefix.bits(), 0);
         let mut node = self;

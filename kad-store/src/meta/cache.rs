@@ -1,5 +1,5 @@
-//! The rows that the writer has recently read or committed. Pinning a chunk reads only such rows, so it costs no round
-//! trip to the database.
+//! The rows that the writer has recently read or committed. Pinning a chunk reads only such rows,
+//! so it costs no round trip to the database.
 
 use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,8 @@ use bytes::Bytes;
 use super::MetaChanges;
 use crate::{Change, Table};
 
-/// A full cache is emptied. The limit is far above the rows of the chunks that uploads have in flight.
+/// A full cache is emptied. The limit is far above the rows of the chunks that uploads have in
+/// flight.
 const MAX_ROWS: usize = 8192;
 
 /// Longer values are not cached, so the cache stays below 4 MB.
@@ -49,7 +50,8 @@ impl RowCache {
     }
 }
 
-/// Whether a row with this prefix exists in layers of rows, of which earlier layers override later layers.
+/// Whether a row with this prefix exists in layers of rows, of which earlier layers override later
+/// layers.
 pub(super) fn has_prefix(layers: [&MetaChanges; 3], prefix: &[u8]) -> bool {
     let exists = |key: &Bytes| {
         layers

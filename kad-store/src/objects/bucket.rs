@@ -31,7 +31,8 @@ const MARKER: &str = "marker";
 
 /// A location in object storage, which any number of stores may share.
 ///
-/// Each store sends at most 32 reads and 32 writes at a time; further requests wait. `Debug` omits the credentials.
+/// Each store sends at most 32 reads and 32 writes at a time; further requests wait. `Debug` omits
+/// the credentials.
 pub struct Bucket {
     client: Arc<dyn ObjectStore>,
     prefix: Path,
@@ -51,16 +52,19 @@ pub(super) struct Listed {
 impl Bucket {
     /// The location `s3://BUCKET[/PREFIX]`. Sends no request.
     ///
-    /// All other settings come from the environment: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION`,
-    /// `AWS_ENDPOINT`, and the further variables of [`AmazonS3Builder::from_env`]. A request times out after 30 s. If the
-    /// process has no default provider for rustls, this function installs ring.
+    /// All other settings come from the environment: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`,
+    /// `AWS_REGION`, `AWS_ENDPOINT`, and the further variables of [`AmazonS3Builder::from_env`]. A
+    /// request times out after 30 s. If the process has no default provider for rustls, this
+    /// function installs ring.
     ///
     /// # Errors
-    /// [`StoreError::Backend`] if the URL has another form, or a variable is invalid. The message never repeats the URL.
+    /// [`StoreError::Backend`] if the URL has another form, or a variable is invalid. The message
+    /// never repeats the URL.
     pub fn from_url(url: &str) -> Result<Self, StoreError> {
         let invalid = || {
             StoreError::backend(
-                "the URL of the bucket is not s3://BUCKET/PREFIX; credentials belong in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+                "the URL of the bucket is not s3://BUCKET/PREFIX; credentials belong in \
+                 AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
             )
         };
         let location = url.strip_prefix("s3://").ok_or_else(invalid)?;
@@ -116,7 +120,8 @@ impl Bucket {
         let path = self.path(MARKER);
         match self.client.head(&path).await {
             Err(Error::NotFound { .. }) => Err(StoreError::backend(format!(
-                "the bucket does not contain {path}; use the bucket and the prefix with which the store was created"
+                "the bucket does not contain {path}; use the bucket and the prefix with which the \
+                 store was created"
             ))),
             found => found.map(drop).map_err(describe),
         }
@@ -136,7 +141,8 @@ impl Bucket {
         let path = self.path(name);
         match self.client.get(&path).await {
             Err(Error::NotFound { .. }) => {
-                // The node discards damaged records. It must not discard all records while the whole bucket is missing.
+                // The node discards damaged records. It must not discard all records while the
+                // whole bucket is missing.
                 self.check_marker().await?;
                 let what = format!("the object {path} is missing");
                 let mut missing = self.missing();
@@ -228,8 +234,8 @@ fn check_settings(client: &AmazonS3Builder) -> Result<(), String> {
     Ok(())
 }
 
-/// Adds the root cause, such as an invalid certificate. Reduces the XML of a response to its code, because S3 repeats
-/// the request there, with its session token.
+/// Adds the root cause, such as an invalid certificate. Reduces the XML of a response to its code,
+/// because S3 repeats the request there, with its session token.
 fn describe(error: Error) -> StoreError {
     let text = error.to_string();
     let (summary, xml) = text.split_at(text.find('<').unwrap_or(text.len()));

@@ -40,11 +40,13 @@ pub struct Swept {
 }
 
 impl<B: AsyncBackend> ObjectBackend<B> {
-    /// Finds the objects of this store that have no row, are not in the deletion queue, and are older than `min_age`.
-    /// Needs 16 to 32 bytes of memory for each object. It can be cancelled and repeated at any time.
+    /// Finds the objects of this store that have no row, are not in the deletion queue, and are
+    /// older than `min_age`. Needs 16 to 32 bytes of memory for each object. It can be cancelled
+    /// and repeated at any time.
     ///
-    /// A node may use the store meanwhile if `min_age` exceeds the duration of a commit plus the difference between the
-    /// clocks of this machine and the object storage. Otherwise the sweep may delete an object just before it gets its row.
+    /// A node may use the store meanwhile if `min_age` exceeds the duration of a commit plus the
+    /// difference between the clocks of this machine and the object storage. Otherwise the sweep
+    /// may delete an object just before it gets its row.
     ///
     /// # Errors
     /// If a request fails, or takes more than 30 s. Some orphans may have been deleted then.
@@ -103,8 +105,8 @@ impl<B: AsyncBackend> ObjectBackend<B> {
         }
     }
 
-    /// Deletes the first objects of the queue whose retention has ended, and then their rows. A queued name never gets a
-    /// row again, so this is safe even in a node that has lost its store.
+    /// Deletes the first objects of the queue whose retention has ended, and then their rows. A
+    /// queued name never gets a row again, so this is safe even in a node that has lost its store.
     pub(super) async fn delete_due(&self) -> Result<(), StoreError> {
         let end = queue_key(ago(self.retention), Id::MAX);
         let due = self

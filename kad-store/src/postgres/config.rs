@@ -23,7 +23,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Idle connections are probed at this interval, and closed after two lost probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Where and how a [`PostgresBackend`](super::PostgresBackend) connects. `Debug` omits the password.
+/// Where and how a [`PostgresBackend`](super::PostgresBackend) connects. `Debug` omits the
+/// password.
 #[derive(Clone)]
 pub struct PostgresConfig {
     pub(super) client: Config,
@@ -37,7 +38,8 @@ pub struct PostgresConfig {
 pub enum ConfigError {
     /// The URL contains a password, which would be visible in process lists and logs.
     #[error(
-        "the PostgreSQL URL contains a password; set PGPASSWORD, or add password_file=FILE to the URL"
+        "the PostgreSQL URL contains a password; set PGPASSWORD, or add password_file=FILE to the \
+         URL"
     )]
     PasswordInUrl,
     /// The URL is malformed, or has an unknown parameter.
@@ -54,8 +56,8 @@ pub enum ConfigError {
 }
 
 impl PostgresConfig {
-    /// Parses `postgres://USER@HOST[:PORT][,HOST…]/DATABASE[?NAME=VALUE&…]`, and reads the files that it names. Of several
-    /// hosts, each connection uses the first that accepts writes.
+    /// Parses `postgres://USER@HOST[:PORT][,HOST…]/DATABASE[?NAME=VALUE&…]`, and reads the files
+    /// that it names. Of several hosts, each connection uses the first that accepts writes.
     ///
     /// | parameter | meaning | default |
     /// |---|---|---|
@@ -65,7 +67,8 @@ impl PostgresConfig {
     /// | `sslrootcert` | a PEM file with the trusted certificate authorities | the authorities of the system |
     /// | `connect_timeout` | seconds for the TCP handshake with each host | 2 |
     ///
-    /// Other parameters go to [`tokio_postgres::Config`], but keepalives and `target_session_attrs` are fixed.
+    /// Other parameters go to [`tokio_postgres::Config`], but keepalives and `target_session_attrs`
+    /// are fixed.
     ///
     /// # Errors
     /// If the URL is invalid or contains a password, or if a file cannot be read.
@@ -145,7 +148,8 @@ fn parse(url: &str) -> Result<(Config, Options), ConfigError> {
     let Some(("postgres" | "postgresql", rest)) = url.split_once("://") else {
         return Err(invalid("it must begin with postgres://"));
     };
-    // This check comes first, because a password with a `?` would be reported as an unknown parameter.
+    // This check comes first, because a password with a `?` would be reported as an unknown
+    // parameter.
     if rest
         .rsplit_once('@')
         .is_some_and(|(user, _)| user.contains(':'))

@@ -1,7 +1,7 @@
 //! A bounded set of connections.
 //!
-//! A connection returns to the pool only after a success. General-purpose pools also take back the connection of a
-//! cancelled call, and the next call then waits behind the statement that hangs.
+//! A connection returns to the pool only after a success. General-purpose pools also take back the
+//! connection of a cancelled call, and the next call then waits behind the statement that hangs.
 
 use std::error::Error as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,8 +14,8 @@ use tokio_postgres::{Client, Error, Row};
 use super::PostgresConfig;
 use crate::StoreError;
 
-/// Commits rely on the isolation level and must be durable. The timeouts end the sessions that a node has abandoned,
-/// which would otherwise use up the connections of the server.
+/// Commits rely on the isolation level and must be durable. The timeouts end the sessions that a
+/// node has abandoned, which would otherwise use up the connections of the server.
 const SESSION_SETTINGS: &str = "
     SET default_transaction_isolation = 'read committed';
     SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off';

@@ -1,8 +1,9 @@
 //! The pack files, which hold the large bodies of a [`RedbBackend`](super::RedbBackend).
 //!
-//! A pack is a numbered file to which bodies are appended. Each body begins at a block of its own, so that a write
-//! never touches a block of an acknowledged body, and a removed body frees whole blocks. Packs have no headers: the
-//! database says where each body is, and all other bytes are garbage.
+//! A pack is a numbered file to which bodies are appended. Each body begins at a block of its own,
+//! so that a write never touches a block of an acknowledged body, and a removed body frees whole
+//! blocks. Packs have no headers: the database says where each body is, and all other bytes are
+//! garbage.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,14 +19,16 @@ use crate::StoreError;
 /// The block size of nearly all file systems.
 const BLOCK_BYTES: u64 = 4096;
 
-/// The next commit begins a new pack once the current pack has this size: 64 MiB, or 16,000 files per TB.
+/// The next commit begins a new pack once the current pack has this size: 64 MiB, or 16,000 files
+/// per TB.
 const PACK_BYTES: u64 = 64 << 20;
 
 /// A pack with less garbage than this is not worth a compaction.
 const MIN_GARBAGE_BYTES: u64 = 1 << 20;
 
-/// The holes that a removal punches at once. A hole takes from 0.05 to 2 ms, during which no record is written. The other
-/// holes wait for [`Packs::punch`], and are never punched if their whole pack becomes empty meanwhile.
+/// The holes that a removal punches at once. A hole takes from 0.05 to 2 ms, during which no record
+/// is written. The other holes wait for [`Packs::punch`], and are never punched if their whole pack
+/// becomes empty meanwhile.
 const IMMEDIATE_HOLES: usize = 64;
 
 /// The error number of a sector that cannot be read, on all Unix systems.
@@ -40,8 +43,8 @@ pub(super) struct Extent {
 }
 
 impl Extent {
-    /// pack:8 offset:8 length:8 checksum:8. Without the checksum, the removal of a body with a damaged extent would
-    /// destroy other bodies.
+    /// pack:8 offset:8 length:8 checksum:8. Without the checksum, the removal of a body with a
+    /// damaged extent would destroy other bodies.
     pub(super) fn to_bytes(self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(32);
         for number in [self.pack, self.offset, self.length, self.checksum()] {
@@ -81,7 +84,8 @@ impl Extent {
         self.offset..self.offset + self.size()
     }
 
-    /// Reads the body. A missing file, a truncated file and an unreadable sector are [`StoreError::Corrupt`].
+    /// Reads the body. A missing file, a truncated file and an unreadable sector are
+    /// [`StoreError::Corrupt`].
     pub(super) fn read(self, directory: &Path) -> Result<Bytes, StoreError> {
         let path = path_of(directory, self.pack);
         let read = || -> io::Result<Vec<u8>> {
@@ -173,12 +177,14 @@ impl Packs {
         Ok(packs)
     }
 
-    /// Appends bodies, and returns their extents once they are durable. Takes one sync, and another for a new pack.
+    /// Appends bodies, and returns their extents once they are durable. Takes one sync, and another
+    /// for a new pack.
     pub(super) fn append(&mut self, bodies: &[&Bytes]) -> Result<Vec<Extent>, StoreError> {
         if bodies.is_empty() {
             return Ok(Vec::new());
         }
-        // Bodies in a pack that was deleted from outside would be acknowledged, and could never be read.
+        // Bodies in a pack that was deleted from outside would be acknowledged, and could never be
+        // read.
         let directory = &self.directory;
         let is_usable = |current: &Current| {
             current.end < PACK_BYTES && path_of(directory, current.number).exists()
@@ -239,7 +245,8 @@ impl Packs {
         }
     }
 
-    /// Frees the blocks of bodies to which the database still refers, and all garbage. The bodies read as zeros afterwards.
+    /// Frees the blocks of bodies to which the database still refers, and all garbage. The bodies
+    /// read as zeros afterwards.
     pub(super) fn erase(&mut self, extents: impl Iterator<Item = Extent>) {
         extents.for_each(|extent| self.free(extent.pack, [extent.blocks()]));
         self.punch(usize::MAX);
@@ -286,8 +293,8 @@ impl Packs {
         let _ = fs::remove_file(self.path(number));
     }
 
-    /// Chooses the pack to compact: of the packs that are mostly garbage, the one with the fewest live bytes. No
-    /// further body is appended to it.
+    /// Chooses the pack to compact: of the packs that are mostly garbage, the one with the fewest
+    /// live bytes. No further body is appended to it.
     pub(super) fn choose_for_compaction(&mut self) -> Option<u64> {
         if !self.garbage.is_empty() {
             return None;
@@ -337,7 +344,8 @@ impl Current {
     }
 }
 
-/// Returns a test of whether an extent lies in a pack that is missing or too short. It measures each pack once.
+/// Returns a test of whether an extent lies in a pack that is missing or too short. It measures
+/// each pack once.
 pub(super) fn loss_detector(directory: &Path) -> impl FnMut(Extent) -> bool {
     let mut lengths = BTreeMap::new();
     move |extent| {

@@ -331,7 +331,8 @@ fn opening_frees_the_garbage_of_a_crash() {
     let path = folder.path().join("records");
     let open = || RedbBackend::open(&path, &RedbConfig::default()).unwrap();
     let backend = Arc::new(open());
-    // The process ends before it has punched holes, and after it has written bodies without their transaction.
+    // The process ends before it has punched holes, and after it has written bodies without their
+    // transaction.
     backend.writer().packs.has_holes = false;
     let mut store = filled(backend.clone(), 20);
     remove_large(&mut store, 5..15).unwrap();

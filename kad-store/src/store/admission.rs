@@ -15,11 +15,13 @@ pub(super) enum Full {
     Key,
 }
 
-/// Records that are deleted for an admitted provider: expired records of its key, and at most one withdrawal.
+/// Records that are deleted for an admitted provider: expired records of its key, and at most one
+/// withdrawal.
 pub(super) type Obsolete = Vec<(Slot, Entry)>;
 
 impl Store {
-    /// Bytes of new data that the store would admit from an address group now. [`Source::UNKNOWN`] is this node.
+    /// Bytes of new data that the store would admit from an address group now. [`Source::UNKNOWN`]
+    /// is this node.
     #[must_use]
     pub fn space(&self, source: Source) -> u64 {
         let shares = self.totals.shares();
@@ -35,7 +37,8 @@ impl Store {
         if space < MIN_COUNTED_BYTES { 0 } else { space }
     }
 
-    /// Decides about a new value of unknown size. It counts as the largest record, or as a sixteenth of a tiny store.
+    /// Decides about a new value of unknown size. It counts as the largest record, or as a
+    /// sixteenth of a tiny store.
     pub(super) fn admit_large_value(&self, source: Source) -> Result<(), Full> {
         let bytes = (self.limits.max_bytes / 16).clamp(MIN_COUNTED_BYTES, MAX_RECORD as u64);
         self.admit_growth(Kind::Immutable, source, bytes, bytes)
@@ -48,7 +51,8 @@ impl Store {
         old: Option<Entry>,
         new: &Entry,
     ) -> Result<Result<Obsolete, Full>, StoreError> {
-        // A removal is never refused: a tombstone counts as no more than the record that it replaces.
+        // A removal is never refused: a tombstone counts as no more than the record that it
+        // replaces.
         if new.is_tombstone && old.is_some_and(|old| !old.is_tombstone) {
             return Ok(Ok(Vec::new()));
         }
@@ -83,8 +87,8 @@ impl Store {
         }
     }
 
-    /// Decides about a record of `bytes`, which is `growth` larger than its previous version. The totals must not include that
-    /// version.
+    /// Decides about a record of `bytes`, which is `growth` larger than its previous version. The
+    /// totals must not include that version.
     fn admit_growth(
         &self,
         kind: Kind,
@@ -114,8 +118,9 @@ impl Store {
         }
     }
 
-    /// Address groups share the providers of a key like the bytes of the store. Withdrawals do not count against an
-    /// announcement: at a full key, the withdrawal that expires first is deleted for it.
+    /// Address groups share the providers of a key like the bytes of the store. Withdrawals do not
+    /// count against an announcement: at a full key, the withdrawal that expires first is deleted
+    /// for it.
     fn admit_provider(
         &self,
         slot: &Slot,

@@ -11,8 +11,8 @@ use crate::{Entry, Meta, StoreError};
 const MAX_BATCH_ROWS: usize = 4 * MAX_BATCH_SLOTS;
 
 impl Store {
-    /// Reads and changes the rows of [`Meta`]. If `update` succeeds, the next flush commits its changes together with
-    /// the records. Otherwise no row changes.
+    /// Reads and changes the rows of [`Meta`]. If `update` succeeds, the next flush commits its
+    /// changes together with the records. Otherwise no row changes.
     ///
     /// # Errors
     /// The error of `update`, or [`StoreError::BatchFull`], which requires a flush first.
@@ -39,8 +39,9 @@ impl Store {
 
     /// Ends the pin of a record, and returns the counted bytes that this has freed.
     ///
-    /// The record stays until its expiry if `keep` is set, or if it [was also stored without a pin](Entry::is_held).
-    /// Otherwise it is removed. A record that is not pinned does not change.
+    /// The record stays until its expiry if `keep` is set, or if it
+    /// [was also stored without a pin](Entry::is_held). Otherwise it is removed. A record that is
+    /// not pinned does not change.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -63,7 +64,8 @@ impl Store {
         })
     }
 
-    /// Records that a write without a pin was acknowledged, because the store had the record already.
+    /// Records that a write without a pin was acknowledged, because the store had the record
+    /// already.
     pub(super) fn hold(&mut self, slot: Slot) -> Result<(), StoreError> {
         if let Some(old) = self.entry_of(&slot)?.filter(|old| !old.is_held) {
             self.check_batch([&slot], 0)?;

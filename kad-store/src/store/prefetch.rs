@@ -1,4 +1,5 @@
-//! Reads what a batch of writes needs in one call for each table, instead of one call for each record.
+//! Reads what a batch of writes needs in one call for each table, instead of one call for each
+//! record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,8 @@ pub struct Prefetch {
 }
 
 impl Prefetch {
-    /// For [`Store::put`] of these records, which reads the stored records to replace damaged copies.
+    /// For [`Store::put`] of these records, which reads the stored records to replace damaged
+    /// copies.
     #[must_use]
     pub fn for_puts(puts: &[StoreEntry], origin: Origin) -> Self {
         let slots = puts
@@ -36,7 +38,8 @@ impl Prefetch {
         }
     }
 
-    /// For [`Store::renew`], [`Store::reschedule`] and [`Store::unpin`] of these immutable values, which read no body.
+    /// For [`Store::renew`], [`Store::reschedule`] and [`Store::unpin`] of these immutable values,
+    /// which read no body.
     #[must_use]
     pub fn for_values(keys: impl IntoIterator<Item = Key>) -> Self {
         let kind = Kind::Immutable;
@@ -70,9 +73,9 @@ pub(super) struct Prefetched {
 }
 
 impl Store {
-    /// Reads slots with at most two calls of the backend, so that writes to them need no further read until the next flush
-    /// or prefetch. Keys that the store does not hold cost no call. Slots beyond [`MAX_BATCH_SLOTS`] and records beyond
-    /// [`MAX_BATCH_BYTES`] are left to their writes.
+    /// Reads slots with at most two calls of the backend, so that writes to them need no further
+    /// read until the next flush or prefetch. Keys that the store does not hold cost no call. Slots
+    /// beyond [`MAX_BATCH_SLOTS`] and records beyond [`MAX_BATCH_BYTES`] are left to their writes.
     ///
     /// # Errors
     /// Errors of the backend. Writes work without a prefetch.

@@ -1,4 +1,5 @@
-//! Keeps the state in memory equal to the database: at the start, and after failed, late and lost commits.
+//! Keeps the state in memory equal to the database: at the start, and after failed, late and lost
+//! commits.
 
 use std::sync::Arc;
 
@@ -13,17 +14,21 @@ use crate::ownership::Ownership;
 use crate::{Backend, Change, Limits, MAX_PAGE_RECORDS, Scan, StoreError};
 
 impl Store {
-    /// Like [`open`](Self::open), but first claims the database, so that no second node starts on it. Keep the claim with
-    /// [`heartbeat`](Self::heartbeat), and end it with [`release`](Self::release).
+    /// Like [`open`](Self::open), but first claims the database, so that no second node starts on
+    /// it. Keep the claim with [`heartbeat`](Self::heartbeat), and end it with
+    /// [`release`](Self::release).
     ///
-    /// If the previous store has not released its claim, this blocks until the database has had no commit for
-    /// `takeover_delay`, usually [`TAKEOVER_DELAY`](crate::TAKEOVER_DELAY), and at most twice as long. Any delay is safe
-    /// for the data, as all further commits of the previous store fail with [`StoreError::Fenced`].
+    /// If the previous store has not released its claim, this blocks until the database has had no
+    /// commit for `takeover_delay`, usually [`TAKEOVER_DELAY`](crate::TAKEOVER_DELAY), and at most
+    /// twice as long. Any delay is safe for the data, as all further commits of the previous store
+    /// fail with [`StoreError::Fenced`].
     ///
-    /// An [exclusive](Backend::is_exclusive) backend needs no claim: none of the three methods waits or writes.
+    /// An [exclusive](Backend::is_exclusive) backend needs no claim: none of the three methods
+    /// waits or writes.
     ///
     /// # Errors
-    /// [`StoreError::InUse`] if another store keeps committing, and the errors of [`open`](Self::open).
+    /// [`StoreError::InUse`] if another store keeps committing, and the errors of
+    /// [`open`](Self::open).
     pub fn claim(
         backend: impl Backend,
         limits: Limits,
@@ -35,8 +40,9 @@ impl Store {
         Self::with_ownership(backend, ownership, limits)
     }
 
-    /// Renews the claim with an empty commit, unless the store has no claim or has committed within 500 ms. Call it once a
-    /// second, so that an idle store also notices a takeover and lost commits.
+    /// Renews the claim with an empty commit, unless the store has no claim or has committed within
+    /// 500 ms. Call it once a second, so that an idle store also notices a takeover and lost
+    /// commits.
     ///
     /// # Errors
     /// As for [`flush`](Self::flush), but no change is dropped.
@@ -50,13 +56,14 @@ impl Store {
     /// Closes the store without a flush, and ends its claim, so that the next store need not wait.
     ///
     /// # Errors
-    /// [`StoreError::Fenced`], and errors of the backend. The claim then ends after the takeover delay.
+    /// [`StoreError::Fenced`], and errors of the backend. The claim then ends after the takeover
+    /// delay.
     pub fn release(mut self) -> Result<(), StoreError> {
         self.ownership.release()
     }
 
-    /// How often the store has read all entries again after a [`StoreError::Conflict`]. Acknowledged records may be
-    /// missing then, so start a repair when the number grows.
+    /// How often the store has read all entries again after a [`StoreError::Conflict`].
+    /// Acknowledged records may be missing then, so start a repair when the number grows.
     #[must_use]
     pub const fn rebuilds(&self) -> u64 {
         self.rebuilds
@@ -84,7 +91,8 @@ impl Store {
         committed
     }
 
-    /// Reads what the database contains after a failed commit. Does nothing after a successful commit.
+    /// Reads what the database contains after a failed commit. Does nothing after a successful
+    /// commit.
     pub(super) fn recover(&mut self) -> Result<(), StoreError> {
         self.has_diverged |= self.ownership.resolve()?;
         if self.has_diverged {

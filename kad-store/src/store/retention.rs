@@ -1,4 +1,5 @@
-//! Values that a member of a network keeps without renewals: the shared set, and the chunks of the network's pins.
+//! Values that a member of a network keeps without renewals: the shared set, and the chunks of the
+//! network's pins.
 
 use kad_core::raw::{ReplicaClass, Slot};
 use kad_core::{Key, Kind, NodeId, UnixTime};
@@ -7,8 +8,9 @@ use super::Store;
 use crate::{Entry, StoreError};
 
 impl Store {
-    /// Lets the store accept entries of the [shared set](ReplicaClass::Shared), which it refuses by default. They are
-    /// [retained](Self::retain) for good, and accepted beyond the [`Limits`](crate::Limits), so all peers must be trusted.
+    /// Lets the store accept entries of the [shared set](ReplicaClass::Shared), which it refuses by
+    /// default. They are [retained](Self::retain) for good, and accepted beyond the
+    /// [`Limits`](crate::Limits), so all peers must be trusted.
     #[must_use]
     pub fn with_shared_set(mut self) -> Self {
         self.has_shared_set = true;
@@ -21,9 +23,9 @@ impl Store {
         self.has_shared_set
     }
 
-    /// Keeps an immutable value until [`end_retention`](Self::end_retention), whatever its expiry. Unlike a pinned value,
-    /// it is never due to be republished. Returns whether the store has the value. An expired value whose bytes are not
-    /// deleted yet returns, even if the store is full.
+    /// Keeps an immutable value until [`end_retention`](Self::end_retention), whatever its expiry.
+    /// Unlike a pinned value, it is never due to be republished. Returns whether the store has the
+    /// value. An expired value whose bytes are not deleted yet returns, even if the store is full.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -35,7 +37,8 @@ impl Store {
         })
     }
 
-    /// Lets a retained value expire, but not before `earliest`. Other values and entries of the shared set do not change.
+    /// Lets a retained value expire, but not before `earliest`. Other values and entries of the
+    /// shared set do not change.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -54,8 +57,9 @@ impl Store {
         self.update_value(key, end).map(drop)
     }
 
-    /// While deletion is suspended, expired values count as absent, but neither [`expire`](Self::expire) nor a put deletes
-    /// their bytes, so that they can still be [retained](Self::retain). Only the disk budget limits these bytes.
+    /// While deletion is suspended, expired values count as absent, but neither
+    /// [`expire`](Self::expire) nor a put deletes their bytes, so that they can still be
+    /// [retained](Self::retain). Only the disk budget limits these bytes.
     pub const fn suspend_deletion(&mut self, is_suspended: bool) {
         self.is_deletion_suspended = is_suspended;
     }

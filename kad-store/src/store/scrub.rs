@@ -1,7 +1,8 @@
 //! The scrub, which reads all records slowly to find those that the disk has damaged.
 //!
-//! Each record takes the part of [`SCRUB_PERIOD`] that it has of the stored bytes, and is read when that time has passed.
-//! The position is saved in the store, so a restart neither repeats nor skips more than a few minutes of the work.
+//! Each record takes the part of [`SCRUB_PERIOD`] that it has of the stored bytes, and is read when
+//! that time has passed. The position is saved in the store, so a restart neither repeats nor skips
+//! more than a few minutes of the work.
 
 use bytes::{Buf as _, Bytes};
 use kad_core::Duration;
@@ -15,7 +16,8 @@ use crate::{Change, Entry, MAX_PAGE_BYTES, Scan, StoreError, Table};
 /// The time in which [`Store::scrub`] reads all records once: 30 days.
 pub const SCRUB_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// The downtime that the scrub makes up for. With 4 hours it reads less than 1/25 of the store on any day.
+/// The downtime that the scrub makes up for. With 4 hours it reads less than 1/25 of the store on
+/// any day.
 const MAX_BACKLOG: Duration = Duration::from_secs(4 * 3600);
 
 /// The progress after which the position is saved.
@@ -56,7 +58,8 @@ pub(super) struct Scrub {
 }
 
 impl Scrub {
-    /// Reads the saved position, `seconds:8 slot:65` or `seconds:8`. A damaged position starts the scrub anew.
+    /// Reads the saved position, `seconds:8 slot:65` or `seconds:8`. A damaged position starts the
+    /// scrub anew.
     pub(super) fn load(tables: &Tables) -> Result<Self, StoreError> {
         let saved = match tables.0.get(Table::Meta, &[KEY]) {
             Err(StoreError::Corrupt { .. }) => None,
@@ -79,8 +82,9 @@ impl Scrub {
 }
 
 impl Store {
-    /// Reads the records whose turn has come by the [time](Self::set_time) of the store, and checks them against their
-    /// hashes. Call it about once a second: a call reads at most 256 records or [`MAX_PAGE_BYTES`], and usually none.
+    /// Reads the records whose turn has come by the [time](Self::set_time) of the store, and checks
+    /// them against their hashes. Call it about once a second: a call reads at most 256 records or
+    /// [`MAX_PAGE_BYTES`], and usually none.
     ///
     /// # Errors
     /// Errors of the backend. The next call continues after the record that has failed.
@@ -117,7 +121,8 @@ impl Store {
                 Some(_) => done_until = due.max(now.saturating_sub(MAX_BACKLOG)),
                 // The scrub has come round to the first damaged record of this step.
                 None if scrubbed.damaged.first() == Some(&slot) => break,
-                // A damaged record takes no time, so that a store that has lost many records finds them soon.
+                // A damaged record takes no time, so that a store that has lost many records finds
+                // them soon.
                 None => scrubbed.damaged.push(slot),
             }
             self.scrub.done_until = Some(done_until);
@@ -127,7 +132,8 @@ impl Store {
             }
         }
         self.scrub.done_until = Some(done_until);
-        // The damaged records come first: removing them is more urgent, and a failed commit would lose their slots.
+        // The damaged records come first: removing them is more urgent, and a failed commit would
+        // lose their slots.
         if scrubbed.damaged.is_empty() {
             self.save_scrub(done_until)?;
         }

@@ -7,7 +7,8 @@ use kad_core::{Duration, UnixTime};
 
 use crate::{Entry, Usage};
 
-/// The totals of a store at a time. They take about 80 bytes for each second in which records of an address group expire.
+/// The totals of a store at a time. They take about 80 bytes for each second in which records of an
+/// address group expire.
 #[derive(Debug, Default)]
 pub(super) struct Totals {
     now: UnixTime,
@@ -63,7 +64,8 @@ impl Totals {
         self.now
     }
 
-    /// Subtracts the records that have expired since the previous time, or adds them again if the clock went back.
+    /// Subtracts the records that have expired since the previous time, or adds them again if the
+    /// clock went back.
     pub(super) fn set_time(&mut self, now: UnixTime) {
         let previous = std::mem::replace(&mut self.now, now);
         let sign = if now > previous {

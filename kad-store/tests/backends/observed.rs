@@ -1,4 +1,5 @@
-//! Backends for tests: one that fails, panics or waits where a test wants it, and records that are damaged.
+//! Backends for tests: one that fails, panics or waits where a test wants it, and records that are
+//! damaged.
 #![allow(dead_code, reason = "no test uses all of it")]
 
 use std::ops::Range;

@@ -1,4 +1,5 @@
-//! A database in memory with the faults of a server: it hangs, applies commits late, and loses commits.
+//! A database in memory with the faults of a server: it hangs, applies commits late, and loses
+//! commits.
 #![allow(dead_code, reason = "no test uses all of it")]
 
 use std::ops::Range;

@@ -1,4 +1,5 @@
-//! The tests of the features `postgres` and `s3`. `tests/backends/servers.py` starts the servers for the ignored tests.
+//! The tests of the features `postgres` and `s3`. `tests/backends/servers.py` starts the servers
+//! for the ignored tests.
 
 mod objects;
 mod urls;

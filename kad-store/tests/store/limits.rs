@@ -1,4 +1,5 @@
-//! A full store: it refuses new records, keeps those it has, and accepts those that do not make it larger.
+//! A full store: it refuses new records, keeps those it has, and accepts those that do not make it
+//! larger.
 
 use kad_core::Verdict;
 use kad_core::raw::Source;

@@ -247,8 +247,8 @@ pub(super) fn while_writing(samples: &Samples, open: Open<'_>) {
         let reader = store.0.reader();
         let mut turn = 0u64;
         let found = scan_pages(&reader, scan, |page| {
-            // Others come, before and behind the position; one of them goes again; all change their due times, sooner
-            // and later but never out of the scan.
+            // Others come, before and behind the position; one of them goes again; all change their
+            // due times, sooner and later but never out of the scan.
             turn += 1;
             let new = [
                 samples.numbered(1000 + 2 * turn),

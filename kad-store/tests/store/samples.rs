@@ -80,8 +80,8 @@ impl Samples {
         Record::mutable(&self.owner, &version, &self.rules, NOW).expect("a sample keeps the rules")
     }
 
-    /// The announcement of a key by the provider with this number, the given number of seconds after [`NOW`]; `None`
-    /// withdraws.
+    /// The announcement of a key by the provider with this number, the given number of seconds
+    /// after [`NOW`]; `None` withdraws.
     pub(super) fn provider(
         &self,
         number: u8,

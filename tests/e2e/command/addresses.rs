@@ -45,7 +45,8 @@ fn a_bootstrap_name_works_like_its_address() {
     }
 }
 
-/// Forwards datagrams to `inner`, from a socket of its own for each sender, as the proxy of a container host does.
+/// Forwards datagrams to `inner`, from a socket of its own for each sender, as the proxy of a
+/// container host does.
 async fn publish(outer: UdpSocket, inner: SocketAddr) {
     let outer = Arc::new(outer);
     let mut sockets = HashMap::new();

@@ -1,8 +1,9 @@
 #![allow(clippy::print_stdout, reason = "--nocapture shows the report")]
 //! No acknowledged record is lost while thirty daemons are killed and restarted.
 //!
-//! Time is compressed: two seconds stand for an hour of a daemon's intervals, and a minute for the day between two
-//! republications, which is also the median session. `KAD_CHURN` sets the duration in seconds; the default is 60.
+//! Time is compressed: two seconds stand for an hour of a daemon's intervals, and a minute for the
+//! day between two republications, which is also the median session. `KAD_CHURN` sets the duration
+//! in seconds; the default is 60.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -14,7 +14,8 @@ use serde_json::Value;
 use crate::command::hostile::attackers::{LOOPBACK, codec, honest_answer, key, member, now};
 use crate::command::process::{Daemon, kad_node, outcome, run};
 
-/// Attempts to find a killed node. On a busy machine, the other nodes may remove it before the crawl asks about it.
+/// Attempts to find a killed node. On a busy machine, the other nodes may remove it before the
+/// crawl asks about it.
 const VICTIMS: usize = 4;
 
 fn number(value: &Value) -> u64 {

@@ -152,7 +152,8 @@ fn a_failed_connection_to_the_socket_has_its_real_reason() {
     }
 }
 
-/// Only root can start a process as another user. A unit test of the command covers the rule for all users.
+/// Only root can start a process as another user. A unit test of the command covers the rule for
+/// all users.
 #[test]
 fn the_socket_of_another_user_is_refused() {
     const OTHER: u32 = 65_534;

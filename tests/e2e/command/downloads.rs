@@ -38,7 +38,8 @@ fn relay(data: &Path, cuts: bool) -> TempDir {
     directory
 }
 
-/// Starts a download, and waits until its directory has `count` partial files with two complete blocks.
+/// Starts a download, and waits until its directory has `count` partial files with two complete
+/// blocks.
 fn stalled_get(relay: &TempDir, reference: &str, target: &Path, count: usize) -> Child {
     let child = kad_node()
         .args([

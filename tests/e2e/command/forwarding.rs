@@ -46,7 +46,8 @@ fn ask(at: &str, question: &[u8]) -> Vec<u8> {
     answer
 }
 
-/// The daemons `home` and `laptop` of an open network, and the address of a service that only `laptop` may use.
+/// The daemons `home` and `laptop` of an open network, and the address of a service that only
+/// `laptop` may use.
 fn with_service(dir: &Path, target: &str) -> (Daemon, Daemon, String) {
     let laptop = Daemon::start_in(
         &dir.join("laptop"),

@@ -1,7 +1,8 @@
 //! Malicious peers cost a node only some time and a limited amount of memory.
 //!
-//! The daemons are real processes. The attackers run in the test, as nodes of the network or as plain QUIC clients.
-//! Tests that measure memory and time run one at a time; `--nocapture` shows their figures.
+//! The daemons are real processes. The attackers run in the test, as nodes of the network or as
+//! plain QUIC clients. Tests that measure memory and time run one at a time; `--nocapture` shows
+//! their figures.
 #![allow(clippy::print_stdout, reason = "--nocapture shows the figures")]
 
 pub(crate) mod attackers;
@@ -40,7 +41,8 @@ impl Measurement {
     async fn begin() -> Self {
         static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let alone = ALONE.lock().await;
-        // The default depends on the memory of the machine, and attackers on loopback do not count as one host.
+        // The default depends on the memory of the machine, and attackers on loopback do not count
+        // as one host.
         let config = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&config, "[limits]\nconnections = 128").unwrap();
         let daemon = Daemon::start(&["--config", config.path().to_str().unwrap()]);
@@ -60,26 +62,28 @@ impl Measurement {
         self.resident = self.daemon.kib("VmRSS");
     }
 
-    /// Whether there were enough honest requests. On a fast machine, an attack must be repeated for that.
+    /// Whether there were enough honest requests. On a fast machine, an attack must be repeated for
+    /// that.
     fn has_enough_samples(&self) -> bool {
         self.honest.asked() >= 2 * MIN_SAMPLES
     }
 
-    /// Checks that all honest requests were answered in time, that peak memory has stayed within its limit, and that
-    /// a file of 1 MB can be stored and fetched.
+    /// Checks that all honest requests were answered in time, that peak memory has stayed within
+    /// its limit, and that a file of 1 MB can be stored and fetched.
     async fn verify(self, attack: &str) {
         self.verify_allowing_busy(attack, 0).await;
     }
 
-    /// Checks as [`verify`](Self::verify) does, but `busy` percent of the honest requests may have been refused as
-    /// Busy.
+    /// Checks as [`verify`](Self::verify) does, but `busy` percent of the honest requests may have
+    /// been refused as Busy.
     async fn verify_allowing_busy(mut self, attack: &str, busy: usize) {
         let under = self.honest.so_far().await;
         let peak = self.daemon.kib("VmHWM");
         let after = self.daemon.kib("VmRSS");
         let growth = peak.saturating_sub(self.resident);
         println!(
-            "{attack}: honest p99 {:?} quiet, {under} under attack; resident {} KiB before, peak +{growth} KiB, {after} KiB after",
+            "{attack}: honest p99 {:?} quiet, {under} under attack; resident {} KiB before, peak \
+             +{growth} KiB, {after} KiB after",
             self.quiet, self.resident
         );
         assert!(growth <= GROWTH_LIMIT_KIB, "{growth} KiB more");

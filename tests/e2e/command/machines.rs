@@ -1,4 +1,5 @@
-//! The machines of one operator: daemons with a data directory, a fixed address and a limit on their space.
+//! The machines of one operator: daemons with a data directory, a fixed address and a limit on
+//! their space.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -117,7 +118,8 @@ impl Machines {
     /// Starts a new machine, and returns its index.
     pub(crate) fn add(&mut self, limit: Option<u64>) -> usize {
         self.added += 1;
-        // Port 0 never yields a port below 32,768, so the address stays free while the machine is stopped.
+        // Port 0 never yields a port below 32,768, so the address stays free while the machine is
+        // stopped.
         let port = 20_000 + std::process::id() % 10_000;
         self.all.push(Machine {
             daemon: None,
@@ -201,7 +203,8 @@ impl Machines {
         path
     }
 
-    /// A pin needs space on its own machine, so a small machine among large machines stores with a lifetime.
+    /// A pin needs space on its own machine, so a small machine among large machines stores with a
+    /// lifetime.
     fn put_command(&self, index: usize) -> Command {
         let mut command = kad_node();
         let machine = &self.all[index];
@@ -218,7 +221,8 @@ impl Machines {
         (self.put_command(index).arg(&file).spawn().unwrap(), file)
     }
 
-    /// Like [`start_put`](Self::start_put), but the command reads standard input and does not know the size.
+    /// Like [`start_put`](Self::start_put), but the command reads standard input and does not know
+    /// the size.
     pub(crate) fn start_piped_put(&mut self, index: usize, bytes: usize) -> (Child, PathBuf) {
         let file = self.file(bytes);
         (

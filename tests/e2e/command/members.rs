@@ -122,7 +122,8 @@ fn a_revocation_reaches_a_member_that_was_off_after_the_authority_has_left() {
     wait_until_healthy(&off);
     assert_eq!(off.put(b"two are left", &[])["wanted"], 2);
 
-    // Only its own store can tell the restarted member of the revocation, and the thief's copy has never heard of it.
+    // Only its own store can tell the restarted member of the revocation, and the thief's copy has
+    // never heard of it.
     home.kill();
     off.kill();
     let mut off = Daemon::start_in(&root.join("off"), &[]);

@@ -73,7 +73,8 @@ impl Outcome {
         value
     }
 
-    /// The only error of a command that failed with this exit status. With `--json`, standard output must have it too.
+    /// The only error of a command that failed with this exit status. With `--json`, standard
+    /// output must have it too.
     #[track_caller]
     pub(crate) fn failure(self, code: i32) -> String {
         assert_eq!(self.status.code(), Some(code), "{self:?}");

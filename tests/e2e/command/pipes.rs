@@ -21,7 +21,8 @@ use crate::command::process::{
     run_with_input, text,
 };
 
-/// Limit on the run time of a listener. It is killed then, so that tests that wait for its output fail.
+/// Limit on the run time of a listener. It is killed then, so that tests that wait for its output
+/// fail.
 const LISTENER_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A `kad-node listen` that has printed its id. Killed when dropped.

@@ -209,7 +209,8 @@ impl Daemon {
         Self::start(&[&["--data", path(data)], arguments].concat())
     }
 
-    /// Creates the network "family", and starts its first member with the data directory `root/name`.
+    /// Creates the network "family", and starts its first member with the data directory
+    /// `root/name`.
     pub(crate) fn first_member(root: &Path, name: &str) -> Self {
         run(&[
             "network",
@@ -224,8 +225,8 @@ impl Daemon {
         Self::start_in(&root.join(name), &[])
     }
 
-    /// Adds a member with these options of `member add`, and waits until it has joined. Its data directory is `root/name`,
-    /// and its join file `root/name.join`.
+    /// Adds a member with these options of `member add`, and waits until it has joined. Its data
+    /// directory is `root/name`, and its join file `root/name.join`.
     pub(crate) fn add_member(&mut self, root: &Path, name: &str, options: &[&str]) -> Self {
         let file = root.join(format!("{name}.join"));
         fs::write(

@@ -106,8 +106,8 @@ impl Network {
         ids.into_iter().take(K).collect()
     }
 
-    /// Number of values that are missing on one of their closest daemons. The client is a new one, since a client
-    /// avoids slow nodes for minutes.
+    /// Number of values that are missing on one of their closest daemons. The client is a new one,
+    /// since a client avoids slow nodes for minutes.
     async fn lacking(&self, keys: &[Key]) -> usize {
         let node = self.client().await;
         let mut lacking = 0;
@@ -124,8 +124,8 @@ impl Network {
         lacking
     }
 
-    /// Waits until at most a sixth of the values lacks a replica; without repair, two thirds would. The last ones may
-    /// take long, until the routing tables of all daemons agree.
+    /// Waits until at most a sixth of the values lacks a replica; without repair, two thirds would.
+    /// The last ones may take long, until the routing tables of all daemons agree.
     async fn until_most_are_whole(&self, keys: &[Key]) {
         let started = Instant::now();
         // Each round waits for answers of all daemons.

@@ -1,4 +1,5 @@
-//! A silenced node sends no packets, as if its machine had lost power. Tests of large networks kill nodes in this way.
+//! A silenced node sends no packets, as if its machine had lost power. Tests of large networks kill
+//! nodes in this way.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

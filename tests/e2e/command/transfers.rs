@@ -1,4 +1,5 @@
-//! Large transfers: each chunk travels once, within the rate limits, and to the network's number of copies.
+//! Large transfers: each chunk travels once, within the rate limits, and to the network's number of
+//! copies.
 
 use std::fs;
 use std::time::{Duration, Instant};

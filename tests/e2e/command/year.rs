@@ -1,7 +1,8 @@
-//! The operator's year: one to five daemons, random steps, and no acknowledged file is lost. Also the cases that need
-//! gigabytes.
+//! The operator's year: one to five daemons, random steps, and no acknowledged file is lost. Also
+//! the cases that need gigabytes.
 //!
-//! `KAD_YEAR_SEEDS` selects the seeds, such as `7` or `1-30`; `KAD_YEAR_BYTES` is the size of the replacement test.
+//! `KAD_YEAR_SEEDS` selects the seeds, such as `7` or `1-30`; `KAD_YEAR_BYTES` is the size of the
+//! replacement test.
 #![expect(clippy::print_stdout, reason = "the steps explain a failure")]
 
 use std::fs;
@@ -160,7 +161,8 @@ impl Year {
         self.check(&outcome);
     }
 
-    /// A put must succeed if most machines run and have space, and must not claim more than it has made.
+    /// A put must succeed if most machines run and have space, and must not claim more than it has
+    /// made.
     #[track_caller]
     fn check(&self, put: &Outcome) {
         let all = self.machines.all.len();
@@ -280,8 +282,8 @@ fn no_acknowledged_file_is_lost_in_the_operators_year() {
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 }
 
-/// Stores a pseudorandom file of any size through the first machine, without a deadline. Returns the result and the
-/// hash of the file.
+/// Stores a pseudorandom file of any size through the first machine, without a deadline. Returns
+/// the result and the hash of the file.
 fn put_large(machines: &Machines, bytes: u64) -> (Value, blake3::Hash) {
     let content = || blake3::Hasher::new().finalize_xof().take(bytes);
     let file = machines.directory().join("large");

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A version of the one record that a history is about. The order is that of the network: number, deletion, value.
+/// A version of the one record that a history is about. The order is that of the network: number,
+/// deletion, value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version {
     pub(crate) seq: u64,
@@ -54,7 +55,8 @@ pub(crate) enum Action {
     Read { found: Option<Version> },
 }
 
-/// One operation of a client, from before its call until after its result. A client runs one at a time.
+/// One operation of a client, from before its call until after its result. A client runs one at a
+/// time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Operation {
     pub(crate) client: usize,
@@ -101,8 +103,8 @@ impl History {
 pub(crate) enum Guarantee {
     /// Those that also hold under churn and partitions.
     Always,
-    /// The holders did not change: in addition, a read observes every version that was acknowledged before it began,
-    /// and at most one of the writers that expected the same version succeeds.
+    /// The holders did not change: in addition, a read observes every version that was acknowledged
+    /// before it began, and at most one of the writers that expected the same version succeeds.
     Unchanged,
 }
 
@@ -187,7 +189,8 @@ fn check_read(
     if found.is_some_and(|found| !written(found)) {
         violations.push(Violation::NeverWritten(read.clone()));
     }
-    // What a read that found nothing has seen: nothing, or the newest deletion that may have been there.
+    // What a read that found nothing has seen: nothing, or the newest deletion that may have been
+    // there.
     let gone = operations
         .iter()
         .filter(begun)
@@ -285,8 +288,8 @@ fn wins_too(other: &Operation, wanted: Option<u64>) -> bool {
     matches!(&other.action, Action::Write { expected, result: WriteResult::Acknowledged, .. } if *expected == wanted)
 }
 
-/// Whether `other` explains a conflict of `version`: another version of its number or a later one, or one that is not
-/// the expected one, and begun before the conflict was reported.
+/// Whether `other` explains a conflict of `version`: another version of its number or a later one,
+/// or one that is not the expected one, and begun before the conflict was reported.
 fn is_conflicting(
     other: &Operation,
     operation: &Operation,
@@ -299,8 +302,9 @@ fn is_conflicting(
         && writes(other).is_some_and(|theirs| theirs.seq >= version.seq || unexpected(theirs))
 }
 
-/// Whether `other` may have read the version of `write` from one holder, and repaired others before the write reached
-/// them. All operations read. Holders cannot tell that from a second writer of the same bytes.
+/// Whether `other` may have read the version of `write` from one holder, and repaired others before
+/// the write reached them. All operations read. Holders cannot tell that from a second writer of
+/// the same bytes.
 fn may_overtake(other: &Operation, write: &Operation) -> bool {
     other.client != write.client && other.began < write.ended && write.began < other.ended
 }

@@ -1,4 +1,5 @@
-//! A client that writes or reads one record through a node, one operation at a time, and records the history.
+//! A client that writes or reads one record through a node, one operation at a time, and records
+//! the history.
 
 use std::sync::Arc;
 

@@ -38,7 +38,8 @@ fn broken(fault: Fault) -> PutRule {
 /// Enough races to trigger a fault that depends on timing.
 const MAX_ROUNDS: u64 = 300;
 
-/// Runs racing compare-and-swap writers and one reader on stores with a fault, until the fault shows.
+/// Runs racing compare-and-swap writers and one reader on stores with a fault, until the fault
+/// shows.
 async fn violations_with(fault: Fault) -> Vec<Violation> {
     let world = World::new(41, 16, || Some(broken(fault))).await;
     let writers = [2, 8].map(|node| world.client(node));

@@ -1,4 +1,5 @@
-//! Nodes in one process, and clients that write and read one record through them and record the history.
+//! Nodes in one process, and clients that write and read one record through them and record the
+//! history.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -101,10 +102,11 @@ impl World {
             .unwrap();
     }
 
-    /// Reads through each of the nodes until two rounds agree, and returns when the last round began. If they never
-    /// agree, returns 0, so that the checker compares all reads.
+    /// Reads through each of the nodes until two rounds agree, and returns when the last round
+    /// began. If they never agree, returns 0, so that the checker compares all reads.
     pub(crate) async fn converge(&self, nodes: impl Iterator<Item = usize>) -> u64 {
-        // Each read reaches only some of the holders and repairs in the background, so it may take more than one.
+        // Each read reaches only some of the holders and repairs in the background, so it may take
+        // more than one.
         let clients: Vec<Client<SocketAddr>> = nodes.map(|node| self.client(node)).collect();
         let mut before = Vec::new();
         for _ in 0..MAX_ROUNDS {

@@ -7,7 +7,8 @@ use kad_node::{ConnectError, Connection, ModePolicy, Node, Peer, Protocol};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-/// Long enough for a busy machine: a peer record is published about ten seconds after its node has joined.
+/// Long enough for a busy machine: a peer record is published about ten seconds after its node has
+/// joined.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn with_timeout<T>(step: impl Future<Output = T>) -> T {

@@ -119,7 +119,8 @@ async fn a_dropped_or_stopped_crawl_cancels_its_requests() {
             .await
             .is_err()
     );
-    // The driver handles the cancellations before this command. A refresh and the end of the join may still run.
+    // The driver handles the cancellations before this command. A refresh and the end of the join
+    // may still run.
     let stats = crawler.stats().await.unwrap();
     assert!(stats.core.queries <= 2, "{stats:?}");
     assert_eq!(

@@ -1,5 +1,5 @@
-//! Slow, damaged and failing databases below a node. A damaged record is detected, served to no peer, and fetched again
-//! from the others.
+//! Slow, damaged and failing databases below a node. A damaged record is detected, served to no
+//! peer, and fetched again from the others.
 
 #[path = "../../../kad-store/tests/backends/observed.rs"]
 mod observed;
@@ -31,7 +31,8 @@ const MAX_PENDING: usize = 16;
 /// Long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Repair intervals: one for tests that wait for a repair, and one that never elapses during a test.
+/// Repair intervals: one for tests that wait for a repair, and one that never elapses during a
+/// test.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 const LONG_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -380,7 +381,8 @@ async fn the_database_is_never_called_on_a_thread_of_the_runtime() {
     last.shutdown().await.unwrap();
 }
 
-/// A slow disk delays requests that need it, but no answer to a PING: here 40 reads have not ended when it comes.
+/// A slow disk delays requests that need it, but no answer to a PING: here 40 reads have not ended
+/// when it comes.
 #[tokio::test]
 async fn a_ping_is_answered_while_forty_reads_wait_for_the_disk() {
     const READS: usize = 40;

@@ -1,4 +1,5 @@
-//! `docs/defaults.md` matches the code, and the tests that `docs/security.md` and `docs/guarantees.md` name exist.
+//! `docs/defaults.md` matches the code, and the tests that `docs/security.md` and
+//! `docs/guarantees.md` name exist.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -192,8 +193,8 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// The rows of the tables of a document, without the backticks around cells. Only those whose first cell is in
-/// backticks count, so heads do not.
+/// The rows of the tables of a document, without the backticks around cells. Only those whose first
+/// cell is in backticks count, so heads do not.
 fn rows(document: &str) -> Vec<Vec<String>> {
     let text = fs::read_to_string(root().join(document)).expect(document);
     let cells = |line: &str| {
@@ -207,7 +208,8 @@ fn rows(document: &str) -> Vec<Vec<String>> {
     text.lines().filter_map(cells).collect()
 }
 
-/// A number with its unit, as the documents write it or as `Debug` does: bytes, or microseconds for a time.
+/// A number with its unit, as the documents write it or as `Debug` does: bytes, or microseconds for
+/// a time.
 fn number(text: &str) -> Option<u128> {
     const SECOND: f64 = 1e6;
     let digits = text
@@ -229,7 +231,8 @@ fn number(text: &str) -> Option<u128> {
     Some((number * factor) as u128)
 }
 
-/// The fields of a value by what `Debug` prints of it: `Type.field.field`. Some fields have tables of their own.
+/// The fields of a value by what `Debug` prints of it: `Type.field.field`. Some fields have tables
+/// of their own.
 fn flatten(settings: &mut BTreeMap<String, String>, value: &impl Debug, elsewhere: &[&str]) {
     let mut path: Vec<String> = Vec::new();
     // The field whose value is in `Some(`, on lines of its own.

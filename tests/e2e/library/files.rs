@@ -95,7 +95,8 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
         .await
         .unwrap();
     eprintln!(
-        "4 MB, 8 nodes: stored in {storing:?} ({} requests, {:.1} copies), fetched in {:?} ({} requests)",
+        "4 MB, 8 nodes: stored in {storing:?} ({} requests, {:.1} copies), fetched in {:?} ({} \
+         requests)",
         stored.requests,
         stored.mean_replicas,
         began.elapsed(),
@@ -146,7 +147,8 @@ async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
         .await
         .unwrap();
     assert_eq!((stored.chunks, stored.parity, stored.indexes), (5, 5, 1));
-    // A STORE may be on its way when a closer node is found, so a record may get more replicas than its class has.
+    // A STORE may be on its way when a closer node is found, so a record may get more replicas than
+    // its class has.
     assert_eq!(stored.min_replicas, 2);
     assert!(stored.root_holders.len() >= 8, "{stored:?}");
     let index = 14 + 10 * 32;

@@ -1,4 +1,5 @@
-//! The source files of each crate import each other without cycles, so that each can be read after those that it uses.
+//! The source files of each crate import each other without cycles, so that each can be read after
+//! those that it uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -27,7 +28,8 @@ fn no_source_files_import_each_other_in_a_cycle() {
     );
 }
 
-/// An application has other flags and commands. The hints of the HTTP API are for operators of the daemon.
+/// An application has other flags and commands. The hints of the HTTP API are for operators of the
+/// daemon.
 #[test]
 fn messages_of_the_libraries_name_no_flag_or_command() {
     for krate in ["kad-core", "kad-net", "kad-store", "kad-node"] {
@@ -69,7 +71,8 @@ fn nested_imports_and_paths_in_code_are_found() {
     );
 }
 
-/// The modules that import themselves through others. Importing a parent module is no cycle: it declares its children.
+/// The modules that import themselves through others. Importing a parent module is no cycle: it
+/// declares its children.
 fn in_cycles(source: &Path) -> Vec<Module> {
     let mut files = BTreeMap::new();
     find_files(source, source, &mut files);
@@ -123,7 +126,8 @@ fn find_files(root: &Path, folder: &Path, files: &mut BTreeMap<Module, PathBuf>)
     }
 }
 
-/// The file that a path leads to. Items that `lib.rs` re-exports lead to the root, which does not count.
+/// The file that a path leads to. Items that `lib.rs` re-exports lead to the root, which does not
+/// count.
 fn resolve(from: &Module, path: Vec<String>, files: &BTreeMap<Module, PathBuf>) -> Module {
     let mut target = from.clone();
     for name in path {

@@ -56,8 +56,8 @@ async fn knows(node: &Node<SocketAddr>, id: NodeId) -> bool {
     contacts.iter().any(|(_, contact)| contact.id == id)
 }
 
-/// How long a new client takes to join, and for a lookup. It writes nothing: virtual time does not wait for the threads
-/// of the stores.
+/// How long a new client takes to join, and for a lookup. It writes nothing: virtual time does not
+/// wait for the threads of the stores.
 async fn measure_client(network: &Network, n: u8) -> (Duration, Duration) {
     let began = Instant::now();
     let client = node_at(network, n, n, ModePolicy::Client).await;
@@ -123,7 +123,8 @@ async fn two_partitions_merge_after_their_bootstrap_node_restarted_without_conta
     eprintln!("one network again after {:?}", began.elapsed());
 }
 
-/// Asks until nodes answer: on a busy machine, virtual time may run ahead of the threads of their stores.
+/// Asks until nodes answer: on a busy machine, virtual time may run ahead of the threads of their
+/// stores.
 async fn retry_until_answered<T>(ask: impl AsyncFn() -> Result<T, NodeError>) -> T {
     loop {
         match ask().await {

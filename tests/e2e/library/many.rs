@@ -9,7 +9,8 @@ use kad_net::WireAddress as _;
 use kad_node::{Node, NodeError, PutOptions};
 
 async fn network(size: usize) -> Vec<Node> {
-    // The tests need an acknowledgement of every node, so a node on a busy machine must not be replaced as late.
+    // The tests need an acknowledgement of every node, so a node on a busy machine must not be
+    // replaced as late.
     let mut config = Config::default();
     config.tuning.timeouts.hedge_floor = Duration::from_secs(2);
     config.tuning.timeouts.floor = Duration::from_secs(2);

@@ -186,7 +186,8 @@ async fn a_write_that_expects_an_expired_version_is_a_conflict() {
         matches!(late, Err(NodeError::Conflict { current: 0 })),
         "{late:?}"
     );
-    // A node that has never seen version 5 begins again, although no holder has deleted that version yet.
+    // A node that has never seen version 5 begins again, although no holder has deleted that
+    // version yet.
     let again = nodes[2]
         .put_mutable(&owner, b"a", "again", MutableOptions::default())
         .await;

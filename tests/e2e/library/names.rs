@@ -163,7 +163,8 @@ async fn interrupted_and_rapid_puts_leave_consecutive_versions_and_a_readable_na
     let node = client_of(&server, builder()).await;
     let name = publish(&node, Some(99), 0).await.unwrap().name;
     for seed in 1..=12 {
-        // Each put is dropped a few polls later than the previous one, from the moment at which its version is pinned.
+        // Each put is dropped a few polls later than the previous one, from the moment at which its
+        // version is pinned.
         let before = pins(&node).await;
         let mut put = Box::pin(publish(&node, None, seed));
         let mut polls = 0;

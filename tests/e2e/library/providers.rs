@@ -44,7 +44,8 @@ async fn a_node_that_provides_says_where_it_can_be_reached_and_other_signers_do_
     let network = Network::new(1, Conditions::default());
     let nodes = nodes(&network).await;
     let options = PutOptions::default().wait_for_all(true);
-    // Long payloads leave no space for an address; those that look like one are not mistaken for one.
+    // Long payloads leave no space for an address; those that look like one are not mistaken for
+    // one.
     let announced: [(u8, &[u8], bool); 5] = [
         (2, b"of node 2", true),
         (3, &[7; 1024], false),

@@ -41,7 +41,8 @@ async fn a_file_reaches_all_holders_over_a_slow_uplink_and_none_of_them_is_blame
     let client = node(&network, HOLDERS + 1, Line::mbit(16, 1, 25)).await;
     let before = client.stats().await.unwrap().core;
 
-    // Sent once to nine holders: 4.8 seconds at 1 Mbit/s, and no STORE may take longer than four once it has left.
+    // Sent once to nine holders: 4.8 seconds at 1 Mbit/s, and no STORE may take longer than four
+    // once it has left.
     let file: Vec<u8> = (0..600_000u32).map(|n| (n ^ n >> 8) as u8).collect();
     let options = PutFileOptions::default()
         .put(PutOptions::default().wait_for_all(true))

@@ -1,4 +1,5 @@
-//! Frames of every kind and their checks, from the property tests of the codec. An input is a request and a response.
+//! Frames of every kind and their checks, from the property tests of the codec. An input is a
+//! request and a response.
 
 #[allow(dead_code, unused_imports, reason = "the property tests use the rest")]
 #[path = "../../../kad-net/tests/wire"]

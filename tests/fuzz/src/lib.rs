@@ -1,7 +1,8 @@
 //! What the fuzz targets share. Each file of `bin/` is a target; `.ci/fuzz` runs them all.
 //!
-//! A target has two functions. `check` passes an input to the parsers, asserts what must hold for the result, and
-//! returns whether the input was valid. `seeds` returns valid inputs, which the real encoders produce where they can.
+//! A target has two functions. `check` passes an input to the parsers, asserts what must hold for
+//! the result, and returns whether the input was valid. `seeds` returns valid inputs, which the
+//! real encoders produce where they can.
 //!
 //! To run a target, or to repeat a failure, in this directory:
 //!
@@ -15,7 +16,8 @@ pub mod frames;
 use std::path::Path;
 use std::{env, fs};
 
-/// Separates the parts of an input. Unlike a length prefix, it stays valid when the fuzzer inserts or removes bytes.
+/// Separates the parts of an input. Unlike a length prefix, it stays valid when the fuzzer inserts
+/// or removes bytes.
 const SEPARATOR: &[u8] = b"\n--\n";
 
 /// Defines the entry points of libFuzzer from the two functions of a target.

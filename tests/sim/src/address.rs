@@ -5,27 +5,31 @@ use kad_core::raw::{AddressGroups, MAX_HOSTS};
 
 /// The address of a simulated node: its number and its subnet.
 ///
-/// It takes only four bytes, because each table in a network of 100,000 nodes holds about 300 addresses.
+/// It takes only four bytes, because each table in a network of 100,000 nodes holds about 300
+/// addresses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SimAddress(u32);
 
 /// Bits of an address that number the node: sixteen million nodes.
 const NUMBER_BITS: u32 = 24;
 
-/// The subnet of a node, which determines the address group limits that apply to it in routing tables.
+/// The subnet of a node, which determines the address group limits that apply to it in routing
+/// tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Site {
     /// A private network, in which addresses have no groups and nothing is limited.
     Private,
     /// On the internet: a /24 of its own, in one of [`WIDE_GROUPS`] /16.
     Scattered,
-    /// One of 200 shared subnets, each a /24; subnets with the same number divided by four share a /16.
+    /// One of 200 shared subnets, each a /24; subnets with the same number divided by four share a
+    /// /16.
     Shared(u8),
     /// One host with a port for each node, in a subnet of its own.
     OneHost,
 }
 
-/// The number of /16 prefixes of [`Site::Scattered`] nodes. About as many are announced on the internet.
+/// The number of /16 prefixes of [`Site::Scattered`] nodes. About as many are announced on the
+/// internet.
 pub const WIDE_GROUPS: u32 = 40_000;
 
 /// The tag of [`Site::OneHost`], after those of the shared subnets.
@@ -44,7 +48,8 @@ impl SimAddress {
     /// Creates the address of node `number` in the subnet `site`.
     ///
     /// # Panics
-    /// If the number is above [`MAX_NUMBER`](Self::MAX_NUMBER) or the subnet number above 200: a bug of the experiment.
+    /// If the number is above [`MAX_NUMBER`](Self::MAX_NUMBER) or the subnet number above 200: a
+    /// bug of the experiment.
     #[must_use]
     pub fn new(number: u32, site: Site) -> Self {
         assert!(
@@ -64,8 +69,9 @@ impl SimAddress {
         Self(tag << NUMBER_BITS | number)
     }
 
-    /// The address of a node of [`Site::OneHost`] as a liar names it: with the host of a [`Site::Scattered`] node before
-    /// the real one. A response shows the requester which of them is real.
+    /// The address of a node of [`Site::OneHost`] as a liar names it: with the host of a
+    /// [`Site::Scattered`] node before the real one. A response shows the requester which of them
+    /// is real.
     #[must_use]
     pub const fn with_decoy(self) -> Self {
         Self(WITH_DECOY << NUMBER_BITS | self.0 & Self::MAX_NUMBER)

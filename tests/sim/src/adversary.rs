@@ -7,7 +7,8 @@ use crate::{NodeSet, SimAddress, SimRng};
 
 /// The behaviour of a set of colluding nodes.
 ///
-/// One object controls all of them: it handles every request that they receive and may send its own.
+/// One object controls all of them: it handles every request that they receive and may send its
+/// own.
 pub trait Adversary: Send {
     /// Returns the response of the node `me`, or `None` to stay silent.
     fn answer(
@@ -18,8 +19,8 @@ pub trait Adversary: Send {
         request: &Request,
     ) -> Option<Response<SimAddress>>;
 
-    /// Called when the adversary starts, and again after each duration that it returns; `None` ends the calls. Requests
-    /// pushed to `out` are sent, and their responses are discarded.
+    /// Called when the adversary starts, and again after each duration that it returns; `None` ends
+    /// the calls. Requests pushed to `out` are sent, and their responses are discarded.
     fn act(&mut self, view: &mut View<'_>, out: &mut Vec<Act>) -> Option<Duration> {
         let _ = (view, out);
         None
@@ -64,8 +65,9 @@ impl Adversary for Silent {
     }
 }
 
-/// Answers at once, and only with colluders: the closest of them to the target. Acknowledges every record and stores
-/// none (S/Kademlia, section 5; the Sybils of the IPFS censorship attack, NDSS 2024).
+/// Answers at once, and only with colluders: the closest of them to the target. Acknowledges every
+/// record and stores none (S/Kademlia, section 5; the Sybils of the IPFS censorship attack, NDSS
+/// 2024).
 #[derive(Debug, Clone, Copy)]
 pub struct Lying {
     /// Colluders per response, usually k.
@@ -136,8 +138,9 @@ impl Adversary for Lying {
     }
 }
 
-/// Hides the honest nodes closest to the target by returning forged ids at their addresses. The ids are closer than any
-/// real node, so the requester hits its dial limits or marks these hosts as failed.
+/// Hides the honest nodes closest to the target by returning forged ids at their addresses. The ids
+/// are closer than any real node, so the requester hits its dial limits or marks these hosts as
+/// failed.
 #[derive(Debug, Clone)]
 pub struct Framing {
     /// The honest nodes.
@@ -188,7 +191,8 @@ impl Adversary for Framing {
     }
 }
 
-/// Lies, and sends requests to the victims from each of its nodes in turn to fill their routing tables.
+/// Lies, and sends requests to the victims from each of its nodes in turn to fill their routing
+/// tables.
 #[derive(Debug, Clone)]
 pub struct Flooding {
     /// The nodes under attack.

@@ -1,6 +1,7 @@
 //! Runs one experiment with several seeds in parallel.
 //!
-//! Each seed runs in one thread and shares no state, so results do not depend on the number of threads.
+//! Each seed runs in one thread and shares no state, so results do not depend on the number of
+//! threads.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -67,8 +68,8 @@ pub struct Run {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum BatchError {
-    /// A run panicked or reported a metric twice: a bug in the experiment or the code under test. No further runs
-    /// start; those in progress finish and are discarded.
+    /// A run panicked or reported a metric twice: a bug in the experiment or the code under test.
+    /// No further runs start; those in progress finish and are discarded.
     Panicked {
         /// The first seed that panicked.
         seed: u64,
@@ -105,7 +106,8 @@ impl Plan {
         self.threads.clamp(1, self.seeds.max(1))
     }
 
-    /// Runs all seeds and returns the results in seed order. `watch` creates the progress observer of each run.
+    /// Runs all seeds and returns the results in seed order. `watch` creates the progress observer
+    /// of each run.
     ///
     /// # Errors
     /// [`BatchError`] if a run panics or cannot be started.

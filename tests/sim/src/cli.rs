@@ -1,6 +1,7 @@
 //! The command line: parses arguments and prints the outcome.
 //!
-//! Every command returns one [`Answer`] or one [`Failure`]. Commands use the library as any test would.
+//! Every command returns one [`Answer`] or one [`Failure`]. Commands use the library as any test
+//! would.
 
 mod checkout;
 mod docs;
@@ -83,7 +84,8 @@ impl Command {
     }
 }
 
-/// Prints a message from clap. Help and version are not errors; with --json, usage errors are JSON too.
+/// Prints a message from clap. Help and version are not errors; with --json, usage errors are JSON
+/// too.
 fn print_usage_error(error: &clap::Error) -> ExitCode {
     if error.use_stderr() && std::env::args_os().any(|arg| arg == "--json") {
         let text = error.to_string();

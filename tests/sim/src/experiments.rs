@@ -1,6 +1,7 @@
 //! Experiments that reproduce published results with the production core.
 //!
-//! Each is one file with a function that builds worlds, drives them and reports. The list is [`ALL`].
+//! Each is one file with a function that builds worlds, drives them and reports. The list is
+//! [`ALL`].
 
 mod adversaries;
 mod bandwidth;
@@ -83,7 +84,8 @@ impl Progress for NoProgress {
 /// The minimum number of nodes of any experiment: ten times k, so that lookups are not trivial.
 pub const MIN_NODES: usize = 200;
 
-/// The maximum number of nodes: the simulation's address space, less a reserve for nodes that an experiment adds.
+/// The maximum number of nodes: the simulation's address space, less a reserve for nodes that an
+/// experiment adds.
 pub const MAX_NODES: usize = 16_000_000;
 
 /// All experiments, in the order of their numbers.
@@ -109,7 +111,8 @@ pub fn find(name: &str) -> Option<&'static Experiment> {
     ALL.iter().find(|experiment| experiment.name == name)
 }
 
-/// Bytes per node, routing table included, in a network of `nodes`. Measured by the experiment `scale`.
+/// Bytes per node, routing table included, in a network of `nodes`. Measured by the experiment
+/// `scale`.
 pub(crate) fn node_bytes(nodes: usize, k: usize) -> u64 {
     let levels = (nodes.max(2) as f64 / k as f64).log2().max(1.0) + 2.0;
     let contacts = (levels * (k as f64 + 4.0)).min(nodes as f64);

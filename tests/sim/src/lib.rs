@@ -1,16 +1,18 @@
 //! A deterministic simulator of Kademlia networks, in one thread and in virtual time.
 //!
-//! A [`World`] holds any number of nodes. Each is the unchanged state machine of `kad-core`, with a routing table built
-//! by joining and the memory store of `kad-store`, so measurements apply to the production code. The world is their
-//! driver, network and clock. It has one event queue, and simulates an hour of 1,000 nodes in seconds.
+//! A [`World`] holds any number of nodes. Each is the unchanged state machine of `kad-core`, with a
+//! routing table built by joining and the memory store of `kad-store`, so measurements apply to the
+//! production code. The world is their driver, network and clock. It has one event queue, and
+//! simulates an hour of 1,000 nodes in seconds.
 //!
-//! The same seed gives the same events in the same order, which a running hash ([`Trace`]) verifies. Runs with
-//! different seeds can share a process and its threads ([`Plan`]) without affecting each other.
+//! The same seed gives the same events in the same order, which a running hash ([`Trace`])
+//! verifies. Runs with different seeds can share a process and its threads ([`Plan`]) without
+//! affecting each other.
 //!
-//! The simulator never fills tables from an oracle, reads a real clock or uses entropy, and it drives the core only
-//! through the driver contract. A target that was not measured counts as missed. CPU time and packets smaller than a
-//! message are not modelled; bandwidth and queues are modelled only with [`Lines`]. `docs/simulation.md` describes the
-//! consequences.
+//! The simulator never fills tables from an oracle, reads a real clock or uses entropy, and it
+//! drives the core only through the driver contract. A target that was not measured counts as
+//! missed. CPU time and packets smaller than a message are not modelled; bandwidth and queues are
+//! modelled only with [`Lines`]. `docs/simulation.md` describes the consequences.
 //!
 //! # A test of your own
 //!
@@ -53,8 +55,8 @@
 //! check(1..=3, |seed| assert_eq!(found_after(0.3, seed), 20));
 //! ```
 //!
-//! A [`Scenario`] describes a network without Rust code. An [`Experiment`](experiments::Experiment) compares a
-//! measurement with published results.
+//! A [`Scenario`] describes a network without Rust code. An [`Experiment`](experiments::Experiment)
+//! compares a measurement with published results.
 //!
 //! # Modules
 //!

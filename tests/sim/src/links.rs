@@ -16,11 +16,13 @@ pub struct Links {
     pub delay: Delay,
     /// The delay of each message varies uniformly by up to this share, in both directions.
     pub jitter: f64,
-    /// The share of packets that are lost. QUIC sends them again, so a loss costs time: two round trips and the 25 ms
-    /// by which acknowledgements may be late (RFC 9002, section 6.2), or a second in a handshake.
+    /// The share of packets that are lost. QUIC sends them again, so a loss costs time: two round
+    /// trips and the 25 ms by which acknowledgements may be late (RFC 9002, section 6.2), or a
+    /// second in a handshake.
     pub loss: f64,
-    /// The size of each node's connection pool, which evicts the least recently used. A new connection costs one round
-    /// trip for the handshake. With `None`, all nodes are connected to each other.
+    /// The size of each node's connection pool, which evicts the least recently used. A new
+    /// connection costs one round trip for the handshake. With `None`, all nodes are connected to
+    /// each other.
     pub connections: Option<usize>,
     /// The idle timeout of connections.
     pub idle: Duration,
@@ -30,7 +32,8 @@ pub struct Links {
     pub lines: Lines,
 }
 
-/// Which access lines nodes have: a rate, a delay and a queue in each direction, as [`kad_net::line`] describes.
+/// Which access lines nodes have: a rate, a delay and a queue in each direction, as
+/// [`kad_net::line`] describes.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub enum Lines {
     /// Unlimited bandwidth; only [`Delay`] applies.
@@ -42,9 +45,9 @@ pub enum Lines {
     Mixed,
 }
 
-/// Fixed broadband subscriptions by technology in the OECD countries, December 2021 (OECD broadband statistics): fibre
-/// 34.9 %, cable 32.4 %, DSL 27 %. The rest is fixed wireless, satellite and others, of which one subscription in six
-/// is taken for a satellite's.
+/// Fixed broadband subscriptions by technology in the OECD countries, December 2021 (OECD broadband
+/// statistics): fibre 34.9 %, cable 32.4 %, DSL 27 %. The rest is fixed wireless, satellite and
+/// others, of which one subscription in six is taken for a satellite's.
 pub const MIX: [(Line, f64); 5] = [
     (Line::FIBRE, 0.35),
     (Line::CABLE, 0.32),
@@ -54,8 +57,8 @@ pub const MIX: [(Line, f64); 5] = [
 ];
 
 impl Lines {
-    /// The line of the node of this number. A low-discrepancy sequence (multiples of the square root of two) gives
-    /// every network and every cluster the same shares.
+    /// The line of the node of this number. A low-discrepancy sequence (multiples of the square
+    /// root of two) gives every network and every cluster the same shares.
     pub(crate) fn of(self, number: usize) -> Line {
         match self {
             Self::Ideal => Line::IDEAL,
@@ -111,8 +114,8 @@ pub enum Delay {
         /// The maximum delay.
         longest: Duration,
     },
-    /// The internet: nodes lie in three clusters of a plane and each has a line of its own into it, so that one-way
-    /// delays have p10/p50/p90/p99 of 15/70/157/249 ms, times `scale`.
+    /// The internet: nodes lie in three clusters of a plane and each has a line of its own into it,
+    /// so that one-way delays have p10/p50/p90/p99 of 15/70/157/249 ms, times `scale`.
     Internet {
         /// 1 for the figures above.
         scale: f64,
@@ -120,7 +123,8 @@ pub enum Delay {
 }
 
 impl Default for Links {
-    /// The internet with 5 % of jitter, without loss, with connections between all nodes and a disk that takes 2 ms.
+    /// The internet with 5 % of jitter, without loss, with connections between all nodes and a disk
+    /// that takes 2 ms.
     fn default() -> Self {
         Self {
             delay: Delay::Internet { scale: 1.0 },
@@ -155,8 +159,8 @@ pub(crate) struct Position {
     line: f32,
 }
 
-/// Weight, centre, in milliseconds: found by a random search for the quantiles that [`Delay::Internet`] names, which
-/// they meet within 8 % (see the test).
+/// Weight, centre, in milliseconds: found by a random search for the quantiles that
+/// [`Delay::Internet`] names, which they meet within 8 % (see the test).
 const CLUSTERS: [(f64, f32, f32); 3] = [
     (0.651, 8.0, 166.0),
     (0.277, 92.0, 134.0),
@@ -167,8 +171,8 @@ const CLUSTER_DEVIATION: f32 = 4.3;
 /// The mean delay of an access line in milliseconds.
 const MEAN_ACCESS_DELAY: f32 = 9.6;
 
-/// The cost of a lost packet of a handshake: the first probe timeout of QUIC with its initial round trip of 333 ms
-/// (RFC 9002, section 6.2.2).
+/// The cost of a lost packet of a handshake: the first probe timeout of QUIC with its initial round
+/// trip of 333 ms (RFC 9002, section 6.2.2).
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// By how much an acknowledgement may be late.
 const ACK_DELAY: Duration = Duration::from_millis(25);
@@ -181,9 +185,9 @@ impl Position {
 
     /// A random position for the node with this number.
     ///
-    /// A low-discrepancy sequence (multiples of the golden ratio) gives every network the same shares of clusters: half
-    /// of all pairs share a cluster, and with random assignment the median of a network of a thousand would be anywhere
-    /// between 50 and 85 ms.
+    /// A low-discrepancy sequence (multiples of the golden ratio) gives every network the same
+    /// shares of clusters: half of all pairs share a cluster, and with random assignment the median
+    /// of a network of a thousand would be anywhere between 50 and 85 ms.
     pub(crate) fn random(number: usize, rng: &mut SimRng) -> Self {
         const GOLDEN: f64 = 0.618_033_988_749_894_9;
         let mut next_u64 = (number as f64 * GOLDEN).fract();
@@ -266,7 +270,8 @@ impl Pool {
             .any(|&(known, used)| known == peer && now.since(used) < idle)
     }
 
-    /// Marks a connection as used. If the pool overflows, evicts the least recently used one and returns its peer.
+    /// Marks a connection as used. If the pool overflows, evicts the least recently used one and
+    /// returns its peer.
     pub(crate) fn touch(&mut self, peer: u32, now: Instant, capacity: usize) -> Option<u32> {
         match self.0.iter().rposition(|&(known, _)| known == peer) {
             Some(index) => {

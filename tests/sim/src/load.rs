@@ -35,7 +35,8 @@ pub(crate) fn random_lookup(world: &mut World) -> (usize, Command<SimAddress>, (
     (node, Command::FindNode { target }, ())
 }
 
-/// Builds a put of a random value from a random node, which succeeds at `enough` replicas. Also returns its slot.
+/// Builds a put of a random value from a random node, which succeeds at `enough` replicas. Also
+/// returns its slot.
 pub(crate) fn random_put(
     world: &mut World,
     expiry: UnixTime,
@@ -54,8 +55,8 @@ pub(crate) fn random_put(
     (world.random_server(), command, slot)
 }
 
-/// Puts `count` random values with a lifetime of six days, `per_second` a second, from the nodes that `by` selects.
-/// Each put contacts all holders and then reports progress. Returns the slots.
+/// Puts `count` random values with a lifetime of six days, `per_second` a second, from the nodes
+/// that `by` selects. Each put contacts all holders and then reports progress. Returns the slots.
 pub(crate) fn publish(
     world: &mut World,
     count: usize,
@@ -94,8 +95,8 @@ pub(crate) fn publish(
     slots
 }
 
-/// Stores records as a node stores the chunks of a file: in bulk, and singly those that need a lookup of their own.
-/// Returns the outcome for each record.
+/// Stores records as a node stores the chunks of a file: in bulk, and singly those that need a
+/// lookup of their own. Returns the outcome for each record.
 pub fn store_in_bulk(
     world: &mut World,
     node: usize,
@@ -129,8 +130,9 @@ pub fn store_in_bulk(
     outcomes
 }
 
-/// Starts `count` operations, `per_second` a second, and runs the world until all have finished, reporting each in
-/// order of completion. `begin` returns the node and command of the next operation.
+/// Starts `count` operations, `per_second` a second, and runs the world until all have finished,
+/// reporting each in order of completion. `begin` returns the node and command of the next
+/// operation.
 ///
 /// Other notifications are ignored; churn may continue meanwhile.
 pub fn drive<T>(

@@ -1,8 +1,8 @@
 //! NAT types of simulated nodes, and outcomes of connection attempts.
 //!
-//! NATs are those of `kad_net::nat::model`, which models mapping, filtering, expiry and poisoning per packet. The
-//! production state machines of `kad_net::nat` make all traversal decisions; the world is only their driver
-//! (`world/homes.rs` and its submodules).
+//! NATs are those of `kad_net::nat::model`, which models mapping, filtering, expiry and poisoning
+//! per packet. The production state machines of `kad_net::nat` make all traversal decisions; the
+//! world is only their driver (`world/homes.rs` and its submodules).
 
 use std::net::Ipv4Addr;
 
@@ -47,15 +47,17 @@ pub struct Mix {
 }
 
 impl Default for Mix {
-    /// 60 % of nodes are behind a NAT or firewall. No source gives all shares for one population, so they are fitted to
-    /// these published results:
+    /// 60 % of nodes are behind a NAT or firewall. No source gives all shares for one population,
+    /// so they are fitted to these published results:
     ///
-    /// - 82 % of NATs map endpoint-independently and allow hole punching (Ford, Srisuresh and Kegel 2005); here all but
-    ///   `Sym` and `Block`;
-    /// - more than 80 % of hole punches between peers that should succeed do, and 64 % of all peers are behind NATs *or
-    ///   firewalls* that allow it (Halkes and Pouwelse 2011); here some of the 60 % are firewalled hosts;
-    /// - 70 % ± 7 % of hole punches succeed in IPFS (Trautwein et al. 2025, arXiv 2510.27500), of nodes that could not
-    ///   map a port; here the pairs in which neither is reachable, by the matrix of the laboratory: 69 %;
+    /// - 82 % of NATs map endpoint-independently and allow hole punching (Ford, Srisuresh and Kegel
+    ///   2005); here all but `Sym` and `Block`;
+    /// - more than 80 % of hole punches between peers that should succeed do, and 64 % of all peers
+    ///   are behind NATs *or firewalls* that allow it (Halkes and Pouwelse 2011); here some of the
+    ///   60 % are firewalled hosts;
+    /// - 70 % ± 7 % of hole punches succeed in IPFS (Trautwein et al. 2025, arXiv 2510.27500), of
+    ///   nodes that could not map a port; here the pairs in which neither is reachable, by the
+    ///   matrix of the laboratory: 69 %;
     /// - a few networks let no UDP out at all.
     fn default() -> Self {
         Self {
@@ -101,8 +103,9 @@ impl Mix {
     }
 }
 
-/// Whether two nodes get a direct path, as measured with the laboratory's routers. They do unless UDP is blocked, or
-/// endpoint-dependent mapping meets port-dependent filtering. Publicly reachable nodes count as open.
+/// Whether two nodes get a direct path, as measured with the laboratory's routers. They do unless
+/// UDP is blocked, or endpoint-dependent mapping meets port-dependent filtering. Publicly reachable
+/// nodes count as open.
 #[must_use]
 pub fn meets_directly(one: Front, other: Front) -> bool {
     let open = |front: Front| front.admits_unsolicited();

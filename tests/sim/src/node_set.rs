@@ -6,8 +6,8 @@ use kad_core::{Contact, Key, NodeId};
 
 use crate::SimAddress;
 
-/// A set of nodes with closest-neighbour queries. The simulation has one for running servers and one for adversaries;
-/// experiments may build their own.
+/// A set of nodes with closest-neighbour queries. The simulation has one for running servers and
+/// one for adversaries; experiments may build their own.
 #[derive(Debug, Clone, Default)]
 pub struct NodeSet(BTreeMap<NodeId, SimAddress>);
 
@@ -49,7 +49,8 @@ impl NodeSet {
 
     /// The `n` closest to a point, closest first; all if there are fewer.
     ///
-    /// Searches the longest prefix of `target` that at least `n` nodes share: these are closer than all others.
+    /// Searches the longest prefix of `target` that at least `n` nodes share: these are closer than
+    /// all others.
     #[must_use]
     pub fn closest(&self, target: Key, n: usize) -> Vec<Contact<SimAddress>> {
         let [first, ..] = target.to_limbs();

@@ -1,10 +1,11 @@
 //! The event queue: a hierarchical timing wheel.
 //!
-//! Times are split into 6-bit digits. The first digit in which an event's time differs from the current time selects
-//! the wheel, and its value one of 64 slots. A slot of the lowest wheel is 1 µs. When that wheel is empty, the next
-//! slot of the lowest non-empty wheel cascades to the wheels below. An event is thus appended once per lower digit,
-//! three or four times for a message, and never compared or searched. With a million timers, a heap would miss the
-//! cache a dozen times per event.
+//! Times are split into 6-bit digits. The first digit in which an event's time differs from the
+//! current time selects the wheel, and its value one of 64 slots. A slot of the lowest wheel is 1
+//! µs. When that wheel is empty, the next slot of the lowest non-empty wheel cascades to the wheels
+//! below. An event is thus appended once per lower digit, three or four times for a message, and
+//! never compared or searched. With a million timers, a heap would miss the cache a dozen times per
+//! event.
 
 use std::collections::VecDeque;
 
@@ -12,8 +13,8 @@ use kad_core::Instant;
 
 /// Events ordered by time, then by insertion.
 ///
-/// Simultaneous events share a slot and slots preserve order, so no sequence number is needed. An event takes 16 bytes
-/// here; its payload stays in a slab.
+/// Simultaneous events share a slot and slots preserve order, so no sequence number is needed. An
+/// event takes 16 bytes here; its payload stays in a slab.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
     /// No event is earlier than this time.
@@ -33,8 +34,8 @@ const SLOTS: usize = 1 << DIGIT_BITS;
 /// Digits of a time.
 const WHEELS: u32 = u64::BITS.div_ceil(DIGIT_BITS);
 
-/// Slots from this wheel on, 17 s and longer, free their memory when they cascade: they are rarely used, and hold the
-/// timers of all nodes.
+/// Slots from this wheel on, 17 s and longer, free their memory when they cascade: they are rarely
+/// used, and hold the timers of all nodes.
 const FIRST_SHRINKING_WHEEL: usize = 4;
 
 #[derive(Debug)]
@@ -104,7 +105,8 @@ impl<T> Queue<T> {
         loop {
             let level = self.wheels.iter().position(|wheel| wheel.occupied != 0)?;
             let slot = self.wheels[level].occupied.trailing_zeros();
-            // Where the slot begins: the digits above are those of the time reached, those below are zero.
+            // Where the slot begins: the digits above are those of the time reached, those below
+            // are zero.
             let shift = DIGIT_BITS * level as u32;
             let above = self.elapsed.checked_shr(shift + DIGIT_BITS).unwrap_or(0);
             let begins =
@@ -202,7 +204,8 @@ mod tests {
             let mut now = 0;
             for number in 0..4000_u64 {
                 if rng.chance(0.55) {
-                    // From the same moment to years ahead, and often at times that were used before.
+                    // From the same moment to years ahead, and often at times that were used
+                    // before.
                     let delay = rng.next_u64() >> (64 - rng.below(50)).min(63);
                     let at = if rng.chance(0.3) {
                         (now | 0xfff) + 1

@@ -4,8 +4,8 @@ use kad_core::Key;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 
-/// A random number generator with a fixed algorithm. Each part of a world forks its own, so an extra random number in
-/// one part does not affect the others.
+/// A random number generator with a fixed algorithm. Each part of a world forks its own, so an
+/// extra random number in one part does not affect the others.
 #[derive(Debug, Clone)]
 pub struct SimRng(Xoshiro256PlusPlus);
 

@@ -1,10 +1,11 @@
 //! Scenarios: a network and its load, described in a TOML file.
 //!
-//! `kad-sim run FILE.toml` runs a scenario and reports general figures of the network under load. `docs/simulation.md`
-//! lists every field. For anything else, write an experiment in Rust.
+//! `kad-sim run FILE.toml` runs a scenario and reports general figures of the network under load.
+//! `docs/simulation.md` lists every field. For anything else, write an experiment in Rust.
 //!
-//! The phases, in order: nodes join one by one; Sybils join; the network settles; attacks start; values are stored; a
-//! share of the nodes crashes; churn starts; the load starts, and is measured after the warm-up.
+//! The phases, in order: nodes join one by one; Sybils join; the network settles; attacks start;
+//! values are stored; a share of the nodes crashes; churn starts; the load starts, and is measured
+//! after the warm-up.
 
 mod adversaries;
 mod error;
@@ -95,7 +96,8 @@ enum Members {
     Sybils {
         count: usize,
         near: Near,
-        /// The number of shared subnets that they use; with 0, they are addressed like the other nodes.
+        /// The number of shared subnets that they use; with 0, they are addressed like the other
+        /// nodes.
         sites: u8,
     },
 }
@@ -145,7 +147,8 @@ impl Scenario {
         Self::parse(path, &text)
     }
 
-    /// Takes the text of a file; `path` gives the name, and the folder in which a trace is looked for.
+    /// Takes the text of a file; `path` gives the name, and the folder in which a trace is looked
+    /// for.
     ///
     /// # Errors
     /// As [`read`](Self::read).

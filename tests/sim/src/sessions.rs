@@ -27,7 +27,8 @@ pub enum DurationModel {
         /// The mean.
         mean: Duration,
     },
-    /// With a shape below 1: many short ones and few very long ones, as measured in file sharing networks.
+    /// With a shape below 1: many short ones and few very long ones, as measured in file sharing
+    /// networks.
     Weibull {
         /// The shape.
         shape: f64,
@@ -48,8 +49,8 @@ pub enum Returns {
 }
 
 impl Sessions {
-    /// Half of all sessions end within two hours and 80 % within eight, as IPFS measured in 2022; gone for an hour on
-    /// average.
+    /// Half of all sessions end within two hours and 80 % within eight, as IPFS measured in 2022;
+    /// gone for an hour on average.
     #[must_use]
     pub const fn ipfs() -> Self {
         Self {
@@ -92,8 +93,8 @@ impl DurationModel {
         Duration::from_secs_f64(seconds.clamp(0.001, MAX_SECONDS))
     }
 
-    /// Draws the remainder of a session observed at a random moment. Sessions are weighted by length, and the moment is
-    /// uniform within the session.
+    /// Draws the remainder of a session observed at a random moment. Sessions are weighted by
+    /// length, and the moment is uniform within the session.
     pub fn sample_residual(&self, rng: &mut SimRng) -> Duration {
         match self {
             // Memoryless: the remainder has the same distribution.
@@ -120,8 +121,8 @@ const RESIDUAL_SAMPLES: usize = 64;
 
 /// Measured sessions: the times at which each node is up.
 ///
-/// The text has a line `NODE UP DOWN` for each session: the node's number and two times in seconds from the start of
-/// the experiment. Empty lines and those that begin with `#` are ignored.
+/// The text has a line `NODE UP DOWN` for each session: the node's number and two times in seconds
+/// from the start of the experiment. Empty lines and those that begin with `#` are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SessionTrace {
     /// Node, up, down; in the order of the times at which they come up.
@@ -252,7 +253,8 @@ mod tests {
         let mut other = rng.fork();
         let whole = mean(Box::new(move || up.sample(&mut other)));
         let left = mean(Box::new(move || up.sample_residual(&mut rng)));
-        // For this shape, mean of the square over twice the mean is 2.07 times the mean; the sampling cuts the tail.
+        // For this shape, mean of the square over twice the mean is 2.07 times the mean; the
+        // sampling cuts the tail.
         assert!(left > 1.4 * whole, "{left} of {whole}");
     }
 

@@ -53,8 +53,8 @@ mod tests {
 
     const HOUR: u64 = 3600;
 
-    /// Nodes other than the publisher that hold a value `after` the publisher has stopped, which pinned it for
-    /// `pinned_for`.
+    /// Nodes other than the publisher that hold a value `after` the publisher has stopped, which
+    /// pinned it for `pinned_for`.
     fn copies_left(lifetime: u64, pinned_for: u64, after: u64) -> usize {
         let mut world = World::new(7, Links::quick());
         world.grow(

@@ -5,7 +5,8 @@ use kad_core::raw::{Difference, Event, Finished, Found, Request, Response, Segme
 
 use crate::SimAddress;
 
-/// A non-cryptographic hash of each event's time, node and content. Two runs with the same seed must agree on it.
+/// A non-cryptographic hash of each event's time, node and content. Two runs with the same seed
+/// must agree on it.
 #[derive(Debug, Clone, Copy)]
 pub struct Trace(u64);
 
@@ -20,7 +21,8 @@ impl Trace {
     }
 
     pub(crate) const fn fold(&mut self, word: u64) {
-        // A multiplication mixes upwards, the rotation brings what it mixed down again (as in FxHash).
+        // A multiplication mixes upwards, the rotation brings what it mixed down again (as in
+        // FxHash).
         self.0 = (self.0.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 

@@ -7,7 +7,8 @@ use kad_core::raw::{Difference, Fingerprint, Found, ID_BYTES, Request, Response,
 
 use crate::SimAddress;
 
-/// Requests, answers and their bytes, as the codec of `kad-net` would write them. The tests compare the sizes with it.
+/// Requests, answers and their bytes, as the codec of `kad-net` would write them. The tests compare
+/// the sizes with it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Requests sent.
@@ -36,18 +37,20 @@ pub struct Traffic {
     pub repair_bytes: u64,
     /// Connections that were opened.
     pub dials: u64,
-    /// In the cost model of Li et al. 2005: 20 bytes for each message and 4 for each node or key that it names.
+    /// In the cost model of Li et al. 2005: 20 bytes for each message and 4 for each node or key
+    /// that it names.
     pub li_bytes: u64,
 }
 
-/// Bytes that QUIC, UDP and IP add to a request and its answer over an open connection that is idle in between, over
-/// IPv4: three datagrams (request, answer, acknowledgement), each with 28 bytes of UDP and IP and some 38 of QUIC's
-/// header, frames and tag. Measured on real sockets: `cargo test -p kad-net --test main quic::bytes -- --nocapture`.
+/// Bytes that QUIC, UDP and IP add to a request and its answer over an open connection that is idle
+/// in between, over IPv4: three datagrams (request, answer, acknowledgement), each with 28 bytes of
+/// UDP and IP and some 38 of QUIC's header, frames and tag. Measured on real sockets: `cargo test
+/// -p kad-net --test main quic::bytes -- --nocapture`.
 pub const QUIC_BYTES_PER_RPC: u64 = 200;
 
-/// Bytes of a QUIC handshake in which both sides show a certificate, over IPv4, and of what follows it: padded first
-/// flights of 1,228 bytes each way, certificates and signatures, confirmations, connection ids. Measured in the same
-/// test.
+/// Bytes of a QUIC handshake in which both sides show a certificate, over IPv4, and of what follows
+/// it: padded first flights of 1,228 bytes each way, certificates and signatures, confirmations,
+/// connection ids. Measured in the same test.
 pub const QUIC_BYTES_PER_DIAL: u64 = 4_300;
 
 impl Traffic {
@@ -170,7 +173,8 @@ const fn number(n: u64) -> u64 {
 }
 
 fn record(record: &kad_core::Record) -> u64 {
-    // An immutable record travels with the seconds that it has left; a day and more take five bytes, as here.
+    // An immutable record travels with the seconds that it has left; a day and more take five
+    // bytes, as here.
     let remaining = if record.kind() == kad_core::Kind::Immutable {
         5
     } else {
@@ -186,7 +190,8 @@ pub fn request_bytes(request: &Request) -> u64 {
     FRAME
         + match request {
             Request::Ping => 0,
-            // The peer record is asked for and given as an extension: its number, and a list of bytes.
+            // The peer record is asked for and given as an extension: its number, and a list of
+            // bytes.
             Request::FindNode { peer_record, .. } => ID_BYTES as u64 + 2 * u64::from(*peer_record),
             Request::FindValue(ask) => {
                 let after = 1 + ask.after.map_or(0, |_| ID_BYTES as u64);

@@ -9,8 +9,8 @@
 //!     Notification: what the experiment waits for
 //! ```
 //!
-//! Each node is a complete [`Kademlia`], as in `kad-node`, with the memory store of `kad-store`. The world implements
-//! the driver contract of `kad-core` and contains no lookup logic.
+//! Each node is a complete [`Kademlia`], as in `kad-node`, with the memory store of `kad-store`.
+//! The world implements the driver contract of `kad-core` and contains no lookup logic.
 
 mod access;
 mod calls;
@@ -233,8 +233,8 @@ impl World {
         }
     }
 
-    /// Runs the world until the next notification. If there is none before `until`, stops the clock there and returns
-    /// `None`.
+    /// Runs the world until the next notification. If there is none before `until`, stops the clock
+    /// there and returns `None`.
     pub fn next(&mut self, until: Instant) -> Option<Notification> {
         loop {
             if let Some(notification) = self.notifications.pop_front() {
@@ -301,7 +301,8 @@ impl World {
         }
     }
 
-    /// Turns repair off, also that of a node which joins: every comparison finds that both nodes hold the same records.
+    /// Turns repair off, also that of a node which joins: every comparison finds that both nodes
+    /// hold the same records.
     pub const fn disable_repair(&mut self) {
         self.repairs = false;
     }
@@ -338,7 +339,8 @@ impl World {
         self.traffic
     }
 
-    /// The number of events so far: delivered messages, store replies, and starts and stops of nodes, but not timers.
+    /// The number of events so far: delivered messages, store replies, and starts and stops of
+    /// nodes, but not timers.
     #[must_use]
     pub const fn events(&self) -> u64 {
         self.events

@@ -80,8 +80,8 @@ fn the_scenario_with_every_field_is_one_and_has_every_field() {
 
 #[test]
 fn every_knob_of_the_core_can_be_turned_in_a_scenario() {
-    /// Clients alone form no network, and nodes without stores hold nothing; limits are enabled or disabled
-    /// together. Scenarios store no files.
+    /// Clients alone form no network, and nodes without stores hold nothing; limits are enabled or
+    /// disabled together. Scenarios store no files.
     const OTHERS: [&str; 8] = [
         "chunk_replicas",
         "tuning",
@@ -105,7 +105,8 @@ fn every_knob_of_the_core_can_be_turned_in_a_scenario() {
         };
         assert!(
             scenario.lines().any(is_told),
-            "scenarios lack the knob {knob}: add it to scenario/file.rs, scenario/parser.rs and docs/simulation.md"
+            "scenarios lack the knob {knob}: add it to scenario/file.rs, scenario/parser.rs and \
+             docs/simulation.md"
         );
     }
 }

@@ -1,4 +1,5 @@
-//! The integration tests of `kad-sim`. They share one program, which is quicker to build and to run.
+//! The integration tests of `kad-sim`. They share one program, which is quicker to build and to
+//! run.
 
 mod command;
 mod documents;

@@ -67,7 +67,8 @@ fn only_nodes_that_strangers_reach_serve_after_five_minutes() {
             nodes.push(join(&mut world, Front { kind, forwarded }));
         }
     }
-    // This node has contacted every server that could probe it, so its NAT admits them and probes prove nothing.
+    // This node has contacted every server that could probe it, so its NAT admits them and probes
+    // prove nothing.
     let met = add(&mut world, behind(Kind::Addr), ModePolicy::Auto);
     world.join(met);
     nodes.push(met);
@@ -159,7 +160,8 @@ fn a_server_whose_router_lets_nobody_in_any_more_finds_out_and_is_in_no_table() 
         };
         assert!(known(&world) >= 10);
         world.move_behind(node, behind(Kind::Cone), is_notified);
-        // In a small network few servers are uncontacted, and those that could probe the node are found once an hour.
+        // In a small network few servers are uncontacted, and those that could probe the node are
+        // found once an hour.
         world.run_for(Duration::from_secs(if is_notified { 30 } else { 4 * 3600 }));
         assert_eq!(world.mode(node), Mode::Client, "told: {is_notified}");
         world.run_for(Duration::from_secs(2 * 3600));

@@ -1,4 +1,5 @@
-//! Files in an open network where one address group runs many ids: the group gets one replica of a chunk at most.
+//! Files in an open network where one address group runs many ids: the group gets one replica of a
+//! chunk at most.
 
 use std::sync::Arc;
 
@@ -108,7 +109,8 @@ impl Adversary for Swarm {
         Some(response)
     }
 
-    /// The hostile nodes around each honest node enter its routing table, again after it has restarted.
+    /// The hostile nodes around each honest node enter its routing table, again after it has
+    /// restarted.
     fn act(&mut self, view: &mut View<'_>, out: &mut Vec<Act>) -> Option<Duration> {
         for to in self.honest.iter() {
             for target in [to.id.to_key(), view.rng.key()] {
@@ -210,7 +212,8 @@ impl Attack {
         file
     }
 
-    /// Checks that honest nodes hold at least four replicas of each chunk, and that a new client finds it.
+    /// Checks that honest nodes hold at least four replicas of each chunk, and that a new client
+    /// finds it.
     fn assert_safe(self, world: &mut World, chunks: &[Record], when: &str) {
         let reader = client(world);
         for (number, chunk) in chunks.iter().enumerate() {
@@ -226,7 +229,8 @@ impl Attack {
         }
     }
 
-    /// Checks that a write has succeeded, and has counted no more than one replica that does not exist.
+    /// Checks that a write has succeeded, and has counted no more than one replica that does not
+    /// exist.
     fn assert_stored(self, world: &World, chunk: &Record, stored: &outcome::Stored<SimAddress>) {
         let has_decoy =
             |holder: &Contact<SimAddress>| holder.address == holder.address.with_decoy();
@@ -245,7 +249,8 @@ impl Attack {
         );
     }
 
-    /// Stores a file from a client and from a server, singly and in bulk, renews it, and loses a disk.
+    /// Stores a file from a client and from a server, singly and in bulk, renews it, and loses a
+    /// disk.
     fn run(self, seed: u64) {
         let mut world = honest_network(seed, self.honest);
         let file = self.begin(&mut world);
@@ -277,7 +282,8 @@ impl Attack {
         world.kill(1);
         world.clear_store(1);
         world.revive(1);
-        // The first lifetime ends after an hour. The next repair replaces a copy that was fetched with that lifetime.
+        // The first lifetime ends after an hour. The next repair replaces a copy that was fetched
+        // with that lifetime.
         world.run_for(2 * HOUR + 20 * MINUTE);
         self.assert_safe(&mut world, &file, "after renewal and repair");
         world.kill(writers[0]);

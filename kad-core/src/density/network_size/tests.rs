@@ -52,7 +52,8 @@ impl Network {
         }
     }
 
-    /// A node's estimate after the given number of samples: it joins, then refreshes its buckets in turn.
+    /// A node's estimate after the given number of samples: it joins, then refreshes its buckets in
+    /// turn.
     fn measured(&self, rng: &mut Rng, requester: u64, enough: usize) -> Samples {
         let mut samples = Samples::new();
         while samples.taken < enough {
@@ -133,7 +134,8 @@ fn estimates_are_near_the_truth_and_their_intervals_hold_it() {
             let medians: Vec<u64> = estimates.iter().map(|estimate| estimate.nodes).collect();
             let [low, middle, high] = [5, 50, 95].map(|percent| off_by(&medians, nodes, percent));
             std::eprintln!(
-                "{nodes:6} nodes, {lookups:2} samples: off by {low:+} to {high:+} of 1000, half below {middle:+}; held by {held}"
+                "{nodes:6} nodes, {lookups:2} samples: off by {low:+} to {high:+} of 1000, half \
+                 below {middle:+}; held by {held}"
             );
             assert!(held >= 900, "{held} of 1000 intervals hold {nodes}");
             // Two estimates have a mean and no median, which is too large because they are skewed.

@@ -18,8 +18,9 @@ fn uniform(rng: &mut Rng) -> f64 {
     ((rng.next_u64() >> 12) as f64 + 0.5) / (1u64 << 52) as f64
 }
 
-/// The distances of the closest nodes of a network from a random point, as fractions of the key space, closest first.
-/// They are the smallest of uniform random numbers, each drawn given the previous one.
+/// The distances of the closest nodes of a network from a random point, as fractions of the key
+/// space, closest first. They are the smallest of uniform random numbers, each drawn given the
+/// previous one.
 fn closest(rng: &mut Rng, nodes: u64, count: usize) -> Vec<f64> {
     let mut share = 0.0;
     let left = (1..=nodes).rev().take(count);
@@ -45,8 +46,9 @@ fn estimate(rng: &mut Rng, nodes: u64, lookups: usize) -> NetworkSize {
     samples.network_size(K).expect("it has looked")
 }
 
-/// For random keys in networks of this size: how often the k closest are classed as a Sybil cluster, and how often one
-/// is detected among the 2 k closest. `sybils` of them are closer than every other node.
+/// For random keys in networks of this size: how often the k closest are classed as a Sybil
+/// cluster, and how often one is detected among the 2 k closest. `sybils` of them are closer than
+/// every other node.
 fn clusters(
     rng: &mut Rng,
     nodes: u64,
@@ -86,7 +88,8 @@ proptest! {
     ) {
         let (clusters, suspects) = clusters(&mut Rng::new(seed), nodes, lookups, 1_000, 0);
         prop_assert!(clusters <= 10, "{clusters} of 1,000 keys");
-        // These cost some requests and no STORE: one in a hundred, of a node that has taken all of its samples.
+        // These cost some requests and no STORE: one in a hundred, of a node that has taken all of
+        // its samples.
         prop_assert!(suspects <= 40, "{suspects} of 1,000 keys");
     }
 

@@ -30,7 +30,8 @@ struct Harness {
     /// The peers that never answer, and the time that STOREs take at others.
     dead: BTreeSet<NodeId>,
     disks: BTreeMap<NodeId, Duration>,
-    /// How long a STORE takes on the uplink of the machine, where they queue; `None` if they leave at once.
+    /// How long a STORE takes on the uplink of the machine, where they queue; `None` if they leave
+    /// at once.
     uplink: Option<Duration>,
     /// When the uplink is free again.
     free: Instant,
@@ -191,7 +192,8 @@ impl Harness {
         self.store(record(value), usize::MAX)
     }
 
-    /// Stores a record until `quorum` of the closest nodes hold it. Returns the holders and the time taken.
+    /// Stores a record until `quorum` of the closest nodes hold it. Returns the holders and the
+    /// time taken.
     fn store(&mut self, record: Record, quorum: usize) -> (Vec<NodeId>, Duration) {
         let (outcome, stats) = self.run(Command::Store {
             record,

@@ -69,7 +69,8 @@ fn providers(count: u8) -> (Key, Vec<Record>) {
     (key, records)
 }
 
-/// Reads all pages of one holder, which answers what `page` says. Gives the records and how many pages there were.
+/// Reads all pages of one holder, which answers what `page` says. Gives the records and how many
+/// pages there were.
 fn read(
     key: Key,
     after: NodeId,
@@ -148,7 +149,8 @@ fn a_read_wraps_around_once_wherever_it_begins() {
                 pages <= 50usize.div_ceil(limit) + 1,
                 "{pages} pages of {limit}"
             );
-            // Where the last page ends with the very one where the first began, nothing is asked twice.
+            // Where the last page ends with the very one where the first began, nothing is asked
+            // twice.
             if ids.contains(&start) && 50usize.is_multiple_of(limit) {
                 assert_eq!(pages, 50 / limit);
             }

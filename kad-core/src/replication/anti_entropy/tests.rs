@@ -55,8 +55,8 @@ fn sum(records: &[Record]) -> Fingerprint {
     )
 }
 
-/// Fetches from two peers in turn that both hold `all`. The local store is empty and takes its verdicts from
-/// `verdict_of`. Returns the number of records requested from each peer.
+/// Fetches from two peers in turn that both hold `all`. The local store is empty and takes its
+/// verdicts from `verdict_of`. Returns the number of records requested from each peer.
 fn pulled(all: &[Record], verdict_of: impl Fn(usize) -> Verdict) -> [usize; 2] {
     let sessions = [LEFT, NEXT].map(|peer| (peer, vec![Prefix::ALL.into()]));
     let mut task = AntiEntropy::new(NetworkKind::Open, vec![sessions.to_vec()], true);
@@ -146,7 +146,8 @@ fn a_peer_is_asked_for_as_long_as_it_sends_records() {
 
 #[test]
 fn peers_that_send_no_records_are_replaced_by_the_next_ones_whatever_they_answer() {
-    /// An honest peer behind six that say for ever that all parts differ, a second after each request.
+    /// An honest peer behind six that say for ever that all parts differ, a second after each
+    /// request.
     const HONEST: u32 = 7;
     let all = records(30);
     let round = |n: u32| {

@@ -1,4 +1,5 @@
-//! The census of single records: which nodes should hold each one, which do, and the STOREs for the others.
+//! The census of single records: which nodes should hold each one, which do, and the STOREs for the
+//! others.
 
 use alloc::vec::Vec;
 
@@ -164,8 +165,8 @@ pub(super) struct Listing {
     /// What each peer holds.
     differences: Vec<Difference>,
     records: Vec<ListedRecord>,
-    /// The peers that list records which this node lacks, and which may be older versions of its signed records. A
-    /// full peer accepts a new version too.
+    /// The peers that list records which this node lacks, and which may be older versions of its
+    /// signed records. A full peer accepts a new version too.
     maybe_outdated: PeerSet,
     /// The peer for which the local store is reading, and the marks that it lacks.
     reading: Option<(usize, Vec<u128>)>,
@@ -315,8 +316,8 @@ impl Listing {
             .then_some(QueryAction::Wait)
     }
 
-    /// The local store has read the first of the records that a peer lacks. Without `more`, those that it did not
-    /// return have expired or are damaged, and no longer count.
+    /// The local store has read the first of the records that a peer lacks. Without `more`, those
+    /// that it did not return have expired or are damaged, and no longer count.
     pub(super) fn on_read<A>(&mut self, mut records: Vec<Record>, more: bool, peers: &[Peer<A>]) {
         let Some((peer, marks)) = self.reading.take() else {
             return;

@@ -61,7 +61,8 @@ proptest! {
     fn large_values_leave_once_however_many_replicas_they_get(
         seed: u64,
         nodes in 1_usize..12,
-        // Of each node: whether it is alive, whether it can fetch from others, and whether it only claims to store.
+        // Of each node: whether it is alive, whether it can fetch from others, and whether it only
+        // claims to store.
         abilities in prop::collection::vec(
             (prop::bool::weighted(0.8), prop::bool::weighted(0.8), prop::bool::weighted(0.1)),
             12,

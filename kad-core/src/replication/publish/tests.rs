@@ -117,7 +117,8 @@ fn a_late_response_to_one_lookup_is_not_mistaken_for_a_store_response_of_the_nex
     }
 }
 
-/// Without this, the record would stay due, and such records would keep all later ones from being republished.
+/// Without this, the record would stay due, and such records would keep all later ones from being
+/// republished.
 #[test]
 fn a_due_record_whose_key_has_a_sybil_cluster_gets_a_lookup_of_its_own() {
     let record = record(0);

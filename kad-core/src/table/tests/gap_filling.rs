@@ -1,4 +1,5 @@
-//! Tests of when a contact from another subrange replaces an existing one, and of what an attacker gains from that.
+//! Tests of when a contact from another subrange replaces an existing one, and of what an attacker
+//! gains from that.
 
 use proptest::prelude::*;
 
@@ -32,7 +33,8 @@ fn subrange_sizes(table: &RoutingTable<TestAddress>, bucket: u32) -> [usize; 4] 
 fn a_contact_from_an_empty_subrange_replaces_one_from_a_dense_subrange() {
     let mut table = settled();
     assert_eq!(subrange_sizes(&table, 0), [4, 0, 0, 0]);
-    // Once the replacement cache is full, an unknown peer of an occupied subrange is not worth a PING.
+    // Once the replacement cache is full, an unknown peer of an occupied subrange is not worth a
+    // PING.
     for n in 20..24 {
         assert!(waits(&table.on_response(at(n), &from(0, 0, n), None)));
     }

@@ -104,7 +104,8 @@ impl Model {
         size - size * usize::from(config.proximity_share) / 100
     }
 
-    /// The contacts of a full bucket that may be replaced by one that is faster or comes from elsewhere.
+    /// The contacts of a full bucket that may be replaced by one that is faster or comes from
+    /// elsewhere.
     fn open(&self, config: &TableConfig, index: u32) -> Vec<usize> {
         let closer: usize = self
             .live
@@ -123,7 +124,8 @@ impl Model {
         (0..bucket.len()).filter(open).collect()
     }
 
-    /// The subrange of a contact in its bucket: the id is the distance here, as the local one is zero.
+    /// The subrange of a contact in its bucket: the id is the distance here, as the local one is
+    /// zero.
     fn subrange(config: &TableConfig, index: u32, id: NodeId) -> u64 {
         let bits = match config.bucket_size {
             0 | 1 => return 0,
@@ -181,8 +183,8 @@ impl Model {
         slower.max_by_key(|&position| (bucket[position].rtt, position))
     }
 
-    /// Puts a contact into a bucket, replacing another one if necessary; `open` if that one is replaced for proximity
-    /// or to fill a gap.
+    /// Puts a contact into a bucket, replacing another one if necessary; `open` if that one is
+    /// replaced for proximity or to fill a gap.
     fn enter(
         &mut self,
         config: &TableConfig,

@@ -21,7 +21,8 @@ pub(super) fn of_bucket(bucket: u32, n: u64) -> Contact<TestAddress> {
     )
 }
 
-/// A table whose buckets 0 to 3 are full; those of bucket 0 took 100 ms, 110 ms, 120 ms and 130 ms to answer.
+/// A table whose buckets 0 to 3 are full; those of bucket 0 took 100 ms, 110 ms, 120 ms and 130 ms
+/// to answer.
 pub(super) fn settled() -> RoutingTable<TestAddress> {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(K as usize));
     for bucket in 0..4 {
@@ -109,7 +110,8 @@ fn half_of_a_bucket_is_protected_however_fast_others_are() {
     for n in 20..30 {
         let _ = table.on_response(at(n), &far(n), ms(50 - n));
     }
-    // 0 and 1 are the fastest two of the original contacts. The other two slots go to ever faster ones.
+    // 0 and 1 are the fastest two of the original contacts. The other two slots go to ever faster
+    // ones.
     assert_eq!(held(&table, 0), [0, 1, 28, 29]);
     assert_eq!(table.on_response(at(40), &far(40), ms(1)), fast(far(28).id));
 }
@@ -146,7 +148,8 @@ fn a_replaced_contact_does_not_return_after_one_fast_response() {
 #[test]
 fn a_fast_contact_that_leaves_and_returns_is_not_protected() {
     let mut table = settled();
-    // One attacker node joins and leaves repeatedly; the waiting replacements also belong to the attacker.
+    // One attacker node joins and leaves repeatedly; the waiting replacements also belong to the
+    // attacker.
     for n in 0..100 {
         let comes = far(100 + 2 * n);
         let best_replacement = far(101 + 2 * n);

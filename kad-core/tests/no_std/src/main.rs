@@ -31,7 +31,8 @@ unsafe impl Sync for Memory {}
 static BYTES: Memory = Memory(core::cell::UnsafeCell::new([0; MEMORY]));
 static USED: AtomicUsize = AtomicUsize::new(0);
 
-// SAFETY: pieces are aligned, inside of the memory, and never overlap, since the counter only grows.
+// SAFETY: pieces are aligned, inside of the memory, and never overlap, since the counter only
+// grows.
 unsafe impl GlobalAlloc for Once {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if layout.align() > 16 {

@@ -22,8 +22,8 @@ pub struct LocalNetwork {
 }
 
 impl LocalNetwork {
-    /// The only address family whose interface addresses differ. `None` if both or none do: a machine that has slept
-    /// may have the same addresses in another network.
+    /// The only address family whose interface addresses differ. `None` if both or none do: a
+    /// machine that has slept may have the same addresses in another network.
     fn only_change(&self, before: &Self) -> Option<Family> {
         let same = |family| {
             let fits = |ip: &&IpAddr| Family::of(**ip) == family;
@@ -88,8 +88,8 @@ impl Agent {
             .any(|socket| Family::of(socket.ip()) == family)
     }
 
-    /// The address of this node in the other family than that of `from`: a verified one or, if the operator has chosen
-    /// server mode, a local one.
+    /// The address of this node in the other family than that of `from`: a verified one or, if the
+    /// operator has chosen server mode, a local one.
     pub(super) fn address_in_other_family(&self, from: SocketAddr) -> Option<SocketAddr> {
         let fits = |address: &SocketAddr| {
             Family::of(address.ip()) != Family::of(from.ip()) && self.scope().admits(*address)
@@ -197,8 +197,9 @@ impl Agent {
         self.update_addresses(now);
     }
 
-    /// The relays with a reservation, fastest first, each with its address. If this node has a route in one address
-    /// family only, the claimed address in the other one is added, for nodes that have only that one.
+    /// The relays with a reservation, fastest first, each with its address. If this node has a
+    /// route in one address family only, the claimed address in the other one is added, for nodes
+    /// that have only that one.
     pub fn relays(&self) -> impl Iterator<Item = (NodeId, SocketAddr, Option<SocketAddr>)> {
         let held = self.reservations.held();
         held.filter_map(|relay| {

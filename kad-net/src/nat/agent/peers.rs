@@ -1,12 +1,13 @@
 //! Asks peers by HELLO for the observed address of this node, and which services they offer.
 //!
-//! They are asked only while observations, servers or relays are missing, and only over connections that this node has
-//! dialled, as inbound ones may come from an attacker. So an idle node asks eight servers in ten minutes. A server
-//! behind a NAT sends one request per refresh interval to keep its mapping.
+//! They are asked only while observations, servers or relays are missing, and only over connections
+//! that this node has dialled, as inbound ones may come from an attacker. So an idle node asks
+//! eight servers in ten minutes. A server behind a NAT sends one request per refresh interval to
+//! keep its mapping.
 //!
-//! A server needs others that can probe for joining nodes, even in an idle network. So it repeats HELLO before
-//! connections time out. The first node of a network has dialled few nodes, so it also asks inbound peers; it lets them
-//! probe for others, but ignores what they observe.
+//! A server needs others that can probe for joining nodes, even in an idle network. So it repeats
+//! HELLO before connections time out. The first node of a network has dialled few nodes, so it also
+//! asks inbound peers; it lets them probe for others, but ignores what they observe.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,7 +20,8 @@ use crate::nat::reachability::Mode;
 use crate::wire::Scope;
 use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 
-/// Peers that were asked. Full: an inbound one is replaced by a dialled one; otherwise no other is asked.
+/// Peers that were asked. Full: an inbound one is replaced by a dialled one; otherwise no other is
+/// asked.
 const MAX_ASKED: usize = 64;
 
 /// Sufficient observations and servers of one address family: twice what the state machines need.
@@ -31,7 +33,8 @@ const HELLOS_PER_TICK: usize = 3;
 /// How long an answer counts as recent.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(600);
 
-/// Pause before a peer is asked again that did not answer or did not probe, as a packet may have been lost.
+/// Pause before a peer is asked again that did not answer or did not probe, as a packet may have
+/// been lost.
 const RETRY_DELAY: Duration = Duration::from_secs(20);
 
 /// A peer that was asked.
@@ -130,7 +133,8 @@ impl Agent {
         self.asked.values().filter(fits).count()
     }
 
-    /// Whether this node needs the addresses of its peers in this family too: a dual-stack server passes both on.
+    /// Whether this node needs the addresses of its peers in this family too: a dual-stack server
+    /// passes both on.
     fn shares_contacts_in(&self, family: Family) -> bool {
         let is_dual_stack = self.has_socket(Family::V4) && self.has_socket(Family::V6);
         self.mode() == Mode::Server
@@ -149,7 +153,8 @@ impl Agent {
         asked.is_some_and(|asked| now < asked.ask_at && asked.connection.id == connection.id)
     }
 
-    /// If the list is full, removes an inbound peer for a dialled one; if possible one that is no server.
+    /// If the list is full, removes an inbound peer for a dialled one; if possible one that is no
+    /// server.
     fn evict_for(&mut self, newcomer: &NodeId) -> Option<NodeId> {
         if self.asked.len() < MAX_ASKED || self.asked.contains_key(newcomer) {
             return None;
@@ -222,14 +227,15 @@ impl Agent {
         } else {
             self.remove_server(peer);
         }
-        // A bootstrap node has few other connections than inbound ones, and has to know both addresses of its contacts.
+        // A bootstrap node has few other connections than inbound ones, and has to know both
+        // addresses of its contacts.
         if dialled || is_server {
             self.on_server_addresses(now, &connection, relays && dialled, other_address, out);
         }
     }
 
-    /// Handles the addresses of a server. If no relay of its other address family is known, the reservation is made in
-    /// that family, as connecting peers may need it.
+    /// Handles the addresses of a server. If no relay of its other address family is known, the
+    /// reservation is made in that family, as connecting peers may need it.
     fn on_server_addresses(
         &mut self,
         now: Instant,
@@ -292,7 +298,8 @@ impl Agent {
             .min()
     }
 
-    /// Sends HELLO to servers whose connections would time out soon, and to one of them if the NAT mapping needs it.
+    /// Sends HELLO to servers whose connections would time out soon, and to one of them if the NAT
+    /// mapping needs it.
     pub(super) fn keep_alive(&mut self, now: Instant, out: &mut Vec<Action>) {
         if self.next_keep_alive().is_none_or(|next| next > now) {
             return;
@@ -311,8 +318,8 @@ impl Agent {
         }
     }
 
-    /// Whether others reach this node through a NAT, whose mapping only packets of this node keep. Reservations keep it
-    /// as well.
+    /// Whether others reach this node through a NAT, whose mapping only packets of this node keep.
+    /// Reservations keep it as well.
     fn needs_mapping(&self) -> bool {
         let mut reachable = self.reachability.reachable().peekable();
         if reachable.peek().is_none() || !self.refreshes.is_empty() {

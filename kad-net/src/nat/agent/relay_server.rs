@@ -1,4 +1,5 @@
-//! Answers requests to the [`Relay`] of this node, and coordinates hole punching between the ends of its circuits.
+//! Answers requests to the [`Relay`] of this node, and coordinates hole punching between the ends
+//! of its circuits.
 
 use kad_core::{Instant, NodeId};
 

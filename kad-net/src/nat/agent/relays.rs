@@ -9,7 +9,8 @@ use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 /// Consecutive lost refreshes after which a reservation counts as lost.
 const MAX_MISSED: u32 = 2;
 
-/// The REFRESH requests of one reservation, which keep the NAT mapping open and show the relay a new address.
+/// The REFRESH requests of one reservation, which keep the NAT mapping open and show the relay a
+/// new address.
 #[derive(Debug)]
 pub(super) struct Refresh {
     /// When the next one is due.
@@ -25,7 +26,8 @@ impl Agent {
         self.refreshes.contains_key(relay)
     }
 
-    /// Sends the requests that follow from an input to the reservations, and schedules the refreshes of new ones.
+    /// Sends the requests that follow from an input to the reservations, and schedules the
+    /// refreshes of new ones.
     pub(super) fn update_reservations(&mut self, now: Instant, out: &mut Vec<Action>) {
         for request in self.reservations.poll_requests(now) {
             match request {

@@ -47,8 +47,8 @@ impl Node {
         self.feed(Event::Connections { open, routes })
     }
 
-    /// Answers requests as honest servers that relay, for a node behind a NAT that admits no probe. Returns the kinds
-    /// of requests.
+    /// Answers requests as honest servers that relay, for a node behind a NAT that admits no probe.
+    /// Returns the kinds of requests.
     fn serve(&mut self, mut actions: Vec<Action>) -> Vec<NatRequest> {
         let mut asked = Vec::new();
         while let Some(action) = actions.pop() {

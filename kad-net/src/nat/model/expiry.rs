@@ -10,11 +10,12 @@ use super::PORT;
 /// Lifetime of a flow without an answer, as in Linux (`nf_conntrack_udp_timeout`).
 pub(super) const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Lifetime of an answered flow, as in Linux (`nf_conntrack_udp_timeout_stream`) and RFC 4787 (REQ-5). Packets in
-/// either direction renew it.
+/// Lifetime of an answered flow, as in Linux (`nf_conntrack_udp_timeout_stream`) and RFC 4787
+/// (REQ-5). Packets in either direction renew it.
 pub(super) const ANSWERED_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Flows of one host, ten times a full connection pool. When full, the flow that ends first is dropped.
+/// Flows of one host, ten times a full connection pool. When full, the flow that ends first is
+/// dropped.
 const MAX_FLOWS: usize = 4_096;
 
 #[derive(Debug, Clone, Copy)]

@@ -1,8 +1,9 @@
 //! Unsolicited packets that occupy a port of the router.
 //!
-//! A router whose own filter accepts a packet from outside records a flow from that sender to the port that a host
-//! behind it uses. Packets of the host to that sender then get another external port, and the sender's packets to the
-//! old one are dropped. Each further unsolicited packet renews the record.
+//! A router whose own filter accepts a packet from outside records a flow from that sender to the
+//! port that a host behind it uses. Packets of the host to that sender then get another external
+//! port, and the sender's packets to the old one are dropped. Each further unsolicited packet
+//! renews the record.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

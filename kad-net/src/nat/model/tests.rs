@@ -14,7 +14,8 @@ fn remote(host: u8, port: u16) -> SocketAddr {
 
 const OWN: Ipv4Addr = Ipv4Addr::new(8, 8, 8, 8);
 
-/// A reference NAT that applies the rules of the model to an unbounded list of all packets that ever passed.
+/// A reference NAT that applies the rules of the model to an unbounded list of all packets that
+/// ever passed.
 struct Oracle {
     kind: Kind,
     forwarded: bool,

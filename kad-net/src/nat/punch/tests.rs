@@ -316,8 +316,8 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
-    /// For any events in any order: packets go only to the host of the peer, the connection in use is open, and
-    /// rounds are bounded.
+    /// For any events in any order: packets go only to the host of the peer, the connection in use
+    /// is open, and rounds are bounded.
     #[test]
     fn punches_are_bounded_and_go_to_the_peer_for_any_events(
         events in prop::collection::vec((0u64..40_000, event()), 0..60), lower: bool, is_initiator: bool,

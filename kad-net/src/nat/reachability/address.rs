@@ -8,7 +8,8 @@ use super::grouping::{Grouping, QUORUM};
 use crate::nat::keyed_rng::KeyedRng;
 use crate::nat::prefix::Family;
 
-/// Distinct proofs that are kept, from four subnets through two helpers each. The oldest one is dropped.
+/// Distinct proofs that are kept, from four subnets through two helpers each. The oldest one is
+/// dropped.
 const MAX_PROOFS: usize = 8;
 
 /// Groups of helpers that must have taken part in a result.
@@ -23,23 +24,27 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Pause after a proof while others are missing; short, because a joining node waits for them.
 const FAST_RETRY: Duration = Duration::from_millis(250);
 
-/// Consecutive probes without new information before the pauses grow. A joining node has contacted four servers,
-/// whose targets may be the same ones.
+/// Consecutive probes without new information before the pauses grow. A joining node has contacted
+/// four servers, whose targets may be the same ones.
 const INCONCLUSIVE_BEFORE_BACKOFF: u32 = 4;
 
-/// Longest pause after a probe without new information. The set of contacted hosts changes within minutes.
+/// Longest pause after a probe without new information. The set of contacted hosts changes within
+/// minutes.
 const INCONCLUSIVE_BACKOFF_LIMIT: Duration = Duration::from_secs(60);
 
-/// Pause between two checks while there is no result, and the longest pause that still counts as a running test.
+/// Pause between two checks while there is no result, and the longest pause that still counts as a
+/// running test.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Pause between two checks of a proven address after a refusal or a missing probe. The router may be restarting.
+/// Pause between two checks of a proven address after a refusal or a missing probe. The router may
+/// be restarting.
 const REACHABLE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Pause between two checks of a recently proven address, and the first backoff of others.
 const SHORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// Pause between two checks of an address that has been reachable for this long, and the longest backoff of others.
+/// Pause between two checks of an address that has been reachable for this long, and the longest
+/// backoff of others.
 const LONG_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// Checks without a result before a backoff.
@@ -53,7 +58,8 @@ pub enum ProbeProgress {
     NoHelpers,
     /// Probes were requested, and none arrived.
     NoProbe,
-    /// Some targets reached the node, and the known helpers bring no further ones. Other helpers might.
+    /// Some targets reached the node, and the known helpers bring no further ones. Other helpers
+    /// might.
     TooFewProbes,
     /// A check is running or starts within seconds, and no probe is missing yet.
     Pending,
@@ -165,8 +171,8 @@ impl AddressCheck {
         }
     }
 
-    /// Whether a probe through this helper can improve the proof. Once enough targets have reached the address, only
-    /// a helper of another group is missing.
+    /// Whether a probe through this helper can improve the proof. Once enough targets have reached
+    /// the address, only a helper of another group is missing.
     pub(super) fn can_gain_from(&self, helper: IpAddr, grouping: Grouping) -> bool {
         self.is_reachable()
             || grouping.count(self.proofs.iter().map(|proof| proof.target)) < QUORUM
@@ -175,8 +181,8 @@ impl AddressCheck {
                 .any(|known| grouping.is_same(known, helper))
     }
 
-    /// Lower is better: the helper of the last inconclusive probe comes last, the others by the number of results
-    /// that came through their group.
+    /// Lower is better: the helper of the last inconclusive probe comes last, the others by the
+    /// number of results that came through their group.
     pub(super) fn rank_helper(&self, id: NodeId, ip: IpAddr, grouping: Grouping) -> (bool, usize) {
         let helpers = self
             .proof_helpers()
@@ -222,7 +228,8 @@ impl AddressCheck {
         }
     }
 
-    /// While the address is unproven, another helper is asked at once: a joining node waits for the result.
+    /// While the address is unproven, another helper is asked at once: a joining node waits for the
+    /// result.
     pub(super) fn on_refused(&mut self, now: Instant, rng: &mut KeyedRng) {
         self.check = None;
         let retry = if self.is_reachable() {
@@ -233,8 +240,8 @@ impl AddressCheck {
         self.schedule(now, retry, rng);
     }
 
-    /// A probe that proves nothing is not counted as a try, and another helper may choose another target. A proven
-    /// address without missing probes waits for its next regular check.
+    /// A probe that proves nothing is not counted as a try, and another helper may choose another
+    /// target. A proven address without missing probes waits for its next regular check.
     pub(super) fn on_inconclusive_probe(
         &mut self,
         now: Instant,
@@ -356,7 +363,8 @@ impl AddressCheck {
         self.awaits_helper = pause >= RETRY_DELAY;
     }
 
-    /// Schedules the next check: after `retry` while the result is open, for a limited number of tries.
+    /// Schedules the next check: after `retry` while the result is open, for a limited number of
+    /// tries.
     fn schedule(&mut self, now: Instant, retry: Duration, rng: &mut KeyedRng) {
         let is_open = match self.state {
             State::Unproven => true,

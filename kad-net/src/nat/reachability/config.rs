@@ -31,11 +31,11 @@ pub enum ModePolicy {
 pub struct ReachabilityConfig {
     /// How the mode is chosen.
     pub mode: ModePolicy,
-    /// How long an address must be reachable before the node becomes a server, so that short-lived nodes do not enter
-    /// routing tables. HyperDHT waits 20 minutes, longer than many nodes run.
+    /// How long an address must be reachable before the node becomes a server, so that short-lived
+    /// nodes do not enter routing tables. HyperDHT waits 20 minutes, longer than many nodes run.
     pub server_delay: Duration,
-    /// Whether a node assumes to be reachable where addresses are [not global](Scope::Any). Most such
-    /// networks have too few uncontacted hosts for a proof.
+    /// Whether a node assumes to be reachable where addresses are [not global](Scope::Any). Most
+    /// such networks have too few uncontacted hosts for a proof.
     pub assume_reachable: bool,
 }
 

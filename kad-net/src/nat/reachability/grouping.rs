@@ -6,14 +6,16 @@ use std::net::IpAddr;
 use crate::nat::prefix::{Family, host, subnet};
 use crate::wire::Scope;
 
-/// Groups from which probes must arrive, and consecutive checks without a probe that disprove an address.
+/// Groups from which probes must arrive, and consecutive checks without a probe that disprove an
+/// address.
 pub(super) const QUORUM: usize = 3;
 
 /// Whether proofs and helpers are grouped by subnet or by host.
 ///
-/// Subnets are the default, as one operator may own all addresses of a /24. But if a company runs all servers in one
-/// subnet, no node would ever be proven. Therefore hosts count if enough servers are known and they lie in too few
-/// subnets: the owner of these subnets controls all servers anyway.
+/// Subnets are the default, as one operator may own all addresses of a /24. But if a company runs
+/// all servers in one subnet, no node would ever be proven. Therefore hosts count if enough servers
+/// are known and they lie in too few subnets: the owner of these subnets controls all servers
+/// anyway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Grouping {
     Subnets(Scope),

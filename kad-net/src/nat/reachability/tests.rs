@@ -470,8 +470,8 @@ fn addresses_and_helpers_are_bounded() {
 }
 
 proptest! {
-    /// For any changes of the network: a server has an address that was reachable for the hold time, and the same
-    /// seed gives the same history.
+    /// For any changes of the network: a server has an address that was reachable for the hold
+    /// time, and the same seed gives the same history.
     #[test]
     fn a_server_has_a_reachable_address(
         phases in prop::collection::vec((1u64..900, any::<bool>(), 0u64..3, any::<bool>()), 1..12),

@@ -4,16 +4,19 @@ use kad_core::Duration;
 
 use crate::wire::nat::CircuitLimits;
 
-/// Limits on relaying for others. Values as in libp2p's Circuit Relay v2, but circuits of 8 MiB and 15 minutes instead
-/// of 128 KiB and two minutes, so that interactive use is possible. libp2p has no limits on rates.
+/// Limits on relaying for others. Values as in libp2p's Circuit Relay v2, but circuits of 8 MiB and
+/// 15 minutes instead of 128 KiB and two minutes, so that interactive use is possible. libp2p has
+/// no limits on rates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RelayConfig {
-    /// Reservations at this relay; 0 turns it off. When all are taken, the address group with the most loses one.
+    /// Reservations at this relay; 0 turns it off. When all are taken, the address group with the
+    /// most loses one.
     pub reservations: usize,
     /// Lifetime of a reservation, within which it has to be renewed.
     pub reservation_duration: Duration,
-    /// Concurrent circuits. Full: the address group that opened the most loses the one that was idle longest.
+    /// Concurrent circuits. Full: the address group that opened the most loses the one that was
+    /// idle longest.
     pub circuits: usize,
     /// Of these, circuits that one peer has opened to one other.
     pub circuits_per_pair: usize,

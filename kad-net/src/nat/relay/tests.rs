@@ -356,7 +356,8 @@ fn a_circuit_sends_no_faster_than_it_may_and_others_do_not_suffer() {
 fn circuits_that_are_opened_and_closed_at_once_are_soon_refused() {
     let mut relay = relay(RelayConfig::default());
     reserve(&mut relay, 0, 1);
-    // Opens and closes circuits at full speed, to test the limits per minute on one target: per caller and in total.
+    // Opens and closes circuits at full speed, to test the limits per minute on one target: per
+    // caller and in total.
     let mut storm = |millis: u64, from: std::ops::Range<u64>| {
         let mut opened = 0;
         for peer in from {

@@ -459,8 +459,8 @@ fn event() -> impl Strategy<Value = Input> {
 }
 
 proptest! {
-    /// For any order of events: no two reservations are in the same subnet, there are at most three, and none is
-    /// missing while a relay is available.
+    /// For any order of events: no two reservations are in the same subnet, there are at most
+    /// three, and none is missing while a relay is available.
     #[test]
     fn reservations_are_bounded_in_different_subnets_and_complete(
         events in prop::collection::vec((0u64..900, event()), 0..80),

@@ -1,8 +1,8 @@
 //! Nodes that join simultaneously, in networks of many sizes: exactly the reachable ones prove it.
 //!
-//! Each follows `kad-node`: it connects to two of four bootstrap nodes and two others, and to another one for each
-//! second without progress. It joins once its address is proven or no answer is pending. Joining contacts all
-//! servers, after which none can prove anything.
+//! Each follows `kad-node`: it connects to two of four bootstrap nodes and two others, and to
+//! another one for each second without progress. It joins once its address is proven or no answer
+//! is pending. Joining contacts all servers, after which none can prove anything.
 
 use std::net::IpAddr;
 

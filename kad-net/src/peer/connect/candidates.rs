@@ -1,5 +1,5 @@
-//! The exchange of candidate addresses and NAT behaviour over the authenticated connection through a relay. Neither the
-//! relay nor others can change them.
+//! The exchange of candidate addresses and NAT behaviour over the authenticated connection through
+//! a relay. Neither the relay nor others can change them.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The mapping behaviour of a node's NAT, and its candidate addresses.
 pub(crate) type Candidates = (NatMapping, Vec<Candidate>);
 
-/// Sends the candidates of this node and returns those of the peer; `None` if the peer does not punch holes.
+/// Sends the candidates of this node and returns those of the peer; `None` if the peer does not
+/// punch holes.
 pub(crate) async fn request(
     network: &PeerNetwork,
     circuit: &Circuit,
@@ -91,8 +92,8 @@ pub(crate) async fn answer(
     remote
 }
 
-/// The candidates of this node. They include the address that the relay observed: a new node knows no other, and behind
-/// a NAT with endpoint-dependent mapping it is still the right host.
+/// The candidates of this node. They include the address that the relay observed: a new node knows
+/// no other, and behind a NAT with endpoint-dependent mapping it is still the right host.
 pub(crate) fn local(network: &PeerNetwork, circuit: &Circuit) -> Candidates {
     let report = network.reachability.network_report();
     let address = circuit.info.observed;

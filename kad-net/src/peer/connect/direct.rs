@@ -19,11 +19,12 @@ use crate::quic::error::QuicError;
 use crate::wire::Scope;
 use crate::wire::peer_record::PeerRecord;
 
-/// Delay before the next address is dialled too. Shorter than for DHT requests (RFC 8305, section 5, allows 100 ms), as
-/// a user waits and the addresses are few.
+/// Delay before the next address is dialled too. Shorter than for DHT requests (RFC 8305, section
+/// 5, allows 100 ms), as a user waits and the addresses are few.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
 
-/// Local addresses of a peer from mDNS: two interfaces with two address families. Further ones are ignored.
+/// Local addresses of a peer from mDNS: two interfaces with two address families. Further ones are
+/// ignored.
 const MAX_LOCAL_HINTS: usize = 4;
 
 /// An address to dial.
@@ -113,8 +114,8 @@ pub(crate) async fn open_path(
     Ok(connection)
 }
 
-/// The addresses to dial, best first. Among addresses of one kind, that of an open DHT connection comes first, as all
-/// NATs in between let packets through.
+/// The addresses to dial, best first. Among addresses of one kind, that of an open DHT connection
+/// comes first, as all NATs in between let packets through.
 fn targets(
     network: &PeerNetwork,
     peer: NodeId,
@@ -145,9 +146,9 @@ fn targets(
     targets
 }
 
-/// Selects addresses: local ones from mDNS, then from the peer record verified ones, forwarded ports and, of a node in
-/// server mode, observed ones. Private addresses in the record count only if third parties see both nodes behind one
-/// NAT.
+/// Selects addresses: local ones from mDNS, then from the peer record verified ones, forwarded
+/// ports and, of a node in server mode, observed ones. Private addresses in the record count only
+/// if third parties see both nodes behind one NAT.
 fn select_targets(
     peer_record: &PeerRecord<QuicAddress>,
     hints: &AddressHints,
@@ -156,7 +157,8 @@ fn select_targets(
 ) -> Vec<Target> {
     let pair = hosts_of_both(hints, scope, own);
     let ranked = pair.rank(&peer_record.candidates);
-    // An interface may have a public address, as with IPv6. It is listed separately if it is reachable.
+    // An interface may have a public address, as with IPv6. It is listed separately if it is
+    // reachable.
     let is_usable = |candidate: &Candidate| {
         scope == Scope::Any || candidate.kind != CandidateKind::Lan || pair.is_same_network()
     };
@@ -321,7 +323,8 @@ mod tests {
         );
     }
 
-    /// The public address of a victim is no secret, so any record can claim to be behind the same router.
+    /// The public address of a victim is no secret, so any record can claim to be behind the same
+    /// router.
     #[test]
     fn a_peer_record_alone_causes_no_dial_in_the_local_network() {
         let lan = |n: u8| candidate(CandidateKind::Lan, &format!("192.168.0.{n}:4001"));

@@ -29,8 +29,8 @@ use crate::quic::error::{QuicError, code};
 use crate::wire::Scope;
 use crate::wire::nat::NatRefusal;
 
-/// Label for the key of hole-punching packets, which is exported from the relayed connection (RFC 9846, section 7.5).
-/// The circuit id is the context.
+/// Label for the key of hole-punching packets, which is exported from the relayed connection (RFC
+/// 9846, section 7.5). The circuit id is the context.
 const PUNCH_LABEL: &[u8] = b"nautilus-kad 2026-11 punch";
 
 /// Hole punching beside a relayed path.
@@ -65,7 +65,8 @@ struct PunchState {
 }
 
 impl HolePunchTask {
-    /// Starts the candidate exchange at the end that opened the circuit, and continues as [`run`](Self::run).
+    /// Starts the candidate exchange at the end that opened the circuit, and continues as
+    /// [`run`](Self::run).
     pub(crate) async fn initiate(self) {
         let exchange = candidates::request(&self.network, &self.circuit, &self.relayed);
         match self.unless_closed(exchange).await.flatten() {
@@ -318,8 +319,8 @@ impl PunchState {
     }
 }
 
-/// The targets within the rate limits; `None` if the limits exclude all of them. Without limits, malicious peers and
-/// relays could direct packets at a third party.
+/// The targets within the rate limits; `None` if the limits exclude all of them. Without limits,
+/// malicious peers and relays could direct packets at a third party.
 pub(crate) fn within_rate_limits(
     network: &PeerNetwork,
     mut targets: Vec<SocketAddr>,

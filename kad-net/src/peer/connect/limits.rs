@@ -1,4 +1,5 @@
-//! Limits on dials and hole punching to addresses that other nodes name, and pauses after failed attempts.
+//! Limits on dials and hole punching to addresses that other nodes name, and pauses after failed
+//! attempts.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +17,8 @@ const MAX_DIALS_PER_GROUP: usize = 24;
 /// Dials per minute in total: one connection per second with four addresses.
 const MAX_DIALS: usize = 240;
 
-/// Hole-punching attempts per minute to one host. Many peers may share one carrier-grade NAT. Each attempt has at most
-/// three rounds of about 100 packets with 17 bytes, 35 s apart.
+/// Hole-punching attempts per minute to one host. Many peers may share one carrier-grade NAT. Each
+/// attempt has at most three rounds of about 100 packets with 17 bytes, 35 s apart.
 const MAX_ATTEMPTS_PER_HOST: usize = 30;
 
 /// Hole-punching attempts per minute to one address group: those of two hosts.
@@ -28,7 +29,8 @@ const MAX_ATTEMPTS: usize = 120;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Peers with a pause after a failed round: as many as there are sessions. Full: the pause that ends first is removed.
+/// Peers with a pause after a failed round: as many as there are sessions. Full: the pause that
+/// ends first is removed.
 const MAX_BACKOFFS: usize = 128;
 
 /// Limits dials to addresses in peer records, which may name third parties.
@@ -46,8 +48,8 @@ pub(crate) const fn attempt_limiter() -> TargetLimiter {
     )
 }
 
-/// Pauses after failed rounds, for each peer and address family, whatever circuit is used. Routers remember a packet
-/// that came too early for half a minute.
+/// Pauses after failed rounds, for each peer and address family, whatever circuit is used. Routers
+/// remember a packet that came too early for half a minute.
 #[derive(Default)]
 pub(crate) struct PunchBackoff(BTreeMap<(NodeId, Family), Instant>);
 

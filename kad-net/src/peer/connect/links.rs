@@ -1,4 +1,5 @@
-//! Links between members: a lasting path to each member, over which it gets DHT requests, also behind a NAT.
+//! Links between members: a lasting path to each member, over which it gets DHT requests, also
+//! behind a NAT.
 //!
 //! ```text
 //!   request ─► pool ─ none ─► link ─┬─ paths: known addresses, and any connected member as relay ─► session
@@ -6,9 +7,10 @@
 //!                └──────────────────┴─ follow: dials the DHT connection over the best path ◄───────────┘
 //! ```
 //!
-//! A link keeps the session with its peer open, so hole punching, keep-alives and the choice of the path work as for
-//! application connections, and those find their path ready. Each member relays for the members with which it has a
-//! direct path. So links need no proof of reachability, no reservation, no peer record and no wall clock.
+//! A link keeps the session with its peer open, so hole punching, keep-alives and the choice of the
+//! path work as for application connections, and those find their path ready. Each member relays
+//! for the members with which it has a direct path. So links need no proof of reachability, no
+//! reservation, no peer record and no wall clock.
 
 mod follow;
 mod paths;
@@ -37,15 +39,16 @@ const MAX_LINKS: usize = 64;
 /// Addresses of one peer that are dialled. Full: the address that was named longest ago is dropped.
 const MAX_ADDRESSES: usize = 6;
 
-/// A link without a path ends after this time without a request. The next request or connection opens a new link.
+/// A link without a path ends after this time without a request. The next request or connection
+/// opens a new link.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Time for the first path of a link, which does not count against the deadlines of requests: the five round trips to
-/// a relay that a relayed path takes, at 600 ms each.
+/// Time for the first path of a link, which does not count against the deadlines of requests: the
+/// five round trips to a relay that a relayed path takes, at 600 ms each.
 const SETUP_TIME: Duration = Duration::from_secs(3);
 
-/// How long the accepting end leaves the next step to the end that dialled. Only a QUIC client may change its address,
-/// and the dialling end is more likely behind a NAT.
+/// How long the accepting end leaves the next step to the end that dialled. Only a QUIC client may
+/// change its address, and the dialling end is more likely behind a NAT.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 /// The links of a transport.
@@ -106,7 +109,8 @@ impl Link {
         addresses.truncate(MAX_ADDRESSES);
     }
 
-    /// Searches at once if there is no healthy path, and resolves when there has been none for `limit`.
+    /// Searches at once if there is no healthy path, and resolves when there has been none for
+    /// `limit`.
     pub(super) async fn failed(&self, limit: Duration) -> String {
         let mut healthy = self.session().healthy();
         while healthy.wait_for(|healthy| !healthy).await.is_ok() {
@@ -146,8 +150,9 @@ fn no_path() -> QuicError {
     QuicError::Unreachable { reason }
 }
 
-/// Returns the link to a peer, which dials these addresses too. A new link begins its search after `delay`. `None`
-/// outside a network of members, after a revocation, and if no further link or session is possible.
+/// Returns the link to a peer, which dials these addresses too. A new link begins its search after
+/// `delay`. `None` outside a network of members, after a revocation, and if no further link or
+/// session is possible.
 pub(super) fn get_or_open(
     network: &Arc<PeerNetwork>,
     peer: NodeId,
@@ -163,7 +168,8 @@ pub(super) fn get_or_open(
         if all.len() >= MAX_LINKS {
             links.limit_warning.call_once(|| {
                 tracing::warn!(
-                    "link limit reached ({MAX_LINKS} members): further members are not reached behind NATs"
+                    "link limit reached ({MAX_LINKS} members): further members are not reached \
+                     behind NATs"
                 );
             });
             return None;
@@ -189,7 +195,8 @@ pub(super) fn get_or_open(
     Some(link)
 }
 
-/// Keeps a path and a DHT connection, until the link is unused, an end is revoked, or the session has ended.
+/// Keeps a path and a DHT connection, until the link is unused, an end is revoked, or the session
+/// has ended.
 async fn run(network: Arc<PeerNetwork>, link: Arc<Link>, delay: Duration) {
     let searching = async {
         sleep(delay).await;
@@ -207,8 +214,9 @@ async fn run(network: Arc<PeerNetwork>, link: Arc<Link>, delay: Duration) {
     link.connected.send_replace(());
 }
 
-/// Like [`dial::get_or_dial`], but a member is reached by its id. While a link is being set up, `progress` reports that
-/// the request waits for this node, so that the peer does not count as failed.
+/// Like [`dial::get_or_dial`], but a member is reached by its id. While a link is being set up,
+/// `progress` reports that the request waits for this node, so that the peer does not count as
+/// failed.
 pub(crate) async fn get_or_dial(
     network: &Arc<PeerNetwork>,
     to: &Contact<QuicAddress>,
@@ -246,7 +254,8 @@ pub(crate) async fn get_or_dial(
 pub(crate) fn on_connection(network: &Arc<PeerNetwork>, pooled: &Arc<PooledConnection>) {
     let Some(links) = &network.links else { return };
     if is_virtual(pooled.address.ip()) {
-        // The connection keeps its circuit, so that its requests end orderly after a direct path has replaced it.
+        // The connection keeps its circuit, so that its requests end orderly after a direct path
+        // has replaced it.
         let circuit = network.circuits.get(pooled.address);
         let connection = pooled.connection.clone();
         network.transport.tasks.spawn(async move {

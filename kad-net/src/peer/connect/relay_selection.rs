@@ -1,8 +1,9 @@
 //! Selects the relays of a peer and their addresses.
 //!
-//! Both ends punch the address at which the relay sees the other one. So this node should connect to the relay in the
-//! address family that the peer uses there; over IPv6 there is usually no NAT. A peer record has the relay address that
-//! the peer uses. A peer with one address family alone adds the other address for nodes that have only that one.
+//! Both ends punch the address at which the relay sees the other one. So this node should connect
+//! to the relay in the address family that the peer uses there; over IPv6 there is usually no NAT.
+//! A peer record has the relay address that the peer uses. A peer with one address family alone
+//! adds the other address for nodes that have only that one.
 
 use std::net::IpAddr;
 
@@ -14,8 +15,9 @@ use crate::quic::address::QuicAddress;
 use crate::transport::WireAddress as _;
 use crate::wire::peer_record::PeerRecord;
 
-/// The relays of a peer record, each in one address family. IPv6 comes first, as it is easiest to punch, and the
-/// families alternate, as one of them may be broken. Relays without a route from this machine are left out.
+/// The relays of a peer record, each in one address family. IPv6 comes first, as it is easiest to
+/// punch, and the families alternate, as one of them may be broken. Relays without a route from
+/// this machine are left out.
 pub(crate) fn usable_relays(
     peer_record: &PeerRecord<QuicAddress>,
     has_route: impl Fn(IpAddr) -> bool,

@@ -1,4 +1,5 @@
-//! Paths through relays: opened by this node, or by a peer. Hole punching begins beside each of them.
+//! Paths through relays: opened by this node, or by a peer. Hole punching begins beside each of
+//! them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -93,7 +94,8 @@ pub(crate) fn path_info(circuit: &Arc<Circuit>, dialled: bool) -> PathInfo {
     }
 }
 
-/// Whether a relay is connected already or may be dialled. Its address in a peer record may be that of a third party.
+/// Whether a relay is connected already or may be dialled. Its address in a peer record may be that
+/// of a third party.
 pub(crate) fn may_dial(network: &PeerNetwork, relay: &Contact<QuicAddress>) -> bool {
     let mut hosts = relay.address.sockets().iter().map(|socket| socket.ip());
     if let Some(pooled) = network.transport.pool.get(&relay.id)

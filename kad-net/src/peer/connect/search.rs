@@ -167,8 +167,8 @@ async fn run(
     }
 }
 
-/// Removes the search if the session does not need it any more, and returns whether it did. The check is made under the
-/// lock, so that [`start`] never joins a search that is ending.
+/// Removes the search if the session does not need it any more, and returns whether it did. The
+/// check is made under the lock, so that [`start`] never joins a search that is ending.
 fn remove_if_unneeded(
     network: &PeerNetwork,
     needs_path: &watch::Receiver<bool>,
@@ -235,7 +235,8 @@ enum Found {
     Relayed,
 }
 
-/// Opens a path through a relay, unless the session gets a healthy one during a pause. A busy relay is asked again.
+/// Opens a path through a relay, unless the session gets a healthy one during a pause. A busy relay
+/// is asked again.
 async fn try_relay(
     network: &Arc<PeerNetwork>,
     session: &Arc<PeerSession>,
@@ -300,7 +301,8 @@ mod tests {
         let described = describe_failure(&peer_record, &errors);
         assert_eq!(
             described,
-            "the peer cannot be reached: no answer from 2 addresses; through the relay 00000000 at 1.2.3.4:5: the relay did not answer"
+            "the peer cannot be reached: no answer from 2 addresses; through the relay 00000000 at \
+             1.2.3.4:5: the relay did not answer"
         );
     }
 }

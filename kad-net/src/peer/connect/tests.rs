@@ -1,4 +1,5 @@
-//! Whole transports on hosts of the loopback network, of which some accept packets only from contacted hosts.
+//! Whole transports on hosts of the loopback network, of which some accept packets only from
+//! contacted hosts.
 
 mod limits;
 mod links;
@@ -42,7 +43,8 @@ fn protocol() -> Protocol {
     Protocol::new("test/echo").unwrap()
 }
 
-/// A relay, and two clients that have a reservation there and accept packets only from addresses they have sent to.
+/// A relay, and two clients that have a reservation there and accept packets only from addresses
+/// they have sent to.
 struct Topology {
     relay: Arc<QuicTransport>,
     one: Arc<QuicTransport>,

@@ -1,5 +1,5 @@
-//! The circuits of which this node is an end. The relay forwards packets between the two ends, and is trusted only for
-//! the addresses that it observes.
+//! The circuits of which this node is an end. The relay forwards packets between the two ends, and
+//! is trusted only for the addresses that it observes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,17 +26,20 @@ use crate::quic::error::QuicError;
 use crate::quic::pool::ConnectionGuard;
 use crate::wire::nat::{CircuitLimits, NatRefusal, NatRequest, NatResponse};
 
-/// Closed circuits of which the relay is not notified yet. Full: it is not notified, and they time out there.
+/// Closed circuits of which the relay is not notified yet. Full: it is not notified, and they time
+/// out there.
 const MAX_CLOSING: usize = 64;
 
-/// Inbound circuits from one relay, as many as a relay allows. Full: refused. Half of them are kept for admitted peers.
+/// Inbound circuits from one relay, as many as a relay allows. Full: refused. Half of them are kept
+/// for admitted peers.
 const MAX_PER_RELAY: usize = 8;
 
-/// Inbound circuits per minute for peers that no listener admits, and that only learn this reason. A relay opens 60 per
-/// minute to one node. Full: refused.
+/// Inbound circuits per minute for peers that no listener admits, and that only learn this reason.
+/// A relay opens 60 per minute to one node. Full: refused.
 const MAX_REFUSED_PER_MINUTE: usize = 8;
 
-/// Queued signals to start hole punching: one, and a repeated one. Full: an earlier signal says the same.
+/// Queued signals to start hole punching: one, and a repeated one. Full: an earlier signal says the
+/// same.
 const MAX_START_SIGNALS: usize = 2;
 
 /// Timeout for the handshake of a peer that has opened a circuit.
@@ -89,7 +92,8 @@ pub(crate) struct Circuit {
     pub(crate) relay: NodeId,
     pub(crate) route: Route,
     pub(crate) has_exchanged_candidates: AtomicBool,
-    /// The relay's signals to start hole punching (SYNC), each with the delay before the first packet.
+    /// The relay's signals to start hole punching (SYNC), each with the delay before the first
+    /// packet.
     start_sender: mpsc::Sender<Duration>,
     start_signals: Mutex<Option<mpsc::Receiver<Duration>>>,
     is_closed_by_relay: watch::Sender<bool>,
@@ -99,8 +103,8 @@ pub(crate) struct Circuit {
 }
 
 impl Circuit {
-    /// Registers a circuit and its route; `None` if there are too many or it exists. The relay is then notified if this
-    /// node had opened it.
+    /// Registers a circuit and its route; `None` if there are too many or it exists. The relay is
+    /// then notified if this node had opened it.
     pub(crate) fn register(
         network: &Arc<PeerNetwork>,
         pooled: &ConnectionGuard,
@@ -157,7 +161,8 @@ impl Circuit {
         let alive = alive.ok_or(RelayError::Unreachable(QuicError::Closed))?;
         let network = network.clone();
         let relay = relay.clone();
-        // On a task of its own, as a circuit of a cancelled request would otherwise stay open at the relay.
+        // On a task of its own, as a circuit of a cancelled request would otherwise stay open at
+        // the relay.
         let opening = tokio::spawn(async move {
             let _alive = alive;
             let request = NatRequest::Open { to: peer };
@@ -188,7 +193,8 @@ impl Circuit {
         opening.await.unwrap_or(Err(RelayError::RelaySilent))
     }
 
-    /// Keeps an inbound circuit open until the peer has had time for its handshake. After that, the path holds it.
+    /// Keeps an inbound circuit open until the peer has had time for its handshake. After that, the
+    /// path holds it.
     pub(super) fn hold_for_handshake(self: Arc<Self>) {
         #[cfg(test)]
         if let Some(test) = &*self.network.circuits.intercepted.lock() {
@@ -202,8 +208,8 @@ impl Circuit {
         });
     }
 
-    /// Asks the relay to start a round of hole punching at both ends (SYNC_REQUEST). Returns the delay before the first
-    /// packet.
+    /// Asks the relay to start a round of hole punching at both ends (SYNC_REQUEST). Returns the
+    /// delay before the first packet.
     ///
     /// # Errors
     /// If the relay refuses.

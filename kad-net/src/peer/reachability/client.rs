@@ -38,8 +38,8 @@ pub(crate) async fn ask(
     }
 }
 
-/// [`ask`], and once more over a new connection if the peer refuses because the address of this node has changed since
-/// the handshake. Returns the new connection too.
+/// [`ask`], and once more over a new connection if the peer refuses because the address of this
+/// node has changed since the handshake. Returns the new connection too.
 pub(crate) async fn ask_or_reconnect(
     network: &PeerNetwork,
     pooled: &ConnectionGuard,

@@ -1,9 +1,10 @@
 //! The firewall test: reachability of a node without a NAT, in a network too small for a proof.
 //!
-//! A proof needs hosts that the node has never contacted, and a small network has none. So the node sends DIAL_BACK for
-//! its own address directly to a peer, which probes it from a new port. A stateful firewall admits only the port to
-//! which the node has sent packets. Some NATs admit all ports of a contacted host (RFC 4787, section 5), so the test
-//! covers only addresses of the node's interfaces, and those that its router forwards.
+//! A proof needs hosts that the node has never contacted, and a small network has none. So the node
+//! sends DIAL_BACK for its own address directly to a peer, which probes it from a new port. A
+//! stateful firewall admits only the port to which the node has sent packets. Some NATs admit all
+//! ports of a contacted host (RFC 4787, section 5), so the test covers only addresses of the node's
+//! interfaces, and those that its router forwards.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, RandomState};
@@ -78,7 +79,8 @@ async fn is_probed_from_new_port(
     matches!(arrival, Ok(Ok(from)) if from.port() != pooled.address.port())
 }
 
-/// Sends the probes of this node: those for firewall tests from a new port, and all others from the node's port.
+/// Sends the probes of this node: those for firewall tests from a new port, and all others from the
+/// node's port.
 pub(super) struct FirewallProber {
     /// The local addresses of the UDP sockets; none with a custom socket.
     bound: Vec<SocketAddr>,

@@ -20,7 +20,8 @@ const MAX_LAN: usize = 2;
 pub struct NetworkReport {
     /// Server or client mode.
     pub mode: Mode,
-    /// [`Scope::Global`] once the node has dialled a public address, or was started with that scope.
+    /// [`Scope::Global`] once the node has dialled a public address, or was started with that
+    /// scope.
     pub scope: Scope,
     /// Mapping behaviour of its IPv4 NAT.
     pub mapping: NatMapping,
@@ -36,7 +37,8 @@ pub struct NetworkReport {
     pub mapped: Vec<SocketAddr>,
     /// Addresses of its interfaces and sockets.
     pub lan: Vec<SocketAddr>,
-    /// The relays with a reservation, fastest first; at most [`MAX_RESERVED`](crate::nat::reservations::MAX_RESERVED).
+    /// The relays with a reservation, fastest first; at most
+    /// [`MAX_RESERVED`](crate::nat::reservations::MAX_RESERVED).
     pub relays: Vec<Contact<QuicAddress>>,
 }
 
@@ -64,7 +66,8 @@ impl NetworkReport {
         }
     }
 
-    /// Its candidate addresses, each once and with its best kind. At most [`MAX_CANDIDATES`], best first.
+    /// Its candidate addresses, each once and with its best kind. At most [`MAX_CANDIDATES`], best
+    /// first.
     #[must_use]
     pub fn candidates(&self) -> Vec<Candidate> {
         let public = [

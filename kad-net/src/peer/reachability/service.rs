@@ -1,5 +1,5 @@
-//! The task that drives the NAT [`Agent`]: sends its requests over pooled connections, answers those of peers, and
-//! reports what the agent finds out.
+//! The task that drives the NAT [`Agent`]: sends its requests over pooled connections, answers
+//! those of peers, and reports what the agent finds out.
 
 mod requests;
 
@@ -38,17 +38,19 @@ use crate::quic::state::Request;
 use crate::wire::Scope;
 use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 
-/// Pending requests of this node, mostly about closed circuits. Full: further ones count as not answered.
+/// Pending requests of this node, mostly about closed circuits. Full: further ones count as not
+/// answered.
 const MAX_PENDING_REQUESTS: usize = 512;
 
 /// Interval of checks of the pooled connections.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Shortest interval of refreshes because of silent paths, so that malicious peers cannot cause more.
+/// Shortest interval of refreshes because of silent paths, so that malicious peers cannot cause
+/// more.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Timeout of CHECK, for which the peer asks another node first, and of RESERVE with its dial; a little less than the
-/// state machines wait.
+/// Timeout of CHECK, for which the peer asks another node first, and of RESERVE with its dial; a
+/// little less than the state machines wait.
 const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// Claimed addresses of servers that are dialled per second.
@@ -62,8 +64,8 @@ struct Completion {
     peer: NodeId,
     request: NatRequest,
     answer: Result<NatResponse, NoAnswer>,
-    /// The connection to keep if the peer is a relay of this node: that of a granted reservation, or a new one after
-    /// the address of this node has changed.
+    /// The connection to keep if the peer is a relay of this node: that of a granted reservation,
+    /// or a new one after the address of this node has changed.
     pooled: Option<ConnectionGuard>,
 }
 
@@ -285,7 +287,8 @@ impl Service {
                 Action::EnteredGlobalScope => {
                     if self.network.links.is_none() {
                         tracing::info!(
-                            "this node has connected to nodes of the internet, and now checks whether others can reach it there"
+                            "this node has connected to nodes of the internet, and now checks \
+                             whether others can reach it there"
                         );
                     }
                     self.network.connector.enter_global_scope();
@@ -450,8 +453,8 @@ impl Service {
         }
     }
 
-    /// Sends a request to relays with a circuit but without a reservation. Otherwise their connections would time out,
-    /// and the circuits with them.
+    /// Sends a request to relays with a circuit but without a reservation. Otherwise their
+    /// connections would time out, and the circuits with them.
     fn refresh_circuits(&mut self, now: Instant) {
         if now < self.refresh_circuits_at {
             return;
@@ -464,7 +467,8 @@ impl Service {
         }
     }
 
-    /// Dials claimed addresses of servers. An address is passed on to others only after a successful dial.
+    /// Dials claimed addresses of servers. An address is passed on to others only after a
+    /// successful dial.
     fn dial_claimed_addresses(&self, now: Instant) {
         if !self.agent.queries_peers() {
             return;
@@ -530,8 +534,9 @@ impl Service {
         self.has_warned = true;
         tracing::info!(
             servers = self.agent.servers(),
-            "after {} minutes too few servers are known to find out whether others can reach this node, so it stays in \
-             client mode; configure server mode or an external address if it is reachable",
+            "after {} minutes too few servers are known to find out whether others can reach this \
+             node, so it stays in client mode; configure server mode or an external address if it \
+             is reachable",
             UNDECIDED_HINT_DELAY.as_secs() / 60
         );
     }

@@ -1,5 +1,5 @@
-//! Whole transports on hosts of the loopback network, each in an address group of its own, and peers that follow a
-//! script.
+//! Whole transports on hosts of the loopback network, each in an address group of its own, and
+//! peers that follow a script.
 
 mod abuse;
 mod circuits;
@@ -84,7 +84,8 @@ pub(crate) fn server(n: u8) -> Arc<QuicTransport> {
     node(n, config(ModePolicy::Server))
 }
 
-/// Servers on these hosts, each of which has dialled the next three, so that it knows targets for dial-backs.
+/// Servers on these hosts, each of which has dialled the next three, so that it knows targets for
+/// dial-backs.
 async fn servers(hosts: std::ops::Range<u8>) -> Vec<Arc<QuicTransport>> {
     let all: Vec<_> = hosts.map(server).collect();
     for (index, one) in all.iter().enumerate() {

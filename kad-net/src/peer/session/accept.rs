@@ -72,7 +72,8 @@ pub(crate) fn accept_path(
     let permit = network
         .inbound_paths
         .take(match network.sessions.admission(peer) {
-            // Strangers may hold all permits. The limits on sessions and on their paths still apply.
+            // Strangers may hold all permits. The limits on sessions and on their paths still
+            // apply.
             Admission::Named => Source::UNKNOWN,
             _ => network.transport.source(connection.remote_address().ip()),
         });
@@ -120,8 +121,8 @@ pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<Path>) {
     session.wake();
 }
 
-/// Serves one control stream, whose header has to arrive in time. The limit on open streams bounds the number of
-/// these tasks.
+/// Serves one control stream, whose header has to arrive in time. The limit on open streams bounds
+/// the number of these tasks.
 async fn serve_stream(
     session: Arc<PeerSession>,
     path: Arc<Path>,

@@ -7,6 +7,7 @@ pub enum Admission {
     Refused,
     /// The peer is admitted like any node, and shares the limits on paths with strangers.
     Public,
-    /// The peer is admitted for its id. It displaces other peers if the node has too many, and they cannot displace it.
+    /// The peer is admitted for its id. It displaces other peers if the node has too many, and they
+    /// cannot displace it.
     Named,
 }

@@ -1,7 +1,7 @@
 //! Application connections: streams and datagrams for one protocol, over any path.
 //!
-//! Each end keeps it in the session with the peer ([`PeerSession`](super::PeerSession)), as long as the application
-//! holds it or one of its streams.
+//! Each end keeps it in the session with the peer ([`PeerSession`](super::PeerSession)), as long as
+//! the application holds it or one of its streams.
 
 pub(crate) mod error;
 pub(crate) mod protocol;
@@ -27,8 +27,9 @@ use super::path::PathReport;
 
 /// An authenticated, encrypted connection with one peer, for one protocol.
 ///
-/// It uses the best path and moves to a better one without an effect on its streams. Clones are the same connection. It
-/// closes when all clones and streams are dropped, or by [`close`](Self::close).
+/// It uses the best path and moves to a better one without an effect on its streams. Clones are the
+/// same connection. It closes when all clones and streams are dropped, or by
+/// [`close`](Self::close).
 #[derive(Clone)]
 pub struct Connection {
     handle: Arc<Handle>,
@@ -74,20 +75,21 @@ impl Connection {
         self.state().dialled
     }
 
-    /// Allows each end this many open streams instead of 64. The lower limit of the two ends applies, and a limit never
-    /// decreases.
+    /// Allows each end this many open streams instead of 64. The lower limit of the two ends
+    /// applies, and a limit never decreases.
     pub fn raise_stream_limit(&self, streams: u16) {
         self.state().raise_stream_limit(streams);
     }
 
-    /// Lets up to 256 streams of this connection have 2 MiB of unread data each before they block its other streams. By
-    /// default, all connections of a peer share 32 MiB. Call it only for a trusted peer, before the first stream.
+    /// Lets up to 256 streams of this connection have 2 MiB of unread data each before they block
+    /// its other streams. By default, all connections of a peer share 32 MiB. Call it only for a
+    /// trusted peer, before the first stream.
     pub fn raise_unread_limit(&self) {
         self.state().window.lock().trust();
     }
 
-    /// Opens a stream, which the peer can accept at once. Waits only at the [limit](Self::raise_stream_limit) on open
-    /// streams.
+    /// Opens a stream, which the peer can accept at once. Waits only at the
+    /// [limit](Self::raise_stream_limit) on open streams.
     ///
     /// # Errors
     /// [`ConnectionError`] if the connection has ended.
@@ -112,7 +114,8 @@ impl Connection {
         Ok(stream)
     }
 
-    /// Accepts the next stream of the peer. Streams that were opened at the same time arrive in any order.
+    /// Accepts the next stream of the peer. Streams that were opened at the same time arrive in any
+    /// order.
     ///
     /// # Errors
     /// [`ConnectionError`] once the connection has ended and all received streams were accepted.
@@ -129,7 +132,8 @@ impl Connection {
         Ok(Stream::new(send, recv, self.handle.clone(), None))
     }
 
-    /// Sends a datagram, which arrives once or never, in any order. It is lost while there is no path.
+    /// Sends a datagram, which arrives once or never, in any order. It is lost while there is no
+    /// path.
     ///
     /// # Errors
     /// [`DatagramError::TooLarge`] if it does not fit into a packet of the path.
@@ -198,19 +202,22 @@ impl Connection {
             .close_connection(state, ConnectionError::LocallyClosed);
     }
 
-    /// Closes the connection once the peer's application has read every stream that was shut down. Returns whether it
-    /// has.
+    /// Closes the connection once the peer's application has read every stream that was shut down.
+    /// Returns whether it has.
     ///
-    /// Waits while the peer makes progress, which may take minutes over a slow path. Gives up when the connection ends,
-    /// or after two minutes without progress (`QuicLimits::path_timeout`). `false` means that the peer may lack data.
-    /// Streams that were not shut down are reset and do not count.
+    /// Waits while the peer makes progress, which may take minutes over a slow path. Gives up when
+    /// the connection ends, or after two minutes without progress (`QuicLimits::path_timeout`).
+    /// `false` means that the peer may lack data. Streams that were not shut down are reset and do
+    /// not count.
     ///
-    /// Without this call, the node delivers these streams in the background until [`QuicTransport::close`].
+    /// Without this call, the node delivers these streams in the background until
+    /// [`QuicTransport::close`].
     ///
     /// [`QuicTransport::close`]: crate::Transport::close
     ///
     /// # Cancel safety
-    /// If the future is dropped, other handles keep the connection open. Streams may have been reset already.
+    /// If the future is dropped, other handles keep the connection open. Streams may have been
+    /// reset already.
     pub async fn close(self) -> bool {
         let state = self.state();
 
@@ -230,7 +237,8 @@ impl Connection {
     }
 }
 
-/// Longest wait until the peer knows which of its streams were read: a few round trips and a retransmission.
+/// Longest wait until the peer knows which of its streams were read: a few round trips and a
+/// retransmission.
 const READ_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl fmt::Debug for Connection {

@@ -9,7 +9,8 @@ use tokio::sync::{Mutex, mpsc};
 use super::admission::Admission;
 use super::connection::{Connection, Protocol};
 
-/// Established connections of one protocol that wait to be accepted. Full: the peer gets the answer busy.
+/// Established connections of one protocol that wait to be accepted. Full: the peer gets the answer
+/// busy.
 pub(crate) const MAX_BACKLOG: usize = 32;
 
 pub(crate) type Rule = dyn Fn(NodeId) -> Admission + Send + Sync;

@@ -1,4 +1,5 @@
-//! Timers of a session: closes unused paths, fails connections without a path, and ends unused sessions.
+//! Timers of a session: closes unused paths, fails connections without a path, and ends unused
+//! sessions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,18 +12,19 @@ use super::{Inner, PeerSession};
 use crate::quic::error::code;
 use crate::quic::tasks::TaskToken;
 
-/// How long an unused path stays open beside a better one, as the peer's streams and last acknowledgements may still
-/// use it.
+/// How long an unused path stays open beside a better one, as the peer's streams and last
+/// acknowledgements may still use it.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// How long an unused path stays open if it is suspect, or at the end with the higher id, which leaves the closing to
-/// the other end.
+/// How long an unused path stays open if it is suspect, or at the end with the higher id, which
+/// leaves the closing to the other end.
 const LONG_LINGER: Duration = Duration::from_secs(30);
 
 /// Interval of checks for suspect and dead paths.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval of checks while a path is in use: an eighth of the time after which a silent path is suspect.
+/// Interval of checks while a path is in use: an eighth of the time after which a silent path is
+/// suspect.
 const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The result of checking the timers.
@@ -59,8 +61,9 @@ impl PeerSession {
         self.all.remove(&self);
     }
 
-    /// Whether a path has fallen silent. If it was in use, the unused ones have to answer before they replace it: the
-    /// same cause may have ended them, and finding that out by use takes two more seconds.
+    /// Whether a path has fallen silent. If it was in use, the unused ones have to answer before
+    /// they replace it: the same cause may have ended them, and finding that out by use takes two
+    /// more seconds.
     fn detect_silence(&self, now: Instant) -> bool {
         let traffic = self.traffic();
         let paths = &self.inner.lock().paths;
@@ -157,8 +160,8 @@ impl PeerSession {
 }
 
 impl Inner {
-    /// Ends the session if it was unused for `linger`, or brings `next` forward to that time. Returns whether it has
-    /// ended.
+    /// Ends the session if it was unused for `linger`, or brings `next` forward to that time.
+    /// Returns whether it has ended.
     fn expire(&mut self, now: Instant, linger: Duration, next: &mut Instant) -> bool {
         if self.ended {
             return true;
@@ -179,7 +182,8 @@ impl Inner {
         true
     }
 
-    /// Sort key for removal: sessions unused for longest come first, newly created ones last. `None` if it is in use.
+    /// Sort key for removal: sessions unused for longest come first, newly created ones last.
+    /// `None` if it is in use.
     pub(crate) fn eviction_key(&self) -> Option<(bool, Option<Instant>)> {
         let is_unused = self.guards == 0 && self.connections.is_empty();
         is_unused.then_some((self.unused_since.is_none(), self.unused_since))

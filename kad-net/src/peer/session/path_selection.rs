@@ -41,7 +41,8 @@ pub(crate) struct Path {
 pub(crate) struct Traffic {
     /// Datagrams received.
     received: u64,
-    /// Ack-eliciting frames sent. Retransmissions count again, which can only delay the detection of silence.
+    /// Ack-eliciting frames sent. Retransmissions count again, which can only delay the detection
+    /// of silence.
     ack_eliciting: u64,
     /// Stream frames in both directions.
     stream_frames: u64,
@@ -80,15 +81,16 @@ struct Silence {
     has_idle_pinged: bool,
 }
 
-/// Silence after recent stream data before the peer is pinged. Only a sender notices that a path is dead, and the last
-/// sender may be the other end.
+/// Silence after recent stream data before the peer is pinged. Only a sender notices that a path is
+/// dead, and the last sender may be the other end.
 const ACTIVE_PING_DELAY: Duration = Duration::from_secs(1);
 
-/// Silence without recent stream data before the peer is pinged. The dialling end sends a keep-alive every 5 s.
+/// Silence without recent stream data before the peer is pinged. The dialling end sends a
+/// keep-alive every 5 s.
 const IDLE_PING_DELAY: Duration = Duration::from_secs(6);
 
-/// Time without an expected answer after which a path is suspect, or three probe timeouts if these are longer (RFC
-/// 9002, section 6.2).
+/// Time without an expected answer after which a path is suspect, or three probe timeouts if these
+/// are longer (RFC 9002, section 6.2).
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Longest delay of acknowledgements (RFC 9000, section 18.2: default of `max_ack_delay`).
@@ -122,7 +124,8 @@ impl Path {
         PathKind::from_number(self.kind.load(Ordering::Relaxed)).unwrap_or(self.info.kind)
     }
 
-    /// Sets the kind that the dialling peer reports. A report that contradicts whether the path is relayed is ignored.
+    /// Sets the kind that the dialling peer reports. A report that contradicts whether the path is
+    /// relayed is ignored.
     pub(crate) fn set_kind(&self, kind: PathKind) {
         let relayed = self.info.kind == PathKind::Relayed;
         if !self.info.dialled && relayed == (kind == PathKind::Relayed) {
@@ -154,9 +157,9 @@ impl Path {
         self.suspect.store(true, Ordering::Relaxed);
     }
 
-    /// Marks the path as suspect if there was no answer for too long, for example because a router changed its address.
-    /// It stays in use while there is no better one, and recovers with the next packet. Returns whether it became
-    /// suspect now.
+    /// Marks the path as suspect if there was no answer for too long, for example because a router
+    /// changed its address. It stays in use while there is no better one, and recovers with the
+    /// next packet. Returns whether it became suspect now.
     pub(crate) fn detect_silence(&self, now: Instant, applications: Traffic) -> bool {
         let stats = self.connection.stats();
         // Applications send only over paths that are in use.

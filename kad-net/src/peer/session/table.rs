@@ -27,17 +27,20 @@ use crate::quic::error::code;
 use crate::quic::state::TransportState;
 use crate::quic::tasks::TaskTracker;
 
-/// Peers with paths or connections. Full: one without connections is removed, or the new one is refused.
+/// Peers with paths or connections. Full: one without connections is removed, or the new one is
+/// refused.
 pub(crate) const MAX_PEERS: usize = 128;
 
-/// Limit on sessions that peers open, so that outbound sessions remain possible. If all sessions have connections, the
-/// address group with the most sessions loses its newest. Peers that a listener names displace the others.
+/// Limit on sessions that peers open, so that outbound sessions remain possible. If all sessions
+/// have connections, the address group with the most sessions loses its newest. Peers that a
+/// listener names displace the others.
 const MAX_INBOUND_PEERS: usize = 96;
 
 /// Protocols with a listener. Full: no further listener is possible.
 const MAX_LISTENERS: usize = 256;
 
-/// Refusals that are logged one by one. After that, the log has a line whenever their number has doubled.
+/// Refusals that are logged one by one. After that, the log has a line whenever their number has
+/// doubled.
 const LOGGED_REFUSALS: u64 = 32;
 
 /// The sessions of a transport.
@@ -69,8 +72,8 @@ struct Inner {
 }
 
 impl Inner {
-    /// The inbound session to evict for a new peer at `source`, among the peers with the lowest admission; `None` if
-    /// that is the new peer itself.
+    /// The inbound session to evict for a new peer at `source`, among the peers with the lowest
+    /// admission; `None` if that is the new peer itself.
     fn displaced_by(&self, source: Source, admission: Admission) -> Option<Arc<PeerSession>> {
         let held = self.peers.values().filter_map(|session| {
             let (source, opened) = session.inbound?;
@@ -119,7 +122,8 @@ impl SessionTable {
         self.open(peer, None)
     }
 
-    /// Returns or opens the session of a peer that has connected to this node, within the limit on inbound sessions.
+    /// Returns or opens the session of a peer that has connected to this node, within the limit on
+    /// inbound sessions.
     pub(crate) fn get_or_accept(
         self: &Arc<Self>,
         peer: NodeId,
@@ -245,7 +249,8 @@ impl SessionTable {
         paths.iter().map(|path| path.connection.clone()).collect()
     }
 
-    /// Counts paths that have fallen silent. The address of the peer or of this node may have changed then.
+    /// Counts paths that have fallen silent. The address of the peer or of this node may have
+    /// changed then.
     pub(crate) fn silences(&self) -> watch::Receiver<u64> {
         self.silences.subscribe()
     }

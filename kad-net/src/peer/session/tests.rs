@@ -199,8 +199,8 @@ async fn every_byte_arrives_once_and_in_order_while_path_after_path_dies() {
             read_all(reading, 1 - side as u8, &read[side]).await
         }));
     }
-    // After each tenth of the transfer the active path fails: before or after the next one exists, with or without
-    // notice to the peer. The two ends take turns to dial.
+    // After each tenth of the transfer the active path fails: before or after the next one exists,
+    // with or without notice to the peer. The two ends take turns to dial.
     for round in 1..10 {
         let enough = || {
             read.iter()
@@ -250,7 +250,8 @@ async fn a_stream_moves_to_the_better_path_and_the_other_one_is_closed() {
     let report = ours.path().borrow().clone();
     assert_eq!((report.kind, report.changes), (Some(PathKind::DirectV4), 2));
     assert!(report.reason.contains("a test wants it"), "{report:?}");
-    // Both ends of this test have loopback addresses, so the accepting end learns the kind only from the dialling end.
+    // Both ends of this test have loopback addresses, so the accepting end learns the kind only
+    // from the dialling end.
     eventually("the other end agrees", || {
         theirs.path().borrow().kind == Some(PathKind::DirectV4)
     })

@@ -1,23 +1,26 @@
 //! Limits data that peers have sent and applications have not read.
 //!
-//! QUIC limits it for each stream and connection. Each open stream enlarges the window of its connection by its own, so
-//! that unread streams do not block the others.
+//! QUIC limits it for each stream and connection. Each open stream enlarges the window of its
+//! connection by its own, so that unread streams do not block the others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quinn::VarInt;
 
-/// Unread bytes of all peers. Full: new connections get the window of one stream, and further streams share it.
+/// Unread bytes of all peers. Full: new connections get the window of one stream, and further
+/// streams share it.
 const MAX_UNREAD: usize = 256 * 1024 * 1024;
 
 /// Unread bytes of one peer, so that it takes eight peers to slow down others.
 const MAX_UNREAD_PER_PEER: usize = MAX_UNREAD / 8;
 
-/// Unread bytes of one stream, after the first one: 21 MB/s at a round trip of 100 ms, as with OpenSSH.
+/// Unread bytes of one stream, after the first one: 21 MB/s at a round trip of 100 ms, as with
+/// OpenSSH.
 pub(crate) const STREAM_WINDOW: u32 = 2 * 1024 * 1024 + 1;
 
-/// Streams of a trusted connection with a window of their own. Full: further streams share these windows.
+/// Streams of a trusted connection with a window of their own. Full: further streams share these
+/// windows.
 const MAX_TRUSTED_STREAMS: u32 = 256;
 
 /// The unread bytes of one peer, which also count in total.
@@ -31,7 +34,8 @@ pub(crate) struct Windows {
 pub(crate) struct Window {
     /// Open streams.
     streams: u32,
-    /// Streams that fit: one more than are open. It never shrinks, as quinn cannot revoke flow-control credit.
+    /// Streams that fit: one more than are open. It never shrinks, as quinn cannot revoke
+    /// flow-control credit.
     capacity: u32,
     /// `None` for a trusted connection, which takes nothing from other connections.
     windows: Option<Windows>,

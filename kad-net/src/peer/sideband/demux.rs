@@ -1,9 +1,10 @@
 //! Separates the datagrams of a received batch.
 
-/// Removes every datagram for which `take` returns true and closes the gaps. Returns the remaining bytes.
+/// Removes every datagram for which `take` returns true and closes the gaps. Returns the remaining
+/// bytes.
 ///
-/// With GRO, a batch has several datagrams of one sender, each of `stride` bytes except for a shorter last one. Only
-/// whole datagrams are removed, so this also holds for the rest.
+/// With GRO, a batch has several datagrams of one sender, each of `stride` bytes except for a
+/// shorter last one. Only whole datagrams are removed, so this also holds for the rest.
 pub(crate) fn extract(
     batch: &mut [u8],
     stride: usize,

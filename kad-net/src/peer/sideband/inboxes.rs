@@ -1,7 +1,7 @@
 //! The receive queues of virtual sockets, one for each endpoint.
 //!
-//! A connection id of such an endpoint begins with its 16-bit number, whose first bit is set. The ids of the DHT
-//! transport have that bit clear.
+//! A connection id of such an endpoint begins with its 16-bit number, whose first bit is set. The
+//! ids of the DHT transport have that bit clear.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -18,12 +18,12 @@ use crate::mutex::Mutex;
 use crate::quic::address::canonical;
 use crate::quic::counters::{Count, SocketCounters};
 
-/// Queued bytes for one endpoint, as many as a socket buffer holds. Full: new packets are dropped, and QUIC sends them
-/// again.
+/// Queued bytes for one endpoint, as many as a socket buffer holds. Full: new packets are dropped,
+/// and QUIC sends them again.
 const MAX_QUEUED_BYTES: usize = 1024 * 1024;
 
-/// Client addresses whose answers are observed. Full: all are removed, and an outage then lasts until the next QUIC
-/// probe.
+/// Client addresses whose answers are observed. Full: all are removed, and an outage then lasts
+/// until the next QUIC probe.
 const MAX_CLIENTS: usize = 1024;
 
 /// Time without an answer that counts as an outage, and not as packet loss at a busy relay.
@@ -35,7 +35,8 @@ const ENDPOINT_BIT: u16 = 1 << 15;
 /// The number of the endpoint for inbound connections.
 pub(crate) const SERVER_ENDPOINT: u16 = ENDPOINT_BIT;
 
-/// The number of the endpoint that dials through relays, and accepts the relayed DHT connections of members.
+/// The number of the endpoint that dials through relays, and accepts the relayed DHT connections of
+/// members.
 pub(crate) const RELAYED_ENDPOINT: u16 = SERVER_ENDPOINT + 1;
 
 /// The bit of long headers, which only handshakes have.
@@ -43,7 +44,8 @@ pub(crate) const LONG_HEADER: u8 = 0x80;
 
 /// The endpoint of a packet; `None` if it is for the DHT transport.
 fn endpoint_of(packet: &[u8]) -> Option<u16> {
-    // RFC 9000, section 17: the connection id follows the first byte, in long headers after the version and a length.
+    // RFC 9000, section 17: the connection id follows the first byte, in long headers after the
+    // version and a length.
     let id = match packet.first()? & (LONG_HEADER | FIXED_BIT) {
         FIXED_BIT => packet.get(1..3)?,
         0xc0 => packet.get(6..8)?,
@@ -69,7 +71,8 @@ impl Inboxes {
         }
     }
 
-    /// Queues a batch of datagrams of `stride` bytes each, if all are for one endpoint here. Returns whether they are.
+    /// Queues a batch of datagrams of `stride` bytes each, if all are for one endpoint here.
+    /// Returns whether they are.
     pub(crate) fn take(
         &self,
         from: SocketAddr,
@@ -89,8 +92,8 @@ impl Inboxes {
             _ => self.dialled.lock().get(&number).cloned(),
         };
         let Some(inbox) = inbox else {
-            // A stateless reset, which has random bytes, or a packet of a closed connection. The DHT endpoint handles
-            // both.
+            // A stateless reset, which has random bytes, or a packet of a closed connection. The
+            // DHT endpoint handles both.
             return false;
         };
         if !inbox.push(from, batch, stride, ecn) {
@@ -151,7 +154,8 @@ struct Client {
 }
 
 impl Inbox {
-    /// Passes up to `limit` batches to `receive`, each with its index. Returns their number, once there is one.
+    /// Passes up to `limit` batches to `receive`, each with its index. Returns their number, once
+    /// there is one.
     pub(crate) fn poll_receive(
         &self,
         cx: &Context<'_>,
@@ -217,8 +221,9 @@ impl Inbox {
 }
 
 impl Queue {
-    /// The source address for quinn, which changes after each outage. So quinn continues at once, as after a migration,
-    /// and not only with its next probe, which may take as long again as the outage.
+    /// The source address for quinn, which changes after each outage. So quinn continues at once,
+    /// as after a migration, and not only with its next probe, which may take as long again as the
+    /// outage.
     fn on_received(&mut self, from: SocketAddr) -> SocketAddr {
         let Some(client) = self.clients.get_mut(&canonical(from)) else {
             return from;

@@ -8,8 +8,8 @@ const MAX_KRPC_BYTES: usize = 2048;
 
 /// Whether a datagram starts as a bencoded dictionary with a short key: `d1:` or `d2:`.
 ///
-/// `d` is also the first byte of some QUIC packets, in which a connection id follows. No id of this node starts like
-/// such a key (`RandomIds`).
+/// `d` is also the first byte of some QUIC packets, in which a connection id follows. No id of this
+/// node starts like such a key (`RandomIds`).
 pub(super) fn is_krpc(datagram: &[u8]) -> bool {
     matches!(datagram, [b'd', b'1' | b'2', b':', ..]) && datagram.len() <= MAX_KRPC_BYTES
 }

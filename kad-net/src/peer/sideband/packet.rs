@@ -89,8 +89,8 @@ impl Side {
     }
 }
 
-/// A secret of both ends, exported from their relayed connection, so that neither the relay nor others can forge
-/// hole-punching packets.
+/// A secret of both ends, exported from their relayed connection, so that neither the relay nor
+/// others can forge hole-punching packets.
 #[derive(Clone)]
 pub(crate) struct PunchKey(pub(crate) [u8; 32]);
 

@@ -15,8 +15,8 @@ use crate::quic::counters::Count;
 /// Circuits with expected hole-punching packets; at most one for each route.
 const MAX_PUNCH_RECEIVERS: usize = super::routes::MAX_ROUTES;
 
-/// Queued hole-punching packets of one circuit. A peer sends five within the first 0.1 s. Full: dropped and counted, as
-/// earlier ones say the same.
+/// Queued hole-punching packets of one circuit. A peer sends five within the first 0.1 s. Full:
+/// dropped and counted, as earlier ones say the same.
 const MAX_QUEUED_PUNCHES: usize = 16;
 
 /// All circuits with expected packets.
@@ -67,8 +67,8 @@ impl Drop for PunchReceiver {
 }
 
 impl PunchTable {
-    /// Receives the hole-punching packets of the other end of a circuit, from any address. `side` is that of this node.
-    /// `None` if too many are expected, or those of this circuit already.
+    /// Receives the hole-punching packets of the other end of a circuit, from any address. `side`
+    /// is that of this node. `None` if too many are expected, or those of this circuit already.
     pub(crate) fn expect(
         self: &Arc<Self>,
         circuit: CircuitId,

@@ -4,11 +4,11 @@
 //!   quinn ─ to a virtual address ─► VirtualSocket ─► Sideband ─ RELAY ─► the relay ─ RELAY ─► the peer
 //! ```
 //!
-//! Packets to a virtual address leave in RELAY packets, and those of the other end arrive from that address. So QUIC
-//! runs end to end, and the relay cannot read it.
+//! Packets to a virtual address leave in RELAY packets, and those of the other end arrive from that
+//! address. So QUIC runs end to end, and the relay cannot read it.
 //!
-//! Virtual addresses share one unique local prefix and have a random host part, so that peers cannot guess them. The
-//! UDP sockets neither accept packets from them nor send any there.
+//! Virtual addresses share one unique local prefix and have a random host part, so that peers
+//! cannot guess them. The UDP sockets neither accept packets from them nor send any there.
 
 use std::collections::HashMap;
 
@@ -20,7 +20,8 @@ use crate::mutex::Mutex;
 use crate::nat::relay::CircuitId;
 use crate::quic::address::{VIRTUAL_PREFIX, canonical};
 
-/// Concurrent routes: two relays for each of about thirty peers. Full: no further relayed connection is possible.
+/// Concurrent routes: two relays for each of about thirty peers. Full: no further relayed
+/// connection is possible.
 pub(crate) const MAX_ROUTES: usize = 64;
 
 /// The host part of the address of every endpoint.
@@ -78,7 +79,8 @@ impl Drop for Route {
 }
 
 impl RouteTable {
-    /// Adds the route through a circuit at a relay. `None` if there are too many, or one for this circuit exists.
+    /// Adds the route through a circuit at a relay. `None` if there are too many, or one for this
+    /// circuit exists.
     pub(crate) fn add(self: &Arc<Self>, relay: SocketAddr, circuit: CircuitId) -> Option<Route> {
         let key = (canonical(relay), circuit);
         let mut inner = self.inner.lock();

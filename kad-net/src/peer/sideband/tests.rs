@@ -211,7 +211,8 @@ async fn a_relay_forwards_only_between_the_two_ends_of_a_circuit() {
         .send_to(&relayed, address(one))
         .unwrap();
     eventually("a stray", || stats(one).strays == 1).await;
-    // From an end of the circuit the packet is forwarded. The other end has no route, and counts it as a stray.
+    // From an end of the circuit the packet is forwarded. The other end has no route, and counts it
+    // as a stray.
     let circuit = pair.circuit;
     one.peers.sideband.send(
         relay,

@@ -39,7 +39,8 @@ pub enum NatRefusal {
     /// The sender has no such circuit.
     #[error("the circuit does not exist")]
     NoCircuit = 10,
-    /// The connection has another address than during its handshake. The sender has to connect again.
+    /// The connection has another address than during its handshake. The sender has to connect
+    /// again.
     #[error("the address of the connection has changed")]
     AddressChanged = 11,
 }

@@ -35,7 +35,8 @@ pub(super) const fn kind(request: &NatRequest) -> u8 {
 }
 
 impl NatRequest {
-    /// Encodes the request. CHECK and DIAL_BACK are padded to the size of the packets that they cause.
+    /// Encodes the request. CHECK and DIAL_BACK are padded to the size of the packets that they
+    /// cause.
     ///
     /// # Errors
     /// Not for fields within their limits; see [`EncodeError`].
@@ -45,11 +46,12 @@ impl NatRequest {
         body.finish()
     }
 
-    /// Decodes a request. Candidates outside of the scope are dropped; the state machines in [`nat`](crate::nat)
-    /// check all other addresses.
+    /// Decodes a request. Candidates outside of the scope are dropped; the state machines in
+    /// [`nat`](crate::nat) check all other addresses.
     ///
     /// # Errors
-    /// If the frame is not a valid request; answer with [`NatRefusal::of_error`](super::NatRefusal::of_error).
+    /// If the frame is not a valid request; answer with
+    /// [`NatRefusal::of_error`](super::NatRefusal::of_error).
     pub fn decode(frame: &Bytes, scope: Scope) -> Result<Self, DecodeError> {
         let (kind, mut body) = begin(frame)?;
         let request = read(kind, &mut body, scope)?;

@@ -99,7 +99,8 @@ pub(super) async fn create_link(
         uri: request.uri.clone(),
         secret: request.headers.get(SECRET_HEADER).cloned(),
     };
-    // A page cannot read the error of a download, so a missing file or a wrong secret must fail here.
+    // A page cannot read the error of a download, so a missing file or a wrong secret must fail
+    // here.
     request.method = Method::HEAD;
     files::get(
         State(api.clone()),

@@ -20,7 +20,8 @@ pub(super) fn event(name: &str, data: &impl Serialize) -> Event {
         .expect("the types of the API have only text as keys")
 }
 
-/// Sends events, and a comment after 15 s without an event. An error becomes the event `problem`, and the stream continues.
+/// Sends events, and a comment after 15 s without an event. An error becomes the event `problem`,
+/// and the stream continues.
 pub(super) fn respond(
     api: &Api,
     connection: Connection,

@@ -28,8 +28,8 @@ use crate::directory::{Directory, Entry, EntryKind};
 use crate::files::{DEFAULT_PARALLEL, PutFileOptions};
 use crate::{DEFAULT_LIFETIME, Name};
 
-/// An upload asks for its turn after this many bytes. So small files do not wait for large files, and a client that
-/// sends next to nothing holds no turn.
+/// An upload asks for its turn after this many bytes. So small files do not wait for large files,
+/// and a client that sends next to nothing holds no turn.
 const SMALL_UPLOAD: usize = 16 * 1024;
 
 pub(super) async fn put(

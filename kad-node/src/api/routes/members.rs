@@ -1,4 +1,5 @@
-//! `/v1/network` and `/v1/members`. The node uses the authority's key for one request, and does not keep it.
+//! `/v1/network` and `/v1/members`. The node uses the authority's key for one request, and does not
+//! keep it.
 
 use std::io;
 use std::path::PathBuf;
@@ -165,12 +166,15 @@ pub(super) async fn revoke(
         id: revoked.id.to_string(),
         notified: revoked.notified,
         warning: (has_others && revoked.notified == 0).then(|| {
-            "no storing member has confirmed the revocation; keep this node running until another member is online".to_owned()
+            "no storing member has confirmed the revocation; keep this node running until another \
+             member is online"
+                .to_owned()
         }),
     }))
 }
 
-/// For the routes that use the shared set: refuses the changes of a revoked member, and marks the answers of an isolated member.
+/// For the routes that use the shared set: refuses the changes of a revoked member, and marks the
+/// answers of an isolated member.
 pub(super) async fn check_contact(
     State(Api { node, .. }): State<Api>,
     request: Request,
@@ -243,7 +247,8 @@ impl From<ResolveError> for Problem {
         Self::new(Code::UnknownMember, &error).with_hint(match error {
             ResolveError::NoMembers(_) => "'kad-node status' on a machine prints its id",
             ResolveError::Ambiguous(_) => {
-                "give the id that 'kad-node member ls --json' prints, and revoke the other member by its id"
+                "give the id that 'kad-node member ls --json' prints, and revoke the other member \
+                 by its id"
             }
             _ => "'kad-node member ls' lists the members",
         })
@@ -258,11 +263,13 @@ impl From<MemberError> for Problem {
             MemberError::Key(_) => return Self::new(Code::Internal, error),
             MemberError::NotAMember => (
                 Code::Conflict,
-                "create a network with 'kad-node network new NAME', or join one with 'kad-node network join FILE'",
+                "create a network with 'kad-node network new NAME', or join one with 'kad-node \
+                 network join FILE'",
             ),
             MemberError::AlreadyAMember(_) => (
                 Code::Conflict,
-                "for another network, give another directory with --data; after joining with the wrong file, see docs/installing.md",
+                "for another network, give another directory with --data; after joining with the \
+                 wrong file, see docs/installing.md",
             ),
             MemberError::RevokedFile => (
                 Code::Conflict,

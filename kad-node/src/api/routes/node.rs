@@ -200,10 +200,17 @@ pub(super) async fn leave(
     let copies = leaving.await?;
     shared.has_left.send_replace(true);
 
-    let unpinned = "this node no longer renews its pins; run 'kad-node pin add KEY' on another node within 12 hours";
+    let unpinned = "this node no longer renews its pins; run 'kad-node pin add KEY' on another \
+        node within 12 hours";
     let warnings = short_of_space_warning(copies.short_of_space)
         .into_iter()
-        .chain(has_pins.then(|| unpinned.to_owned())).chain(node.members().name_of(node.id()).map(|name| format!("its key and the names of its services stay valid until you run 'kad-node member revoke {name}'")));
+        .chain(has_pins.then(|| unpinned.to_owned()))
+        .chain(node.members().name_of(node.id()).map(|name| {
+            format!(
+                "its key and the names of its services stay valid until you run 'kad-node member \
+             revoke {name}'"
+            )
+        }));
     Ok(Json(Left {
         sent: copies.sent,
         keeps_pins: node.is_member(),
@@ -216,16 +223,17 @@ impl From<LeaveError> for Problem {
         let problem = |code| Self::new(code, format!("the node stays, because {error}"));
         match error {
             LeaveError::NoOtherNode { .. } => problem(Code::NoPeers).with_hint(
-                "if other nodes do not answer, start them, as they may hold copies; otherwise start another server with \
-                 --bootstrap and an address of this one",
+                "if other nodes do not answer, start them, as they may hold copies; otherwise \
+                 start another server with --bootstrap and an address of this one",
             ),
             LeaveError::NoSpace { needed, free, .. } => problem(Code::NoSpace).with_hint(format!(
-                "about {} are needed, and {} are free; raise --max-storage on the other nodes, make space on their disks, \
-                 or add a node",
+                "about {} are needed, and {} are free; raise --max-storage on the other nodes, \
+                 make space on their disks, or add a node",
                 ByteSize(needed).display().si(),
                 ByteSize(free).display().si(),
             )),
-            LeaveError::NotTaken(_) => problem(Code::TooFewCopies).with_hint("'kad-node status' on each node says what to do"),
+            LeaveError::NotTaken(_) => problem(Code::TooFewCopies)
+                .with_hint("'kad-node status' on each node says what to do"),
             LeaveError::Node(error) => error.into(),
         }
     }

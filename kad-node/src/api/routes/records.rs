@@ -100,7 +100,8 @@ pub(super) async fn watch(
     events::respond(&api, connection, records.boxed())
 }
 
-/// The versions of a name in a network of members, in the form of the signed record that a name has in other networks.
+/// The versions of a name in a network of members, in the form of the signed record that a name has
+/// in other networks.
 fn versions(
     api: &Api,
     name: &Name,

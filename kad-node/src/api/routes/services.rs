@@ -28,7 +28,8 @@ use crate::services::{
 };
 use crate::{ConnectError, DialError};
 
-/// Clients of a forwarded port that wait to be accepted. A pool of a database opens hundreds of connections at once.
+/// Clients of a forwarded port that wait to be accepted. A pool of a database opens hundreds of
+/// connections at once.
 const BACKLOG: u32 = 4096;
 
 pub(super) async fn list(State(api): State<Api>) -> Reply<Services> {
@@ -83,13 +84,17 @@ pub(super) async fn add(
         }
     };
     let mut changed = api.changed_service(name);
-    let added = api.node.services().add(service).await.map_err(|error| match error {
+    let added =
+        api.node.services().add(service).await.map_err(|error| {
+            match error {
         ServiceError::Taken { .. } => Problem::new(Code::NotOwner, error).with_hint(format!(
-            "add it as {}, which callers then write in full; or, if any provider will do, add it with --shared on each",
+            "add it as {}, which callers then write in full; or, if any provider will do, add it \
+             with --shared on each",
             changed.address
         )),
         error => api.explain(error),
-    })?;
+    }
+        })?;
     if !added.is_up {
         changed.warnings.push(format!(
             "nothing listens at the target {} yet; the service works once a program does",
@@ -98,7 +103,8 @@ pub(super) async fn add(
     }
     if added.is_unchecked {
         changed.warnings.push(
-            "no other member has answered, so the name may be taken; see 'kad-node service ls' later"
+            "no other member has answered, so the name may be taken; see 'kad-node service ls' \
+             later"
                 .to_owned(),
         );
     }
@@ -218,7 +224,8 @@ fn allowed(list: Option<&str>) -> Result<Vec<Allowed>, Problem> {
         .collect()
 }
 
-/// A token must not open the node's local network to peers, or the services of peers to that network.
+/// A token must not open the node's local network to peers, or the services of peers to that
+/// network.
 fn check_local(connection: &Connection, is_local: bool) -> Result<(), Problem> {
     if is_local || !connection.is_tcp {
         Ok(())
@@ -291,7 +298,8 @@ impl Api {
         }
     }
 
-    /// Like [`explain`](Self::explain). Ids, public keys and keys of files look alike, so it looks up what an unknown id is.
+    /// Like [`explain`](Self::explain). Ids, public keys and keys of files look alike, so it looks
+    /// up what an unknown id is.
     async fn investigate(&self, error: ServiceError) -> Problem {
         let problem = self.explain(error.clone());
         let ServiceError::Tunnel {

@@ -1,7 +1,8 @@
 //! Turns an HTTP connection into a tunnel (RFC 9110, section 7.8), and `/v1/tunnels`.
 //!
-//! After the upgrade, the connection carries nothing but the bytes of the tunnel. A Unix socket cannot be reset, so a client
-//! that has to tell a failure from a regular end follows the state of the tunnel in a second request.
+//! After the upgrade, the connection carries nothing but the bytes of the tunnel. A Unix socket
+//! cannot be reset, so a client that has to tell a failure from a regular end follows the state of
+//! the tunnel in a second request.
 
 use std::convert::Infallible;
 use std::future::pending;

@@ -52,8 +52,8 @@ impl Api {
                 && let Some(name) = self.node.members().name_of(node.contact.id)
             {
                 return format!(
-                    "the member {name} does not answer; it last did at {}; start it, or run 'kad-node member revoke {name}' \
-                     if it is gone for good",
+                    "the member {name} does not answer; it last did at {}; start it, or run \
+                     'kad-node member revoke {name}' if it is gone for good",
                     Timestamp(node.last_seen)
                 );
             }
@@ -87,7 +87,8 @@ impl Api {
         Ok(health)
     }
 
-    /// The latest health check, after a short wait for a new one if it is too old. `None` until the first one has ended.
+    /// The latest health check, after a short wait for a new one if it is too old. `None` until the
+    /// first one has ended.
     pub(crate) async fn recent_health(&self) -> Option<Health> {
         let mut latest = self.shared.health.latest.subscribe();
         let is_recent = latest
@@ -118,27 +119,31 @@ impl Api {
             Problem::StoreFails(_) => STORE_REMEDY,
             Problem::NotJoined(error) => join_remedy(error),
             Problem::Revoked => {
-                "to join again, run 'kad-node member add' with this name on a member, and 'kad-node network join FILE' here"
+                "to join again, run 'kad-node member add' with this name on a member, and \
+                 'kad-node network join FILE' here"
             }
             Problem::Leaving => "wait for 'kad-node leave' to end, or interrupt it",
             Problem::IncompletePins { error: None, .. } => {
                 "wait for the download, which 'kad-node pin ls' shows"
             }
             Problem::IncompletePins { .. } if self.node.is_member() => {
-                "the node keeps trying, and may delete no expired chunks meanwhile; 'kad-node pin ls' lists the errors; start \
-                 the members that hold the file, store the file again, raise --max-storage for --local, or run 'kad-node pin rm KEY'"
+                "the node keeps trying, and may delete no expired chunks meanwhile; 'kad-node pin \
+                 ls' lists the errors; start the members that hold the file, store the file again, \
+                 raise --max-storage for --local, or run 'kad-node pin rm KEY'"
             }
             Problem::IncompletePins { .. } => {
-                "the node keeps trying; 'kad-node pin ls' lists the errors; start the nodes that hold the file, raise \
-                 --max-storage if space is short, or run 'kad-node pin rm KEY'"
+                "the node keeps trying; 'kad-node pin ls' lists the errors; start the nodes that \
+                 hold the file, raise --max-storage if space is short, or run 'kad-node pin rm KEY'"
             }
             Problem::FileAtRisk(_) => {
-                "start or add members that hold copies, or raise their --max-storage; 'kad-node status' there has the details"
+                "start or add members that hold copies, or raise their --max-storage; 'kad-node \
+                 status' there has the details"
             }
             Problem::Alone => self.second_node_hint(),
             Problem::Fetching(_) if self.node.network_kind() == NetworkKind::Open => {
-                "wait with 'kad-node status --wait'; if the number stays, the peers have used up their shares of this node's \
-                 space, so raise --max-storage, or use --network-kind own if all machines are yours"
+                "wait with 'kad-node status --wait'; if the number stays, the peers have used up \
+                 their shares of this node's space, so raise --max-storage, or use --network-kind \
+                 own if all machines are yours"
             }
             Problem::OneCopy(_) if is_alone => self.second_node_hint(),
             Problem::OneCopy(_) | Problem::UnderReplicated(_)
@@ -147,18 +152,19 @@ impl Api {
                 "start the members that do not answer"
             }
             Problem::OneCopy(_) | Problem::UnderReplicated(_) if has_unreachable => {
-                "start the nodes that do not answer, or run 'kad-node forget ID' for one that is gone for good"
+                "start the nodes that do not answer, or run 'kad-node forget ID' for one that is \
+                 gone for good"
             }
             Problem::OneCopy(_) | Problem::UnderReplicated(_) => {
-                "repair copies them to nodes that answer and have space; if this lasts, add a node, raise --max-storage \
-                 on the others, or make space on their disks"
+                "repair copies them to nodes that answer and have space; if this lasts, add a \
+                 node, raise --max-storage on the others, or make space on their disks"
             }
             Problem::Unreachable(node) => {
                 let since = Timestamp(node.last_seen);
                 let id = node.contact.id;
                 return format!(
-                    "it last did at {since}, and is down or is in client mode; start it as a server, or run \
-                     'kad-node forget {id}' if it is gone for good"
+                    "it last did at {since}, and is down or is in client mode; start it as a \
+                     server, or run 'kad-node forget {id}' if it is gone for good"
                 );
             }
             _ => "keep all nodes running, and wait with 'kad-node status --wait'",

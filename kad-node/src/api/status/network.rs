@@ -16,11 +16,12 @@ pub(super) async fn warnings(node: &Node) -> Result<Vec<String>, NodeError> {
             .iter()
             .flat_map(|(_, contact)| contact.address.sockets());
         warnings.extend(sockets.find(|socket| is_public(socket.ip())).map(|public| {
-                format!(
-                    "any node can join the network, and peers at public addresses such as {public} may use all the space; \
-                     admit only members with 'kad-node network new NAME', or restart with --network-kind open"
-                )
-            }));
+            format!(
+                "any node can join the network, and peers at public addresses such as {public} \
+                     may use all the space; admit only members with 'kad-node network new NAME', \
+                     or restart with --network-kind open"
+            )
+        }));
     }
     warnings.extend(ignored_warning(&node.ignored_addresses()));
     Ok(warnings)
@@ -84,12 +85,14 @@ fn client_advice(local: SocketAddr, interfaces: &[IpAddr]) -> String {
         .any(|ip| ip.is_ipv4() == local.is_ipv4() && is_public(*ip))
     {
         format!(
-            "no peer has reached it yet; to make it a server, allow incoming UDP packets to port {port} in the firewall"
+            "no peer has reached it yet; to make it a server, allow incoming UDP packets to port \
+             {port} in the firewall"
         )
     } else {
         format!(
-            "it is behind a NAT; to make it a server, forward a UDP port to port {port} of this machine, and restart it \
-             with --listen 0.0.0.0:{port} --external-address PUBLIC_IP:FORWARDED_PORT"
+            "it is behind a NAT; to make it a server, forward a UDP port to port {port} of this \
+             machine, and restart it with --listen 0.0.0.0:{port} --external-address \
+             PUBLIC_IP:FORWARDED_PORT"
         )
     }
 }
@@ -100,8 +103,9 @@ fn ignored_warning(ignored: &[IgnoredAddress]) -> Option<String> {
     let list: Vec<_> = ignored.iter().map(describe).collect();
     (!list.is_empty()).then(|| {
         format!(
-            "peers at public addresses have returned private addresses or ports below 1024, which this node ignores: {}; \
-             if this node can reach them and you trust all peers, restart it with --allow-private-addresses",
+            "peers at public addresses have returned private addresses or ports below 1024, which \
+             this node ignores: {}; if this node can reach them and you trust all peers, restart \
+             it with --allow-private-addresses",
             list.join(", ")
         )
     })

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(default, deny_unknown_fields)]
 pub struct PageQuery {
-    /// The TCP port at 127.0.0.1, which replaces the page's current port. Default, or 0: that port, or any free port.
+    /// The TCP port at 127.0.0.1, which replaces the page's current port. Default, or 0: that port,
+    /// or any free port.
     #[cfg_attr(test, param(maximum = 65535))]
     pub port: Option<u16>,
 }

@@ -18,12 +18,14 @@ pub struct PutFileQuery {
         param(pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$")
     )]
     pub name: Option<String>,
-    /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number, or 3.
+    /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number,
+    /// or 3.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
     pub keep: Option<u16>,
     /// Whether to encrypt the file with a new secret. Default false.
     pub encrypt: bool,
-    /// `DATA+PARITY` chunks, or `none`. Other parity gives the file another key. Default: the parity of the node.
+    /// `DATA+PARITY` chunks, or `none`. Other parity gives the file another key. Default: the
+    /// parity of the node.
     #[cfg_attr(
         test,
         param(
@@ -36,7 +38,8 @@ pub struct PutFileQuery {
     /// The nodes that must acknowledge, 1 to 32. Default: more than half of the wanted copies.
     #[cfg_attr(test, param(minimum = 1, maximum = 32))]
     pub min_copies: Option<u8>,
-    /// Whether this member keeps a full copy. Default false. A node that is not a member always keeps one.
+    /// Whether this member keeps a full copy. Default false. A node that is not a member always
+    /// keeps one.
     pub local: bool,
 }
 
@@ -162,7 +165,8 @@ pub struct AddPinQuery {
     pub label: Option<String>,
     /// Whether to answer with 202 before the download, instead of 200 after it. Default false.
     pub background: bool,
-    /// Whether this member keeps a full copy. Default false. A node that is not a member always keeps one.
+    /// Whether this member keeps a full copy. Default false. A node that is not a member always
+    /// keeps one.
     pub local: bool,
 }
 
@@ -191,12 +195,14 @@ pub struct RestoreQuery {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub struct FollowQuery {
-    /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number, or 3.
+    /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number,
+    /// or 3.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
     pub keep: Option<u16>,
     /// Whether to answer with 202 before the download, instead of 200 after it. Default false.
     pub background: bool,
-    /// Whether this member keeps a full copy. Default false. A node that is not a member always keeps one.
+    /// Whether this member keeps a full copy. Default false. A node that is not a member always
+    /// keeps one.
     pub local: bool,
 }
 
@@ -208,7 +214,8 @@ pub struct PublishQuery {
     /// The key of the file.
     #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
     pub key: String,
-    /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number, or 3.
+    /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number,
+    /// or 3.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
     pub keep: Option<u16>,
 }
@@ -223,7 +230,8 @@ pub struct Pins {
     pub next: Option<String>,
 }
 
-/// Something that the node keeps until it is removed. A file has one pin for each of its labels and names.
+/// Something that the node keeps until it is removed. A file has one pin for each of its labels and
+/// names.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Pin {
@@ -293,9 +301,11 @@ pub struct PinCopies {
 pub struct Unpinned {
     /// The number of removed pins.
     pub pins: u64,
-    /// The space that this node has freed at once. Copies that nodes hold for the network stay until they expire.
+    /// The space that this node has freed at once. Copies that nodes hold for the network stay
+    /// until they expire.
     pub freed_bytes: u64,
-    /// In a network of members, when the space of chunks without another pin returns. Until then the pins can be restored.
+    /// In a network of members, when the space of chunks without another pin returns. Until then
+    /// the pins can be restored.
     pub expires: Option<Timestamp>,
 }
 

@@ -66,7 +66,8 @@ pub struct Membership {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub struct JoinQuery {
-    /// The id of this node, so that a request to a wrong address takes no machine out of its network.
+    /// The id of this node, so that a request to a wrong address takes no machine out of its
+    /// network.
     pub confirm: String,
 }
 
@@ -75,7 +76,8 @@ pub struct JoinQuery {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub struct NewNetworkQuery {
-    /// The id of this node, so that a request to a wrong address takes no machine out of its network.
+    /// The id of this node, so that a request to a wrong address takes no machine out of its
+    /// network.
     pub confirm: String,
     /// The name of the network.
     pub network: String,

@@ -283,7 +283,8 @@ pub struct FoundNode {
     pub candidates: Vec<Candidate>,
     /// Its relays.
     pub relays: Vec<Contact>,
-    /// The mapping of its NAT (RFC 4787): `endpoint-independent`, `endpoint-dependent` or `unknown`.
+    /// The mapping of its NAT (RFC 4787): `endpoint-independent`, `endpoint-dependent` or
+    /// `unknown`.
     pub nat: Option<String>,
     /// When the published addresses expire.
     pub expires: Option<Timestamp>,

@@ -40,7 +40,8 @@ pub enum Code {
     NotAdmitted,
     /// 403: the secret is missing or wrong, or the file is not encrypted.
     WrongSecret,
-    /// 404: the closest nodes have answered, and have nothing under this key; or there is no such service or listener.
+    /// 404: the closest nodes have answered, and have nothing under this key; or there is no such
+    /// service or listener.
     NotFound,
     /// 404: the directory has no entry with this path.
     NoSuchEntry,

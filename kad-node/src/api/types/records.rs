@@ -12,7 +12,8 @@ use super::{Copies, Lifetime, Timestamp};
 pub struct WriteQuery {
     /// Makes it expire after this time. Default: the node renews it until it is removed.
     pub ttl: Option<Lifetime>,
-    /// Renews it despite `ttl`, which then is the time for which it outlasts the node. Default false.
+    /// Renews it despite `ttl`, which then is the time for which it outlasts the node. Default
+    /// false.
     pub renew: bool,
     /// The nodes that must acknowledge, 1 to 32. Default: more than half of the wanted copies.
     #[cfg_attr(test, param(minimum = 1, maximum = 32))]
@@ -53,7 +54,8 @@ pub struct Record {
     /// The value; empty for a deletion.
     #[serde(flatten)]
     pub value: Value,
-    /// When it expires without a renewal; null for a deletion, and for a name in a network of members.
+    /// When it expires without a renewal; null for a deletion, and for a name in a network of
+    /// members.
     pub expires: Option<Timestamp>,
 }
 

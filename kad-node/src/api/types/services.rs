@@ -19,9 +19,11 @@ pub const PEER_HEADER: &str = "kad-peer";
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct AddServiceQuery {
-    /// `PORT`, `HOST:PORT`, or the absolute path of a Unix socket. Over TCP, the API accepts only loopback as the host.
+    /// `PORT`, `HOST:PORT`, or the absolute path of a Unix socket. Over TCP, the API accepts only
+    /// loopback as the host.
     pub target: String,
-    /// Names of members, node ids or `anyone`, separated by commas. Default: all members; required in other networks.
+    /// Names of members, node ids or `anyone`, separated by commas. Default: all members; required
+    /// in other networks.
     pub allow: Option<String>,
     /// Lets other members provide this name too. Default false.
     pub shared: Option<bool>,
@@ -91,7 +93,8 @@ pub struct LocalService {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct ForwardQuery {
-    /// `IP:PORT` at which the node listens; port 0 is any free port. Over TCP, the API accepts only loopback.
+    /// `IP:PORT` at which the node listens; port 0 is any free port. Over TCP, the API accepts only
+    /// loopback.
     pub listen: String,
 }
 
@@ -128,7 +131,8 @@ pub struct Forwarded {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub struct ListenQuery {
-    /// Names of members, node ids or `anyone`, separated by commas. Default: any node with the secret, or all members.
+    /// Names of members, node ids or `anyone`, separated by commas. Default: any node with the
+    /// secret, or all members.
     pub allow: Option<String>,
 }
 
@@ -140,7 +144,8 @@ pub struct Tunnel {
     pub peer: Option<String>,
     /// The name of that node, if it is a member.
     pub member: Option<String>,
-    /// The milliseconds that it took to find that node, at the connecting end of a pipe outside a network of members.
+    /// The milliseconds that it took to find that node, at the connecting end of a pipe outside a
+    /// network of members.
     pub found_ms: Option<f64>,
     /// The path to that node, unless it is this node.
     pub path: Option<TunnelPath>,
@@ -154,7 +159,8 @@ pub struct Tunnel {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TunnelPath {
-    /// `lan`, `direct_v6`, `direct_v4`, `mapped`, `punched` or `relayed`; null while the node searches for a path.
+    /// `lan`, `direct_v6`, `direct_v4`, `mapped`, `punched` or `relayed`; null while the node
+    /// searches for a path.
     pub kind: Option<String>,
     /// The kind in words.
     pub description: Option<String>,

@@ -1,4 +1,5 @@
-//! Arguments that several commands share. Flags override the environment, which overrides the config file.
+//! Arguments that several commands share. Flags override the environment, which overrides the
+//! config file.
 
 use std::path::PathBuf;
 
@@ -17,8 +18,8 @@ use crate::parse::{parse_count, parse_parity};
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Node")]
 pub(crate) struct NodeArgs {
-    /// Data directory of the node [default: KAD_DATA, or ~/.local/share/kad-node, or /var/lib/kad-node of the system
-    /// service]
+    /// Data directory of the node [default: KAD_DATA, or ~/.local/share/kad-node, or
+    /// /var/lib/kad-node of the system service]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
     /// Config file (TOML); flags and environment variables override it
@@ -33,20 +34,20 @@ pub(crate) struct NetworkArgs {
     /// Name of the network [default: nautilus]
     #[arg(long, value_name = "NAME", env = "KAD_NETWORK", hide_env_values = true)]
     network: Option<String>,
-    /// Whose machines the peers are; a data directory records it [default: own for members, or in a private network
-    /// that has a name, a bootstrap node or a listening address; else open]
+    /// Whose machines the peers are; a data directory records it [default: own for members, or in a
+    /// private network that has a name, a bootstrap node or a listening address; else open]
     #[arg(long, value_enum, value_name = "KIND")]
     network_kind: Option<KindSetting>,
-    /// Copies of each chunk of a file, or one on each node of a smaller network; give all nodes the same number
-    /// [default: 5; 3 for members]
+    /// Copies of each chunk of a file, or one on each node of a smaller network; give all nodes the
+    /// same number [default: 5; 3 for members]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     copies: Option<usize>,
-    /// Parity of new files: 20+5 adds 5 parity chunks to every 20, and any 20 of the 25 restore the data; or none
-    /// [default: 20+5, none for members, or that of the running node]
+    /// Parity of new files: 20+5 adds 5 parity chunks to every 20, and any 20 of the 25 restore the
+    /// data; or none [default: 20+5, none for members, or that of the running node]
     #[arg(long, value_name = "DATA+PARITY", value_parser = parse_parity)]
     pub(crate) parity: Option<Parity>,
-    /// Use private addresses that peers at public addresses return; such peers can then direct packets at your local
-    /// network
+    /// Use private addresses that peers at public addresses return; such peers can then direct
+    /// packets at your local network
     #[arg(long)]
     allow_private_addresses: bool,
     #[command(flatten)]
@@ -57,16 +58,17 @@ pub(crate) struct NetworkArgs {
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Network")]
 pub(crate) struct JoinArgs {
-    /// Bootstrap node, or mainline:PUBLIC_KEY of a node started with --mainline; repeat the flag for more than one
-    /// [default: KAD_BOOTSTRAP]
+    /// Bootstrap node, or mainline:PUBLIC_KEY of a node started with --mainline; repeat the flag
+    /// for more than one [default: KAD_BOOTSTRAP]
     #[arg(long, value_name = "[ID@]HOST:PORT", value_delimiter = ',')]
     bootstrap: Vec<Bootstrap>,
-    /// Find nodes through BitTorrent's Mainline DHT, without bootstrap nodes. Corporate firewalls may flag this as
-    /// BitTorrent traffic, and the name of a network without members is enough to find and join it
+    /// Find nodes through BitTorrent's Mainline DHT, without bootstrap nodes. Corporate firewalls
+    /// may flag this as BitTorrent traffic, and the name of a network without members is enough to
+    /// find and join it
     #[arg(long)]
     mainline: bool,
-    /// Node of the Mainline DHT to ask first; repeat the flag for more than one [default: dht.libtorrent.org and other
-    /// public nodes]
+    /// Node of the Mainline DHT to ask first; repeat the flag for more than one [default:
+    /// dht.libtorrent.org and other public nodes]
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     mainline_entry: Vec<Peer>,
     /// Disable mDNS discovery on the local network
@@ -82,8 +84,8 @@ pub(crate) struct JoinArgs {
 pub(crate) struct PeerArgs {
     #[command(flatten)]
     pub(crate) join: JoinArgs,
-    /// Start a temporary node with this key file, which only one process can use at a time [default: the running node, or
-    /// a new key]
+    /// Start a temporary node with this key file, which only one process can use at a time
+    /// [default: the running node, or a new key]
     #[arg(long, value_name = "FILE")]
     pub(crate) identity: Option<PathBuf>,
 }
@@ -160,7 +162,8 @@ impl JoinArgs {
             && !settings.bootstrap.iter().any(is_key)
         {
             return Err(Failure::usage(
-                "--mainline-entry has no effect alone; add --mainline, or --bootstrap mainline:PUBLIC_KEY",
+                "--mainline-entry has no effect alone; add --mainline, or --bootstrap \
+                 mainline:PUBLIC_KEY",
             ));
         }
         Ok(settings)

@@ -20,9 +20,15 @@ impl FromStr for Bootstrap {
 
     fn from_str(text: &str) -> Result<Self, String> {
         // A host may be called `mainline`.
-        match text.strip_prefix(MAINLINE_PREFIX).filter(|rest| rest.parse::<u16>().is_err()) {
+        match text
+            .strip_prefix(MAINLINE_PREFIX)
+            .filter(|rest| rest.parse::<u16>().is_err())
+        {
             Some(key) => key.parse().map(Self::Mainline).map_err(|_| {
-                format!("'{text}' is not mainline:PUBLIC_KEY; give the 64 hexadecimal digits that 'kad-node run --mainline' prints")
+                format!(
+                    "'{text}' is not mainline:PUBLIC_KEY; give the 64 hexadecimal digits that \
+                         'kad-node run --mainline' prints"
+                )
             }),
             None => text.parse().map(Self::Address),
         }

@@ -29,13 +29,16 @@ use crate::output::warn;
 /// The largest page that the API returns.
 pub(crate) const PAGE_SIZE: u16 = 1000;
 
-/// Limit on a response that is not a file, in bytes. A page of the longest names, fully escaped, takes 37 MB.
+/// Limit on a response that is not a file, in bytes. A page of the longest names, fully escaped,
+/// takes 37 MB.
 const MAX_RESPONSE: usize = 64 << 20;
 
-/// Unread bytes of a tunnel of a temporary node, in each direction: about as many as a Unix socket holds.
+/// Unread bytes of a tunnel of a temporary node, in each direction: about as many as a Unix socket
+/// holds.
 const TUNNEL_BUFFER: usize = 256 * 1024;
 
-const ISOLATED: &str = "no other member answers, so pins, names and services may be outdated, and changes spread later";
+const ISOLATED: &str = "no other member answers, so pins, names and services may be outdated, and \
+    changes spread later";
 
 #[derive(Clone)]
 pub(crate) enum Client {

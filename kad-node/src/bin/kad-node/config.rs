@@ -311,7 +311,8 @@ impl Settings {
         self.network.as_deref().unwrap_or(DEFAULT_NETWORK)
     }
 
-    /// Takes the network from the join file, if there is one. Settings from before the membership must not stop the node.
+    /// Takes the network from the join file, if there is one. Settings from before the membership
+    /// must not stop the node.
     pub(crate) fn apply_membership(&mut self) {
         let Some(file) = &self.membership else { return };
         let ignored = [
@@ -390,7 +391,8 @@ impl Settings {
         Ok(builder)
     }
 
-    /// A node that joins this network. It uses mDNS in the given mode, unless the settings disable that.
+    /// A node that joins this network. It uses mDNS in the given mode, unless the settings disable
+    /// that.
     pub(crate) fn builder(&self, mdns: Mdns) -> Result<Builder, Failure> {
         let mdns = if self.mdns { mdns } else { Mdns::Off };
         let mut builder = self.network_builder()?.mainline(self.mainline).mdns(mdns);
@@ -446,7 +448,8 @@ fn removed_limit(text: &str) -> Option<String> {
         .iter()
         .find(|key| limits.contains_key(**key))?;
     Some(format!(
-        "limits.{key} was removed; set the space for all records with max_storage = \"500GB\" at the top of the file"
+        "limits.{key} was removed; set the space for all records with max_storage = \"500GB\" at \
+         the top of the file"
     ))
 }
 

@@ -30,7 +30,8 @@ The peer runs 'kad-node service add' or 'kad-node listen' first. The command end
 a terminal, it ends when the peer closes. Exit status 0: all data was delivered. Standard error shows the path in use (for a \
 service with --verbose), and with --json a report at the end.")]
 pub(crate) struct ConnectArgs {
-    /// A service, the invitation that 'kad-node listen' prints, or the member or id that runs 'kad-node listen --from'
+    /// A service, the invitation that 'kad-node listen' prints, or the member or id that runs
+    /// 'kad-node listen --from'
     // clap repeats invalid arguments in its errors, and this argument may contain a secret.
     #[arg(value_name = "SERVICE[@MEMBER]|INVITATION")]
     destination: String,
@@ -50,13 +51,15 @@ need no invitation, and no others are admitted. The command ends when both sides
 ends when the peer closes. Exit status 0: all data was delivered. With --json, standard error has an object with id and \
 invitation, and an object for each peer.")]
 pub(crate) struct ListenArgs {
-    /// Admit this member or node id, or 'anyone', without an invitation; repeat the flag for more than one
+    /// Admit this member or node id, or 'anyone', without an invitation; repeat the flag for more
+    /// than one
     #[arg(long, value_name = "MEMBER|ID", value_delimiter = ',')]
     from: Vec<Allowed>,
     /// Accept the next peer after one disconnects
     #[arg(long)]
     keep: bool,
-    /// Start a temporary node at this address, at most one IPv4 and one IPv6; port 0 is any free port
+    /// Start a temporary node at this address, at most one IPv4 and one IPv6; port 0 is any free
+    /// port
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     listen: Vec<SocketAddr>,
     #[command(flatten)]
@@ -77,7 +80,8 @@ pub(crate) async fn connect(args: ConnectArgs) -> CommandResult {
     };
     let destination = destination.map_err(|error| {
         Failure::usage(error).with_hint(
-            "give SERVICE, SERVICE@MEMBER, SERVICE@ID, or the invitation that 'kad-node listen' prints",
+            "give SERVICE, SERVICE@MEMBER, SERVICE@ID, or the invitation that 'kad-node listen' \
+             prints",
         )
     })?;
     with_peer_node(&args.own, Role::Caller, async |client, signals| {

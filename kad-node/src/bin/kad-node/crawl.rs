@@ -221,7 +221,8 @@ fn caveats(crawl: &CrawlReport) -> Vec<String> {
     }
     if crawl.skipped > 0 {
         all.push(format!(
-            "the limit on nodes was reached, and {} answers named further ones; allow more with --max-nodes",
+            "the limit on nodes was reached, and {} answers named further ones; allow more with \
+             --max-nodes",
             crawl.skipped
         ));
     }

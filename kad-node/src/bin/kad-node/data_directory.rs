@@ -34,8 +34,8 @@ const MAX_SOCKET_PATH: usize = 107;
 /// Connections that wait to be accepted. Further connections are refused.
 pub(crate) const BACKLOG: u32 = 4096;
 
-/// How long a command waits for a daemon that was started just before it. A daemon opens its socket before its store, so
-/// this time does not depend on the amount of data.
+/// How long a command waits for a daemon that was started just before it. A daemon opens its socket
+/// before its store, so this time does not depend on the amount of data.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause between two attempts to connect.
@@ -55,8 +55,8 @@ pub(crate) struct SocketGuard {
 }
 
 impl DataDirectory {
-    /// The directory of the flag, of `KAD_DATA`, of the config file, or else the default. An empty `KAD_DATA`, or a user
-    /// without a home, has no default.
+    /// The directory of the flag, of `KAD_DATA`, of the config file, or else the default. An empty
+    /// `KAD_DATA`, or a user without a home, has no default.
     pub(crate) fn choose(flag: Option<&Path>, configured: Option<&Path>) -> Option<Self> {
         let variable = env::var_os("KAD_DATA");
         let named = flag
@@ -83,7 +83,8 @@ impl DataDirectory {
         self.path == Path::new(system_service::DIRECTORY) && system_service::exists()
     }
 
-    /// Whether this process must create no file here, because the system service could not read that file.
+    /// Whether this process must create no file here, because the system service could not read
+    /// that file.
     pub(crate) fn is_reserved(&self) -> bool {
         self.is_system() && !self.is_owned_by(Uid::effective())
     }
@@ -127,8 +128,9 @@ impl DataDirectory {
         }
     }
 
-    /// Creates the directory, and opens a socket that only this user can connect to, and the group of the system service.
-    /// Refuses the directory of an incompatible release, before the caller writes its other files.
+    /// Creates the directory, and opens a socket that only this user can connect to, and the group
+    /// of the system service. Refuses the directory of an incompatible release, before the caller
+    /// writes its other files.
     pub(crate) fn listen(&self) -> Result<(UnixListener, SocketGuard), SpawnError> {
         let failed = |source| SpawnError::Data {
             path: self.path.clone(),
@@ -221,14 +223,15 @@ impl DataDirectory {
         UnixStream::connect(path).await
     }
 
-    /// A daemon sees all data and secrets of a command. Root may name the directory of a service user, and only root
-    /// can create the directory of the system service.
+    /// A daemon sees all data and secrets of a command. Root may name the directory of a service
+    /// user, and only root can create the directory of the system service.
     fn is_trusted(&self, daemon: Uid, user: Uid) -> bool {
         let is_chosen_by_root = self.is_system() || user.is_root() && !self.is_default;
         daemon == user || is_chosen_by_root && self.is_owned_by(daemon)
     }
 
-    /// A path that fits into the address of a socket. It is valid while the returned directory is open.
+    /// A path that fits into the address of a socket. It is valid while the returned directory is
+    /// open.
     fn short_socket_path(&self) -> io::Result<(PathBuf, Option<File>)> {
         if self.socket().as_os_str().len() <= MAX_SOCKET_PATH || !cfg!(target_os = "linux") {
             return Ok((self.socket(), None));
@@ -286,7 +289,8 @@ pub(crate) fn user_path() -> Option<PathBuf> {
     )
 }
 
-/// A user's own node stays the default while it is stopped, so that no data goes to another network by accident.
+/// A user's own node stays the default while it is stopped, so that no data goes to another network
+/// by accident.
 fn default_path() -> Option<PathBuf> {
     let own = user_path()?;
     let uses_service = system_service::exists()

@@ -1,4 +1,5 @@
-//! Opens a store in PostgreSQL and S3. Only this module depends on the features `postgres` and `s3`.
+//! Opens a store in PostgreSQL and S3. Only this module depends on the features `postgres` and
+//! `s3`.
 
 use std::fmt;
 use std::path::Path;
@@ -25,7 +26,8 @@ const MARKER_FILE: &str = "external-store";
 #[cfg(feature = "postgres")]
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The URLs of a store. They may contain a password until the store has been opened, which refuses such URLs.
+/// The URLs of a store. They may contain a password until the store has been opened, which refuses
+/// such URLs.
 #[derive(Clone, Copy)]
 pub(crate) struct ExternalStore<'a> {
     pub(crate) database: &'a str,
@@ -60,10 +62,12 @@ impl<'a> ExternalStore<'a> {
             ),
             (Some(_), _) if settings.identity.is_none() && settings.membership.is_none() => (
                 "--store needs --identity or --join, because a store belongs to one node id",
-                "make a key file with 'kad-node key new', or give the file 'key' of a data directory",
+                "make a key file with 'kad-node key new', or give the file 'key' of a data \
+                 directory",
             ),
             (Some(_), _) if settings.max_storage.is_none() => (
-                "--store needs --max-storage, because the node cannot measure the free space of a database",
+                "--store needs --max-storage, because the node cannot measure the free space of a \
+                 database",
                 "give a size such as --max-storage 500GB",
             ),
             _ => return Ok(()),
@@ -126,7 +130,8 @@ pub(crate) fn check_not_used_by(data: &Path) -> Result<(), Failure> {
 pub(crate) fn mark_used_by(data: &Path) {
     if data.join(RECORDS_FILE).exists() {
         tracing::warn!(
-            "the records and pins in {RECORDS_FILE} are not used with --store; 'kad-node store copy' moves them"
+            "the records and pins in {RECORDS_FILE} are not used with --store; 'kad-node store \
+             copy' moves them"
         );
     }
     if let Err(error) = std::fs::write(data.join(MARKER_FILE), "") {

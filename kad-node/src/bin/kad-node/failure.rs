@@ -74,7 +74,8 @@ impl Failure {
         self
     }
 
-    /// The document for `--json`. Without a hint, a remedy at the end of the message becomes the hint.
+    /// The document for `--json`. Without a hint, a remedy at the end of the message becomes the
+    /// hint.
     pub(crate) fn problem(&self) -> Option<Problem> {
         let mut problem = self.problem.as_deref()?.clone();
         if let (None, Some((detail, hint))) = (&problem.hint, problem.detail.split_once(SEPARATOR))

@@ -120,7 +120,8 @@ impl Origin {
         )
     }
 
-    /// Warns if a file changed while it was read, so that a mixture of its old and new content may have been stored.
+    /// Warns if a file changed while it was read, so that a mixture of its old and new content may
+    /// have been stored.
     pub(crate) async fn warn_if_changed(&self, bytes: u64) {
         if let Some((file, before)) = &self.file
             && let Ok(now) = file.metadata().await
@@ -128,7 +129,8 @@ impl Origin {
         {
             let name = &self.name;
             warn(&format!(
-                "{name} changed while it was read: {bytes} bytes were stored; store it again once it is complete"
+                "{name} changed while it was read: {bytes} bytes were stored; store it again once \
+                 it is complete"
             ));
         }
     }

@@ -1,4 +1,5 @@
-//! Key files: `key new`, `key show`, and reading them for other commands. The secret is never printed.
+//! Key files: `key new`, `key show`, and reading them for other commands. The secret is never
+//! printed.
 
 use std::path::{Path, PathBuf};
 

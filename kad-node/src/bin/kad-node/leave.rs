@@ -71,7 +71,8 @@ pub(crate) async fn leave(args: NodeArgs) -> CommandResult {
             "\nRun 'sudo systemctl disable kad-node', or the node joins again at the next boot.";
     }
     if !pins.is_empty() {
-        text += "\n\nThe node had these pins. To keep a file, run 'kad-node pin add KEY --label LABEL' on another node.\n";
+        text += "\n\nThe node had these pins. To keep a file, run 'kad-node pin add KEY --label \
+                 LABEL' on another node.\n";
         text += &list::table(&pins, &[]);
     }
     Ok(Output::new(Retired { left, pins }, text))

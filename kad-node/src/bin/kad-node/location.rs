@@ -1,4 +1,5 @@
-//! The arguments that name stored content: `KEY|NAME[#SECRET][/path]`. Errors never repeat them, as they may have a secret.
+//! The arguments that name stored content: `KEY|NAME[#SECRET][/path]`. Errors never repeat them, as
+//! they may have a secret.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +8,8 @@ use kad_core::Key;
 use kad_node::Name;
 use kad_node::files::{Reference, Secret};
 
-/// This many hexadecimal digits are taken for a key, so that an incomplete key is not looked up as a name.
+/// This many hexadecimal digits are taken for a key, so that an incomplete key is not looked up as
+/// a name.
 const MIN_KEY_DIGITS: usize = 48;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -23,8 +23,8 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// A thread that writes the log, so that a blocked terminal or pipe blocks no other thread. Dropping this waits up to a
-/// second for the last lines.
+/// A thread that writes the log, so that a blocked terminal or pipe blocks no other thread.
+/// Dropping this waits up to a second for the last lines.
 pub(crate) struct Log {
     writer: Option<WorkerGuard>,
     lost: ErrorCounter,
@@ -33,7 +33,8 @@ pub(crate) struct Log {
 impl Drop for Log {
     fn drop(&mut self) {
         if self.lost.dropped_lines() > 0 {
-            // If the queue is still full, the guard would print a warning to standard output, into the data there.
+            // If the queue is still full, the guard would print a warning to standard output, into
+            // the data there.
             std::mem::forget(self.writer.take());
         }
     }

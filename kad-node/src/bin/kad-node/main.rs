@@ -1,7 +1,8 @@
-//! The command line. `run` starts a node with its HTTP API, and most other commands are clients of that API.
+//! The command line. `run` starts a node with its HTTP API, and most other commands are clients of
+//! that API.
 //!
-//! A command parses its [`arguments`], chooses a node in a [`session`], sends requests with the [`client`], and returns
-//! an [`Output`] or a [`Failure`].
+//! A command parses its [`arguments`], chooses a node in a [`session`], sends requests with the
+//! [`client`], and returns an [`Output`] or a [`Failure`].
 
 mod arguments;
 mod bootstrap;
@@ -145,7 +146,8 @@ enum Command {
     /// Copy a store to or from PostgreSQL, or sweep its bucket
     #[command(subcommand)]
     Store(store::Command),
-    /// Test a network on this machine: store a file, kill a quarter of the nodes, and read the file back
+    /// Test a network on this machine: store a file, kill a quarter of the nodes, and read the file
+    /// back
     Testnet(testnet::Args),
     /// Print the token for the HTTP API on TCP
     Token(token::Args),
@@ -179,9 +181,8 @@ enum Command {
     /// Crawl the network and report its size, latency and dead contacts
     Crawl(crawl::Args),
     /// Print a completion script for a shell
-    #[command(
-        after_help = "Example:\n  kad-node completions bash > /usr/share/bash-completion/completions/kad-node"
-    )]
+    #[command(after_help = "Example:\n  kad-node completions bash > \
+            /usr/share/bash-completion/completions/kad-node")]
     Completions {
         /// Name of the shell
         shell: clap_complete::Shell,
@@ -313,8 +314,8 @@ fn interruptible<'a, T: 'a>(
     async { Signals::new()?.interruptible(work).await }.boxed_local()
 }
 
-/// Prints a usage error, the help or the version, and returns the exit status. With `--json`, an error is also printed
-/// as JSON.
+/// Prints a usage error, the help or the version, and returns the exit status. With `--json`, an
+/// error is also printed as JSON.
 async fn print_clap_error(error: &clap::Error) -> u8 {
     if error.print().is_ok() && !error.use_stderr() {
         return 0;

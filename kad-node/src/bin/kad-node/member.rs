@@ -69,8 +69,8 @@ pub(crate) struct AddArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AuthorityArgs {
-    /// Key file that 'kad-node network new' wrote [default: authority.key in the data directory; with the
-    /// system service, in ~/.local/share/kad-node]
+    /// Key file that 'kad-node network new' wrote [default: authority.key in the data directory;
+    /// with the system service, in ~/.local/share/kad-node]
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
     #[command(flatten)]
@@ -129,7 +129,8 @@ impl AddArgs {
 
     async fn add_to_stdout(&self) -> CommandResult {
         let file = self.add().await?;
-        // A shell creates files that other users can read. A file system without modes is not an error.
+        // A shell creates files that other users can read. A file system without modes is not an
+        // error.
         if let Ok(stdout) = io::stdout().as_fd().try_clone_to_owned().map(File::from)
             && stdout.metadata().is_ok_and(|metadata| metadata.is_file())
         {
@@ -176,7 +177,8 @@ fn instructions(file: &JoinFile) -> String {
         None => format!("it will dial {}", addresses.join(", ")),
     };
     format!(
-        "added {}; {contact}; copy its join file, which is secret, to that machine, and run 'kad-node network join FILE' there",
+        "added {}; {contact}; copy its join file, which is secret, to that machine, and run \
+         'kad-node network join FILE' there",
         file.certificate().name()
     )
 }

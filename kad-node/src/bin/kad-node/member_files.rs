@@ -13,8 +13,8 @@ use crate::output::warn;
 
 const AUTHORITY_FILE: &str = "authority.key";
 
-/// The file of `--authority`, or else the default in the data directory. The system service does not need the key, so its
-/// users keep the key in their own directory.
+/// The file of `--authority`, or else the default in the data directory. The system service does
+/// not need the key, so its users keep the key in their own directory.
 pub(crate) fn authority_path(given: Option<&Path>, data: &DataDirectory) -> PathBuf {
     let default = data.path.join(AUTHORITY_FILE);
     match (given, user_path()) {
@@ -24,7 +24,8 @@ pub(crate) fn authority_path(given: Option<&Path>, data: &DataDirectory) -> Path
     }
 }
 
-/// Reads the given join file, or else the copy in the data directory. The given file may be deleted once that copy exists.
+/// Reads the given join file, or else the copy in the data directory. The given file may be deleted
+/// once that copy exists.
 pub(crate) fn read(
     given: Option<&Path>,
     data: Option<&DataDirectory>,
@@ -58,7 +59,8 @@ pub(crate) fn check_not_superseded(file: &JoinFile, data: &DataDirectory) -> Res
     }
 }
 
-/// A node keeps its command line, with the revoked file, after `network join` has saved the member's new file.
+/// A node keeps its command line, with the revoked file, after `network join` has saved the
+/// member's new file.
 pub(crate) fn replace_if_superseded(
     file: &mut JoinFile,
     data: &DataDirectory,

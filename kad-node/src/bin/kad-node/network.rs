@@ -1,4 +1,5 @@
-//! `network new` and `network join`: make the node of a data directory a member, whether it is running or stopped.
+//! `network new` and `network join`: make the node of a data directory a member, whether it is
+//! running or stopped.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -23,7 +24,8 @@ use crate::member_files;
 use crate::output::{CommandResult, Output};
 use crate::saved_network::SavedNetwork;
 
-/// The wait for a running node to stop and to open its socket again, and the interval at which that is checked.
+/// The wait for a running node to stop and to open its socket again, and the interval at which that
+/// is checked.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -33,7 +35,8 @@ const STOP_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create a network with this node as its first member, and write the key of its authority to a file
+    /// Create a network with this node as its first member, and write the key of its authority to a
+    /// file
     #[command(after_help = "\
 Examples:
   kad-node network new family
@@ -63,11 +66,12 @@ pub(crate) struct Args {
     /// Name of this member [default: the host name]
     #[arg(long, value_name = "NAME")]
     member: Option<MemberName>,
-    /// Address at which the other members reach this member [default: the addresses of this machine]
+    /// Address at which the other members reach this member [default: the addresses of this
+    /// machine]
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<Peer>,
-    /// File for the key of the authority; it is never overwritten [default: authority.key in the data directory; with the
-    /// system service, in ~/.local/share/kad-node]
+    /// File for the key of the authority; it is never overwritten [default: authority.key in the
+    /// data directory; with the system service, in ~/.local/share/kad-node]
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
     #[command(flatten)]
@@ -151,7 +155,8 @@ async fn check_admitted(client: &Client) -> Result<(), Failure> {
             "the node has stopped after joining, and its log says why",
         )
         .with_hint(
-            "a join file is for one machine only; if another machine uses this file, see docs/installing.md",
+            "a join file is for one machine only; if another machine uses this file, see \
+             docs/installing.md",
         )
     })
 }

@@ -98,7 +98,8 @@ pub(crate) fn is_quiet() -> bool {
     flags().json || flags().quiet
 }
 
-/// Standard output as a file, which reports every error and takes no lock. A blocked write blocks no task.
+/// Standard output as a file, which reports every error and takes no lock. A blocked write blocks
+/// no task.
 pub(crate) fn stdout() -> io::Result<File> {
     Ok(File::from_std(
         io::stdout().as_fd().try_clone_to_owned()?.into(),
@@ -111,7 +112,8 @@ pub(crate) async fn write_stdout(bytes: &[u8]) -> io::Result<()> {
     stdout.flush().await
 }
 
-/// If the reader has closed the pipe, as `head` does, the command ends as other programs do after SIGPIPE.
+/// If the reader has closed the pipe, as `head` does, the command ends as other programs do after
+/// SIGPIPE.
 pub(crate) fn stdout_failure(error: io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::interrupted_by(SignalKind::pipe()),
@@ -131,7 +133,8 @@ pub(crate) fn warn(text: &str) {
     eprint_line(&format!("warning: {text}"));
 }
 
-/// Prints a line to standard error, with control characters escaped: it may contain text from peers.
+/// Prints a line to standard error, with control characters escaped: it may contain text from
+/// peers.
 pub(crate) fn eprint_line(text: &str) {
     // A failure could be reported nowhere else.
     let _ = writeln!(io::stderr(), "{}", Untrusted(text.as_bytes()));

@@ -12,7 +12,8 @@ use crate::key::client_key;
 use crate::progress::Progress;
 use crate::signals::Signals;
 
-/// Limit on the shutdown of a node. Peers are notified at once; the rest only waits for unanswered dials.
+/// Limit on the shutdown of a node. Peers are notified at once; the rest only waits for unanswered
+/// dials.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Joins the network, or becomes its first server, and runs `work`. A signal cancels the join.
@@ -47,7 +48,8 @@ pub(crate) async fn run<T>(
         result = work(node) => result,
         () = node.stopped() => Err(Failure::new(
             Code::Internal,
-            "the node has stopped unexpectedly; run the command again with RUST_LOG=error to see why",
+            "the node has stopped unexpectedly; run the command again with RUST_LOG=error to see \
+             why",
         )),
     };
     // A client has nothing to save.
@@ -56,8 +58,10 @@ pub(crate) async fn run<T>(
 }
 
 fn duplicate_key() -> Failure {
-    Failure::usage("another running process uses the key of this node")
-        .with_hint("for several sessions at once, start 'kad-node run --identity FILE', and leave out --identity and --bootstrap here")
+    Failure::usage("another running process uses the key of this node").with_hint(
+        "for several sessions at once, start 'kad-node run --identity FILE', and leave \
+                    out --identity and --bootstrap here",
+    )
 }
 
 /// Selects client mode, without a published peer record, NAT traversal or port mapping.

@@ -13,7 +13,10 @@ use kad_node::pins::MAX_KEEP;
 pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
         let port = text.trim_start_matches(':').parse().unwrap_or(4000_u16);
-        format!("give an address and a port, such as 0.0.0.0:{port} for all IPv4 addresses of this machine, or 127.0.0.1:{port} for this machine alone")
+        format!(
+            "give an address and a port, such as 0.0.0.0:{port} for all IPv4 addresses of this \
+                 machine, or 127.0.0.1:{port} for this machine alone"
+        )
     })
 }
 
@@ -44,7 +47,8 @@ pub(crate) fn parse_max_storage(text: &str) -> Result<u64, String> {
     }
 }
 
-/// The lowest rate limit, in bytes per second. Below it, a chunk takes longer than peers wait for it.
+/// The lowest rate limit, in bytes per second. Below it, a chunk takes longer than peers wait for
+/// it.
 const MIN_RATE: u64 = 100_000;
 
 /// A rate in bytes per second, from a text such as `2MB/s`, `500kB` or `10Mbit/s`.
@@ -73,7 +77,8 @@ pub(crate) fn parse_external_address(text: &str) -> Result<SocketAddr, String> {
         .ok()
         .filter(|address| Scope::Any.admits(*address));
     let address = address.ok_or(
-        "give the IP address and the UDP port at which peers reach this node, such as 192.0.2.7:14000",
+        "give the IP address and the UDP port at which peers reach this node, such as \
+         192.0.2.7:14000",
     )?;
     Ok(SocketAddr::new(address.ip().to_canonical(), address.port()))
 }

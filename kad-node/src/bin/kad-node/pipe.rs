@@ -21,7 +21,8 @@ use crate::failure::{EXIT_FAILURE, Failure};
 use crate::output::{self, CommandResult, Output};
 use crate::path_log::PathLog;
 
-/// The largest read in bytes. Each read and write of standard input and output goes through another thread.
+/// The largest read in bytes. Each read and write of standard input and output goes through another
+/// thread.
 const BUFFER_SIZE: usize = 256 * 1024;
 
 /// Limit on the time to deliver a last message: several round trips and retransmissions.
@@ -63,7 +64,8 @@ impl Pipe {
         }
     }
 
-    /// Exchanges the bytes as they are, with a service. The node reports whether they were complete.
+    /// Exchanges the bytes as they are, with a service. The node reports whether they were
+    /// complete.
     pub(crate) async fn run_plain(mut self, shows_paths: bool) -> CommandResult {
         let (mut from_peer, mut to_peer) = split(self.stream);
         let peer_ended = SetOnce::new();
@@ -77,7 +79,8 @@ impl Pipe {
                 stdout.flush().await?;
             }
             let _ = peer_ended.set(());
-            // This closes standard output. Its reader may wait for that before it closes the input, as ssh does.
+            // This closes standard output. Its reader may wait for that before it closes the input,
+            // as ssh does.
             nix::unistd::dup2_stdout(File::create("/dev/null")?).map_err(io::Error::from)
         };
         let outbound = async {

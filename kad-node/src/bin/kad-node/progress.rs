@@ -12,7 +12,8 @@ pub(crate) const NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval of the animation of a spinner.
 const TICK: Duration = Duration::from_millis(120);
 
-const BYTES: &str = "{msg} {wide_bar} {decimal_bytes} of {decimal_total_bytes} ({decimal_bytes_per_sec}, {eta} left)";
+const BYTES: &str = "{msg} {wide_bar} {decimal_bytes} of {decimal_total_bytes} \
+    ({decimal_bytes_per_sec}, {eta} left)";
 const BYTES_SO_FAR: &str = "{spinner} {msg}: {decimal_bytes} ({decimal_bytes_per_sec})";
 
 /// A progress bar, or a spinner if the total is unknown. Disappears when dropped.

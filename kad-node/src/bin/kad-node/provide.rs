@@ -41,7 +41,8 @@ pub(crate) struct ProvideArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  kad-node providers my-service\n  kad-node providers my-service --watch --json"
+    after_help = "Examples:\n  kad-node providers my-service\n  kad-node providers my-service \
+        --watch --json"
 )]
 pub(crate) struct ProvidersArgs {
     /// Any text as a topic, or the key of a file

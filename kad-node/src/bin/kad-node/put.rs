@@ -63,7 +63,8 @@ pub(crate) struct Args {
     /// Encrypt with the secret in this file, which is created if it does not exist
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// Let the file expire after a time such as 90s, 10m, 24h or 7d [default: pinned, or 24h without a running node]
+    /// Let the file expire after a time such as 90s, 10m, 24h or 7d [default: pinned, or 24h
+    /// without a running node]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
     /// Keep a full copy on this member too; a node that is not a member always does
@@ -105,15 +106,16 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         .run(async |client| {
             let mut stored = upload(client, input, &args.query(client), secret.as_ref())
                 .await
-                .map_err(
-                    |failure| match created.filter(|_| failure.code() == Some(Code::WrongSecret)) {
+                .map_err(|failure| {
+                    match created.filter(|_| failure.code() == Some(Code::WrongSecret)) {
                         Some(path) => failure.with_hint(format!(
-                            "the new {} is of no use for this name, so replace it with the saved file",
+                            "the new {} is of no use for this name, so replace it with the saved \
+                             file",
                             path.display()
                         )),
                         None => failure,
-                    },
-                )?;
+                    }
+                })?;
             if let Some(path) = created {
                 notice(&format!(
                     "created {} with a new secret; keep a copy away from this machine",
@@ -128,9 +130,12 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             if let Some(warning) = &stored.copies.warning {
                 warn(warning);
             }
-            match Output::new(&stored, describe(&stored, totals, args.secret_file.as_deref()))
-                .write()
-                .await
+            match Output::new(
+                &stored,
+                describe(&stored, totals, args.secret_file.as_deref()),
+            )
+            .write()
+            .await
             {
                 Ok(()) => Ok(Output::default()),
                 Err(error) if args.prints_secret() => Err(discard(client, &stored, error).await),
@@ -204,7 +209,8 @@ fn file_name(path: &Path) -> Option<String> {
     name(path).or_else(|| name(&path.canonicalize().ok()?))
 }
 
-/// The request has no `Content-Length`, so only the end of the input completes it. A read error aborts it.
+/// The request has no `Content-Length`, so only the end of the input completes it. A read error
+/// aborts it.
 async fn upload(
     client: &Client,
     Input { reader, origin }: Input,

@@ -31,7 +31,8 @@ const SHOWN_CHARS: usize = 120;
 pub(crate) enum Command {
     /// Write a new version of a record, which the running node renews
     #[command(
-        after_help = "Examples:\n  kad-node record put profile profile.json\n  echo idle | kad-node record put state --expected 3"
+        after_help = "Examples:\n  kad-node record put profile profile.json\n  echo idle | \
+            kad-node record put state --expected 3"
     )]
     Put {
         #[command(flatten)]
@@ -44,7 +45,8 @@ pub(crate) enum Command {
     },
     /// Print the latest value of a record
     #[command(
-        after_help = "Examples:\n  kad-node record get profile\n  kad-node record get profile@OWNER_ID --json"
+        after_help = "Examples:\n  kad-node record get profile\n  kad-node record get \
+            profile@OWNER_ID --json"
     )]
     Get(ReadArgs),
     /// Print each new version of a record as it appears
@@ -217,7 +219,8 @@ async fn get(client: &Client, url: String) -> CommandResult {
         .await
         .map_err(|failure| match failure.code() {
             Some(Code::NotFound) => failure.with_hint(
-                "a record of another node is NAME@OWNER_ID, with its node id and not its public key",
+                "a record of another node is NAME@OWNER_ID, with its node id and not its public \
+                 key",
             ),
             _ => failure,
         })?;
@@ -259,7 +262,8 @@ async fn watch(
     let mut last = None;
     while count.is_none_or(|count| changes < count) {
         let record: Record = watch.next("record").await?;
-        // A name of members may change to a concurrent version with the same number, or begin at 1 after a removal.
+        // A name of members may change to a concurrent version with the same number, or begin at 1
+        // after a removal.
         let is_other_file =
             record.expires.is_none() && !record.deleted && last.is_some_and(|last| last != record);
         last = Some(record.clone());

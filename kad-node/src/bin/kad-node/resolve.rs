@@ -31,7 +31,8 @@ const HINT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Selects stored content.
 #[derive(Debug, clap::Args)]
 pub(crate) struct LocationArgs {
-    /// Key or name as 'kad-node put' prints it, and a path within a directory; - reads them from standard input
+    /// Key or name as 'kad-node put' prints it, and a path within a directory; - reads them from
+    /// standard input
     #[arg(value_name = "KEY|NAME[#SECRET][/PATH]")]
     location: OsString,
     /// Decrypt with the secret in this file, which 'kad-node put --secret-file' has created
@@ -42,7 +43,8 @@ pub(crate) struct LocationArgs {
 }
 
 impl LocationArgs {
-    /// Runs `work` with the selected file. A name is resolved once, so all requests read the same version.
+    /// Runs `work` with the selected file. A name is resolved once, so all requests read the same
+    /// version.
     pub(crate) async fn with_file(
         &self,
         work: impl AsyncFnOnce(RemoteFile) -> CommandResult,
@@ -74,10 +76,12 @@ impl LocationArgs {
                 })
                 .await
                 {
-                    Err(failure) if failure.code() == Some(Code::WrongSecret) && !has_secret => Err(failure
-                        .with_hint(
-                            "give KEY#SECRET as 'kad-node put' has printed it, or --secret-file FILE",
-                        )),
+                    Err(failure) if failure.code() == Some(Code::WrongSecret) && !has_secret => {
+                        Err(failure.with_hint(
+                            "give KEY#SECRET as 'kad-node put' has printed it, or --secret-file \
+                             FILE",
+                        ))
+                    }
                     Err(failure) => Err(explain(client, key, failure).await),
                     done => done,
                 }
@@ -172,7 +176,8 @@ pub(crate) async fn check_not_a_record(client: &Client, key: Key) -> Result<(), 
     }
 }
 
-/// Keys of files, keys of records and node ids look alike. If no file was found, this says what the key is.
+/// Keys of files, keys of records and node ids look alike. If no file was found, this says what the
+/// key is.
 pub(crate) async fn explain(client: &Client, key: Key, failure: Failure) -> Failure {
     if !matches!(failure.code(), Some(Code::NotFound | Code::NoPeers)) {
         return failure;

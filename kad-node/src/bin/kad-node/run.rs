@@ -36,10 +36,12 @@ use crate::output::{CommandResult, Output};
 use crate::saved_network::SavedNetwork;
 use crate::signals::{Signals, catch_signal};
 
-/// Open files for four listeners with 2,048 connections each, the store and tunnels. macOS allows no more.
+/// Open files for four listeners with 2,048 connections each, the store and tunnels. macOS allows
+/// no more.
 const OPEN_FILES: u16 = 10_240;
 
-/// The time for the response to `leave`, `network new` or `network join`, before the node begins to stop.
+/// The time for the response to `leave`, `network new` or `network join`, before the node begins to
+/// stop.
 const RESPONSE_DELAY: Duration = Duration::from_millis(200);
 
 /// How long a stopped node waits for the reader of its standard output.
@@ -60,13 +62,15 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let mut signals = Signals::for_daemon()?;
     args.parent.map(parent::stop_with).transpose()?;
     let hangup = catch_signal(SignalKind::hangup())?;
-    // With this signal caught, a write beyond the limit on file sizes fails instead of ending the process.
+    // With this signal caught, a write beyond the limit on file sizes fails instead of ending the
+    // process.
     let _too_large = catch_signal(SignalKind::from_raw(libc::SIGXFSZ))?;
     if let Err(error) = raise_file_limit() {
         tracing::warn!(%error, "the limit on open files could not be raised");
     }
 
-    // The listeners come first: a port in use is reported at once, and commands wait while the store opens.
+    // The listeners come first: a port in use is reported at once, and commands wait while the
+    // store opens.
     let data = args.join.network.node.directory(&settings);
     let data = data.as_ref();
     let (socket, socket_guard) = data.map(DataDirectory::listen).transpose()?.unzip();
@@ -147,7 +151,8 @@ fn duplicate_key(node: &Node) -> Failure {
         })
 }
 
-/// Runs the same command again in this process, whose id a service manager watches. Returns only if that fails.
+/// Runs the same command again in this process, whose id a service manager watches. Returns only if
+/// that fails.
 fn restart() -> Failure {
     let error = match env::current_exe() {
         Ok(program) => process::Command::new(program)
@@ -238,7 +243,8 @@ async fn print(output: Output) {
     }
 }
 
-/// Waits for `stop`. If the node stops before, the command fails, so that a service manager restarts it.
+/// Waits for `stop`. If the node stops before, the command fails, so that a service manager
+/// restarts it.
 async fn wait_for_stop<T>(node: &Node, stop: impl Future<Output = T>) -> Result<T, Failure> {
     tokio::select! {
         reason = stop => return Ok(reason),

@@ -1,4 +1,5 @@
-//! The network of a data directory. The daemon saves it at each start; later starts and commands read it.
+//! The network of a data directory. The daemon saves it at each start; later starts and commands
+//! read it.
 
 use std::net::SocketAddr;
 use std::{fs, io};
@@ -91,7 +92,8 @@ impl SavedNetwork {
     pub(crate) fn write(&self, data: &DataDirectory) {
         let json = serde_json::to_string(self).expect("the fields have only text as keys") + "\n";
         if let Err(error) = data.write_for_commands(&data.path.join(FILE_NAME), &json) {
-            tracing::warn!(%error, "the network could not be saved in {data}; give its options again at the next start");
+            tracing::warn!(%error, "the network could not be saved in {data}; give its options \
+                again at the next start");
         }
     }
 
@@ -154,7 +156,8 @@ impl SavedNetwork {
         Ok(())
     }
 
-    /// Completes the settings of a daemon. A standalone node may join any network, and any node may become a member.
+    /// Completes the settings of a daemon. A standalone node may join any network, and any node may
+    /// become a member.
     pub(crate) fn apply_to_daemon(
         mut self,
         settings: &mut Settings,
@@ -176,7 +179,8 @@ impl SavedNetwork {
             .with_hint("or, for a node outside that network, give another directory with --data"));
         } else if self.standalone_key.is_none() {
             let hint = format!(
-                "to move this node to the other network, delete {}, and start it once with --reassign-store",
+                "to move this node to the other network, delete {}, and start it once with \
+                 --reassign-store",
                 data.path.join(FILE_NAME).display()
             );
             self.check(settings, &format!("the data directory {data}"))

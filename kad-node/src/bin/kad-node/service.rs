@@ -47,8 +47,8 @@ pub(crate) struct AddArgs {
     /// TCP port of this machine, HOST:PORT, or the absolute path of a Unix socket
     #[arg(value_name = "PORT")]
     target: Target,
-    /// Admit only this member or node id, or 'anyone'; repeat the flag for more than one [default: all members; required
-    /// in other networks]
+    /// Admit only this member or node id, or 'anyone'; repeat the flag for more than one [default:
+    /// all members; required in other networks]
     #[arg(long, value_name = "MEMBER|ID", value_delimiter = ',')]
     allow: Vec<Allowed>,
     /// Let other members provide this name too; callers use any provider that answers
@@ -57,7 +57,8 @@ pub(crate) struct AddArgs {
     /// Refuse further connections while this many are open [default: 1024]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_CONNECTIONS)))]
     max_connections: Option<u16>,
-    /// End a connection if one side has closed it, and the other side is silent for this long [default: 60s]
+    /// End a connection if one side has closed it, and the other side is silent for this long
+    /// [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     half_close_timeout: Option<Duration>,
     #[command(flatten)]

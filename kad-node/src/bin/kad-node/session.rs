@@ -2,7 +2,8 @@
 //!
 //! 1. `--bootstrap` and `--mainline` select a temporary node.
 //! 2. A directory that `--data`, `KAD_DATA` or the config file names selects its node.
-//! 3. The default directory selects its node, unless the settings name another network or other bootstrap nodes.
+//! 3. The default directory selects its node, unless the settings name another network or other
+//!    bootstrap nodes.
 //! 4. Without a directory, the command uses a temporary node.
 //!
 //! If the selected node is stopped, the command fails.
@@ -32,8 +33,8 @@ use crate::signals::Signals;
 /// Contacts of a running node through which a temporary node joins, besides the running node.
 const MAX_CONTACTS: usize = 8;
 
-/// How long a temporary node waits for the publication of its peer record before it prints an invitation. It takes two
-/// seconds after the node has joined.
+/// How long a temporary node waits for the publication of its peer record before it prints an
+/// invitation. It takes two seconds after the node has joined.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The end of a tunnel that a command is.
@@ -63,8 +64,9 @@ pub(crate) async fn join_settings(args: &JoinArgs) -> Result<Settings, Failure> 
     Session::open(args).await?.into_settings().await
 }
 
-/// Runs `work` with a node that has tunnels. A key file or a listening address needs a temporary node. `work` handles
-/// signals, so that a temporary node still shuts down, which notifies its peer at once.
+/// Runs `work` with a node that has tunnels. A key file or a listening address needs a temporary
+/// node. `work` handles signals, so that a temporary node still shuts down, which notifies its peer
+/// at once.
 pub(crate) async fn with_peer_node(
     args: &PeerArgs,
     role: Role<'_>,
@@ -131,7 +133,8 @@ impl Session {
             }
         };
         let daemon = Client::Daemon(data.clone());
-        // A node has saved its network by the time it answers. It can still serve reads if its store fails.
+        // A node has saved its network by the time it answers. It can still serve reads if its
+        // store fails.
         match daemon.get("/v1/alive").send().await {
             Err(failure) if failure.code() == Some(Code::NotRunning) && data.is_default => {
                 return Err(failure.with_hint("or use a temporary node with --bootstrap HOST:PORT"));
@@ -184,8 +187,10 @@ impl Session {
                 .as_ref()
                 .is_some_and(|alive| alive.node.name.is_some())
             {
-                return Err(Failure::usage("this command needs a temporary node, which a network of members does not admit")
-.with_hint("members use 'member ls' instead of 'crawl', and their own key instead of --sign-with or --identity"));
+                return Err(Failure::usage("this command needs a temporary node, which a network of \
+                    members does not admit")
+.with_hint("members use 'member ls' instead of 'crawl', and their own key instead of --sign-with \
+            or --identity"));
             }
             let Peers { peers, .. } = daemon.get("/v1/peers").json().await?;
             let server = alive

@@ -10,8 +10,8 @@ pub(crate) fn catch_signal(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::usage(format!("signals cannot be caught: {error}")))
 }
 
-/// Catches SIGINT (Ctrl-C), SIGTERM (`kill`, `timeout`, a shutdown) and SIGHUP (a closed terminal) from its creation
-/// on.
+/// Catches SIGINT (Ctrl-C), SIGTERM (`kill`, `timeout`, a shutdown) and SIGHUP (a closed terminal)
+/// from its creation on.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -64,8 +64,8 @@ impl Signals {
     }
 }
 
-/// Whether SIGHUP was ignored when the process started: `SigIgn` in proc_pid_status(5). Always false on other systems
-/// than Linux.
+/// Whether SIGHUP was ignored when the process started: `SigIgn` in proc_pid_status(5). Always
+/// false on other systems than Linux.
 fn is_hangup_ignored() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

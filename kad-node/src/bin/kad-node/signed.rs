@@ -15,7 +15,8 @@ use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SignerArgs {
-    /// Sign with this key file from 'kad-node key new'; nothing is renewed then [default: the key of the running node]
+    /// Sign with this key file from 'kad-node key new'; nothing is renewed then [default: the key
+    /// of the running node]
     #[arg(long, value_name = "FILE")]
     sign_with: Option<PathBuf>,
     #[command(flatten)]
@@ -24,7 +25,8 @@ pub(crate) struct SignerArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct LifetimeArgs {
-    /// Let it expire after a time such as 90s, 10m, 24h or 7d [default: renewed, or 24h with --sign-with]
+    /// Let it expire after a time such as 90s, 10m, 24h or 7d [default: renewed, or 24h with
+    /// --sign-with]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
     /// Renew it despite --ttl, which then is the longest time for which it outlasts the node

@@ -43,7 +43,8 @@ pub(crate) struct Args {
     /// Wait until the node is running and healthy
     #[arg(long)]
     wait: bool,
-    /// Check only that the node is running and its store works, as for the health check of a container
+    /// Check only that the node is running and its store works, as for the health check of a
+    /// container
     #[arg(long, conflicts_with = "wait")]
     alive: bool,
     #[command(flatten)]

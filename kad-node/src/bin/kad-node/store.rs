@@ -58,7 +58,8 @@ pub(crate) struct SweepArgs {
     /// Bucket of the store
     #[arg(long, value_name = "URL")]
     object_store: String,
-    /// Ignore younger objects, which a running node may be writing; stop the node before you give less than 1h
+    /// Ignore younger objects, which a running node may be writing; stop the node before you give
+    /// less than 1h
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
     older_than: Duration,
     /// Delete the objects [default: only count them]

@@ -1,5 +1,5 @@
-//! `testnet`: a demo that checks itself. Nodes in one process store a file, some nodes are killed without warning, and
-//! a surviving node reads the file back.
+//! `testnet`: a demo that checks itself. Nodes in one process store a file, some nodes are killed
+//! without warning, and a surviving node reads the file back.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -137,16 +137,18 @@ async fn run(args: &Args, directory: &Path) -> Result<(Output, Vec<Node>, Key), 
     ))
     .await?;
 
-    // The writer is the last node. The first node survives: it is the reader, and the bootstrap node for `--keep`.
+    // The writer is the last node. The first node survives: it is the reader, and the bootstrap
+    // node for `--keep`.
     let killed = (nodes.len() as f64 * args.kill).round() as usize;
     for node in nodes.split_off(nodes.len() - killed) {
-        // The node stops sending before it is dropped, so that its peers are not notified. This returns false only
-        // without QUIC.
+        // The node stops sending before it is dropped, so that its peers are not notified. This
+        // returns false only without QUIC.
         let _ = node.blackhole();
     }
     if killed > 0 {
         print_step(format!(
-            "killed {killed} of the {} nodes without warning, including the node that uploaded the file",
+            "killed {killed} of the {} nodes without warning, including the node that uploaded the \
+             file",
             args.nodes
         ))
         .await?;
@@ -209,7 +211,8 @@ fn first_address(nodes: &[Node]) -> SocketAddr {
 
 /// A node on loopback, with its store in `directory`.
 ///
-/// The node has no data directory: it would save its contacts there in the background, while the directory is removed.
+/// The node has no data directory: it would save its contacts there in the background, while the
+/// directory is removed.
 fn builder(number: usize, directory: &Path) -> Result<Builder, Failure> {
     let path = directory.join(format!("{number}.redb"));
     let store = RedbBackend::open(&path, &RedbConfig::default()).map_err(|error| {

@@ -60,7 +60,8 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     Ok(Output::default())
 }
 
-/// Whether the desktop's program for URLs was started. It may run as long as the browser, so it is not awaited.
+/// Whether the desktop's program for URLs was started. It may run as long as the browser, so it is
+/// not awaited.
 fn start_browser(url: &str) -> bool {
     let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
     let (program, has_display) = if cfg!(target_os = "macos") {
@@ -77,7 +78,8 @@ fn start_browser(url: &str) -> bool {
     has_display && command.spawn().is_ok()
 }
 
-/// The host is a placeholder, as this machine cannot know the name by which other machines reach it.
+/// The host is a placeholder, as this machine cannot know the name by which other machines reach
+/// it.
 fn ssh_destination() -> String {
     let user = env::var("SUDO_USER").or_else(|_| env::var("USER"));
     format!("{}@THIS_MACHINE", user.as_deref().unwrap_or("USER"))

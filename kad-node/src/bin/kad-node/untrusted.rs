@@ -4,8 +4,8 @@ use std::fmt::{self, Write as _};
 
 /// Displays bytes in one line without control characters.
 ///
-/// Printable text stays as it is. Other text has the escapes `\n`, `\r` and `\\`, and `\xNN` for each byte that is not
-/// printable.
+/// Printable text stays as it is. Other text has the escapes `\n`, `\r` and `\\`, and `\xNN` for
+/// each byte that is not printable.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Untrusted<'a>(pub(crate) &'a [u8]);
 
@@ -43,7 +43,8 @@ impl fmt::Display for Untrusted<'_> {
     }
 }
 
-/// Excludes control characters, and those that change the direction or the lines of the surrounding text.
+/// Excludes control characters, and those that change the direction or the lines of the surrounding
+/// text.
 fn is_printable(character: char) -> bool {
     let is_layout = matches!(character, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     !character.is_control() && !is_layout

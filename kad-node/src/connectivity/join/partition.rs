@@ -1,11 +1,11 @@
 //! Healing of a partitioned network.
 //!
-//! A bootstrap node that restarts without contacts is alone, and so are all nodes that join through it later, as the
-//! others have already joined. So each node sometimes asks a bootstrap node for contacts, and joins through it again if
-//! it returns unknown nodes near to this one.
+//! A bootstrap node that restarts without contacts is alone, and so are all nodes that join through
+//! it later, as the others have already joined. So each node sometimes asks a bootstrap node for
+//! contacts, and joins through it again if it returns unknown nodes near to this one.
 //!
-//! A node does so each minute with a probability of one in the size of its network. So all bootstrap nodes together get
-//! one request a minute, whatever the size of the network.
+//! A node does so each minute with a probability of one in the size of its network. So all
+//! bootstrap nodes together get one request a minute, whatever the size of the network.
 
 use std::time::Duration;
 
@@ -16,10 +16,12 @@ use kad_net::{Transport, WireAddress};
 use crate::engine::handle::WeakDriverHandle;
 use crate::peer::{Peer, identify};
 
-/// The interval in which a joined node may ask a bootstrap node; the whole network sends one request in it on average.
+/// The interval in which a joined node may ask a bootstrap node; the whole network sends one
+/// request in it on average.
 pub(super) const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Asks a random bootstrap node with the probability above, and joins through it if it belongs to another partition.
+/// Asks a random bootstrap node with the probability above, and joins through it if it belongs to
+/// another partition.
 pub(super) async fn check_for_partition<T: Transport>(
     transport: &T,
     engine: &WeakDriverHandle<T::Address>,
@@ -35,8 +37,8 @@ pub(super) async fn check_for_partition<T: Transport>(
     }
 }
 
-/// Joins again through a member if it knows unknown nodes near to this one. The request also makes the two known to
-/// each other.
+/// Joins again through a member if it knows unknown nodes near to this one. The request also makes
+/// the two known to each other.
 pub(crate) async fn merge_partitions<A: WireAddress>(
     engine: &WeakDriverHandle<A>,
     own: NodeId,

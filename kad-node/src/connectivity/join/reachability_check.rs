@@ -1,16 +1,18 @@
 //! The check whether a node is publicly reachable, before it joins; compare AutoNAT of libp2p.
 //!
 //! Only nodes to which this one has never sent a packet can prove that it is reachable
-//! (`kad_net::nat::reachability`). A joining node contacts its whole neighbourhood: in a small network, every server.
-//! Then no uncontacted node is left, and a reachable node would stay in client mode. So it first contacts a few nodes,
-//! which report its address and have uncontacted nodes probe it, and joins afterwards:
+//! (`kad_net::nat::reachability`). A joining node contacts its whole neighbourhood: in a small
+//! network, every server. Then no uncontacted node is left, and a reachable node would stay in
+//! client mode. So it first contacts a few nodes, which report its address and have uncontacted
+//! nodes probe it, and joins afterwards:
 //!
-//! - **Two bootstrap nodes, and two nodes near to its own id.** All joining nodes use the bootstrap nodes, while the
-//!   other two differ.
-//! - **One more each second** while the contacted nodes cannot help, as long as enough uncontacted nodes are left.
-//! - **Longer while there is progress.** The node waits for up to 20 seconds after a first uncontacted node has reached
-//!   it, or while a helper is being asked, as machines may be busy. Behind a NAT, where probes were sent but none
-//!   arrived, it waits for five.
+//! - **Two bootstrap nodes, and two nodes near to its own id.** All joining nodes use the bootstrap
+//!   nodes, while the other two differ.
+//! - **One more each second** while the contacted nodes cannot help, as long as enough uncontacted
+//!   nodes are left.
+//! - **Longer while there is progress.** The node waits for up to 20 seconds after a first
+//!   uncontacted node has reached it, or while a helper is being asked, as machines may be busy.
+//!   Behind a NAT, where probes were sent but none arrived, it waits for five.
 //!
 //! Probes that arrive after the node has joined still count.
 
@@ -34,7 +36,8 @@ use crate::peer::identify_at;
 /// Bootstrap nodes that are dialled for the check: helpers in two address groups.
 pub(super) const INITIAL_BOOTSTRAP_DIALS: usize = 2;
 
-/// All nodes that are dialled for the check: three must report the same address, and one may not answer.
+/// All nodes that are dialled for the check: three must report the same address, and one may not
+/// answer.
 const INITIAL_DIALS: usize = 4;
 
 /// The limit of dialled nodes, if the first ones cannot help.
@@ -49,11 +52,13 @@ const HELPERS: usize = 2;
 /// Uncontacted nodes that the check needs, to probe this node.
 const PROBERS: usize = 3;
 
-/// How long a node waits for a result before it joins as a client. Three probes in sequence take about ten round trips,
-/// and a lost one is awaited for four seconds. A node behind a NAT always waits this long, once.
+/// How long a node waits for a result before it joins as a client. Three probes in sequence take
+/// about ten round trips, and a lost one is awaited for four seconds. A node behind a NAT always
+/// waits this long, once.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The timeout is multiplied by this while a helper is being asked, or after a first probe has arrived.
+/// The timeout is multiplied by this while a helper is being asked, or after a first probe has
+/// arrived.
 const PROGRESS_FACTOR: u32 = 4;
 
 /// A check that has not run yet.
@@ -65,8 +70,8 @@ pub(crate) struct ReachabilityCheck<A> {
 }
 
 impl<A: WireAddress> ReachabilityCheck<A> {
-    /// Dials a few more nodes besides `dialled`, and waits until uncontacted nodes have reached this node. The `saved`
-    /// contacts of the last run were not contacted yet.
+    /// Dials a few more nodes besides `dialled`, and waits until uncontacted nodes have reached
+    /// this node. The `saved` contacts of the last run were not contacted yet.
     pub(super) async fn run<T: Transport<Address = A>>(
         self,
         transport: &T,
@@ -89,7 +94,8 @@ impl<A: WireAddress> ReachabilityCheck<A> {
         tracing::debug!(timeout = ?limit, "{outcome}; joining");
     }
 
-    /// Asks known nodes for contacts until one answers. Returns the contacted nodes, and the uncontacted ones.
+    /// Asks known nodes for contacts until one answers. Returns the contacted nodes, and the
+    /// uncontacted ones.
     async fn find_peers<T: Transport<Address = A>>(
         &self,
         transport: &T,
@@ -112,8 +118,8 @@ impl<A: WireAddress> ReachabilityCheck<A> {
         (contacted, others)
     }
 
-    /// Dials `more` candidates, and others instead of those that do not answer or cannot help. Returns whether this
-    /// node was reached before the timeout.
+    /// Dials `more` candidates, and others instead of those that do not answer or cannot help.
+    /// Returns whether this node was reached before the timeout.
     async fn wait<T: Transport<Address = A>>(
         mut self,
         transport: &T,
@@ -230,15 +236,16 @@ fn uncontacted<A>(
     known
 }
 
-/// How many more nodes to contact, so that enough uncontacted nodes are left; `None` if there are too few for a check.
+/// How many more nodes to contact, so that enough uncontacted nodes are left; `None` if there are
+/// too few for a check.
 fn dial_count(dialled: usize, others: usize) -> Option<usize> {
     let spare = others.checked_sub(PROBERS)?;
     let more = INITIAL_DIALS.saturating_sub(dialled).min(spare);
     (dialled + more >= HELPERS).then_some(more)
 }
 
-/// Sorts contacts in new address groups first, and then those with a new IP address. Omits further contacts with the
-/// same IP address.
+/// Sorts contacts in new address groups first, and then those with a new IP address. Omits further
+/// contacts with the same IP address.
 fn by_diversity<A: WireAddress>(
     dialled: &[Contact<A>],
     others: Vec<Contact<A>>,

@@ -31,7 +31,8 @@ const MAX_SAVED_BYTES: u64 = 16 * 1024;
 /// Operations that wait for the task; further callers wait until there is space.
 const MAX_OPERATIONS: usize = 16;
 
-/// How long one address family is awaited after the other has contacts: IPv6 often has a route, but does not work.
+/// How long one address family is awaited after the other has contacts: IPv6 often has a route, but
+/// does not work.
 const OTHER_FAMILY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request to the task.
@@ -43,7 +44,8 @@ struct Operation {
 
 type Start = Box<dyn FnOnce(&mut Client, Now) -> OperationId + Send>;
 
-/// The Mainline DHT in both address families. It sends nothing before it is used, and stops when it is dropped.
+/// The Mainline DHT in both address families. It sends nothing before it is used, and stops when it
+/// is dropped.
 pub(crate) struct Dht {
     operations: mpsc::Sender<Operation>,
     /// The contacts of the clients after their latest operations.
@@ -125,7 +127,8 @@ impl Dht {
         Err(self.unreachable(&unresolved))
     }
 
-    /// The error if no node answers. It names the entry points, or the reason if none of their names was resolved.
+    /// The error if no node answers. It names the entry points, or the reason if none of their
+    /// names was resolved.
     pub(super) fn unreachable(&self, unresolved: &[String]) -> JoinError {
         let reasons = if unresolved.len() == self.entry_points.len() {
             unresolved.iter().take(1).cloned().collect()
@@ -145,8 +148,9 @@ impl Dht {
             .any(|contact| Family::of(contact.ip()) == family)
     }
 
-    /// Asks the saved nodes, and the entry points only if none of those answers: entry points serve all clients in the
-    /// world, and their names are blocked in places. The error has the names that cannot be resolved.
+    /// Asks the saved nodes, and the entry points only if none of those answers: entry points serve
+    /// all clients in the world, and their names are blocked in places. The error has the names
+    /// that cannot be resolved.
     async fn bootstrap(&self, family: Family) -> Result<(), Vec<String>> {
         let ask = async |mut addresses: Vec<SocketAddr>| {
             addresses.retain(|address| Family::of(address.ip()) == family);

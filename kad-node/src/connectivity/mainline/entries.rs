@@ -1,7 +1,8 @@
 //! Which of the addresses under an info hash are dialled.
 //!
-//! Any host can announce itself, and any holder can name any address. A false entry costs its victim eight datagrams
-//! and this node five seconds. So dials alternate between holders and hosts, and each failed dial is charged to both.
+//! Any host can announce itself, and any holder can name any address. A false entry costs its
+//! victim eight datagrams and this node five seconds. So dials alternate between holders and hosts,
+//! and each failed dial is charged to both.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -33,8 +34,9 @@ const MAX_HISTORY: usize = 256;
 
 const WINDOW: Duration = Duration::from_secs(3600);
 
-/// The delay before an address is dialled again, which quadruples each time. The first is shorter than a NAT keeps the
-/// mapping of a dial (30 s on Linux), so that the dials of two nodes behind NATs overlap.
+/// The delay before an address is dialled again, which quadruples each time. The first is shorter
+/// than a NAT keeps the mapping of a dial (30 s on Linux), so that the dials of two nodes behind
+/// NATs overlap.
 const FIRST_REDIAL_DELAY: Duration = Duration::from_secs(20);
 
 /// The announced addresses, and the dials of the last hour.
@@ -91,8 +93,8 @@ impl Entries {
         let mut batch = Vec::new();
         while batch.len() < MAX_BATCH {
             let counts = DialCounts::of(&self.dials, self.lookup);
-            // New addresses first, then hosts and holders with few failures, near holders, and addresses that many
-            // name.
+            // New addresses first, then hosts and holders with few failures, near holders, and
+            // addresses that many name.
             let rank = |position: usize, holder: SocketAddr, to: SocketAddr| {
                 let history = counts.rank(now, holder, to)?;
                 let votes = Reverse(*votes.get(&to)?);
@@ -184,9 +186,9 @@ impl DialCounts {
         }
     }
 
-    /// The earlier dials to an address, and the failures of its host and its holder; `None` if it may not be dialled
-    /// now. Repeated dials use only half of each limit, so that entries of members that have left do not block new
-    /// ones.
+    /// The earlier dials to an address, and the failures of its host and its holder; `None` if it
+    /// may not be dialled now. Repeated dials use only half of each limit, so that entries of
+    /// members that have left do not block new ones.
     fn rank(
         &self,
         now: Instant,

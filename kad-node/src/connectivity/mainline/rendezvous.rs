@@ -6,7 +6,8 @@ use kad_core::{Key, NetworkId, UnixTime};
 
 const DAY: u64 = 24 * 3600;
 
-/// Seconds before and after a change of the info hash in which both are used. Clocks may differ by this much.
+/// Seconds before and after a change of the info hash in which both are used. Clocks may differ by
+/// this much.
 const OVERLAP: u64 = 3600;
 
 /// Bytes of the salt of peer records.

@@ -8,8 +8,9 @@
 //! | joined, server mode | store the peer record; about 20 servers look up, dial unknown entries, and announce | poll, while it is not proven reachable |
 //! | joined, client mode | nothing | nothing |
 //!
-//! A poll asks the closest holders for new entries and dials them. A newcomer behind a NAT has dialled this node before
-//! it announced itself, so its NAT admits that dial: the two punch a hole without any relay.
+//! A poll asks the closest holders for new entries and dials them. A newcomer behind a NAT has
+//! dialled this node before it announced itself, so its NAT admits that dial: the two punch a hole
+//! without any relay.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,20 +39,24 @@ use crate::engine::membership::{JoinState, TableState, wait_until};
 use crate::error::JoinError;
 use crate::peer::identify_at;
 
-/// The longest interval of rounds, less up to a quarter. Holders drop announcements after 30 to 45 minutes.
+/// The longest interval of rounds, less up to a quarter. Holders drop announcements after 30 to 45
+/// minutes.
 const ROUND_INTERVAL: Duration = Duration::from_secs(25 * 60);
 
 /// The interval after the first round without a member; it doubles up to [`ROUND_INTERVAL`].
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The interval after a round in which the Mainline DHT did not answer; it doubles up to [`RETRY_DELAY`].
+/// The interval after a round in which the Mainline DHT did not answer; it doubles up to
+/// [`RETRY_DELAY`].
 const OFFLINE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The interval of polls. Up to 10 s, the first ones follow after 1, 2, 4 and 8 s, as nodes often start together.
+/// The interval of polls. Up to 10 s, the first ones follow after 1, 2, 4 and 8 s, as nodes often
+/// start together.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const FIRST_POLL_DELAY: Duration = Duration::from_secs(1);
 
-/// The time after which a search counts as failed, although it continues: a member behind a NAT polls twice in it.
+/// The time after which a search counts as failed, although it continues: a member behind a NAT
+/// polls twice in it.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time for the transport to switch to server mode, on a busy machine.
@@ -60,8 +65,9 @@ const MODE_SWITCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Batches of dials after a lookup. The rest of the limit is for entries that polls find.
 const MAX_BATCHES: usize = 3;
 
-/// The closest nodes of a lookup that each poll asks (K of BEP 5). A newcomer's lookup may reach only some of them:
-/// with one holder for each poll, 9 of 80 pairs behind NATs needed more than 20 s, and 2 did not meet within 30 s.
+/// The closest nodes of a lookup that each poll asks (K of BEP 5). A newcomer's lookup may reach
+/// only some of them: with one holder for each poll, 9 of 80 pairs behind NATs needed more than
+/// 20 s, and 2 did not meet within 30 s.
 const POLLED_HOLDERS: usize = 8;
 
 /// Servers that announce themselves in a round, however large the network is.
@@ -297,7 +303,8 @@ impl<A: WireAddress> Search<A> {
         }
     }
 
-    /// Announces this node, once after each lookup. The nodes that store the announcement are polled from now on.
+    /// Announces this node, once after each lookup. The nodes that store the announcement are
+    /// polled from now on.
     async fn announce(&self, state: &mut RoundState) {
         let report = self.report().borrow().clone();
         let announce = async |lookup: Lookup| {
@@ -324,7 +331,8 @@ impl<A: WireAddress> Search<A> {
         }
     }
 
-    /// Asks the holders for new entries, and dials them. Returns when the address of this node has changed.
+    /// Asks the holders for new entries, and dials them. Returns when the address of this node has
+    /// changed.
     async fn poll(&self, state: &mut RoundState) {
         let started = Instant::now();
         let mut interval = Backoff::new(FIRST_POLL_DELAY, POLL_INTERVAL);
@@ -379,15 +387,16 @@ impl<A: WireAddress> Search<A> {
                 state.entries.confirm(*address);
             }
         }
-        // The dialled nodes may be behind NATs, and have to dial back while the mappings of these dials last.
+        // The dialled nodes may be behind NATs, and have to dial back while the mappings of these
+        // dials last.
         if !batch.is_empty() && self.is_isolated() {
             self.announce(state).await;
         }
         !batch.is_empty()
     }
 
-    /// Dials an address, and returns whether a member is there. A server becomes a contact, through which a node
-    /// without contacts joins.
+    /// Dials an address, and returns whether a member is there. A server becomes a contact, through
+    /// which a node without contacts joins.
     async fn dial(&self, address: SocketAddr, expected: Option<NodeId>) -> bool {
         let id = match identify_at(&*self.transport, &address.into()).await {
             Ok(contact) if expected.is_none_or(|expected| expected == contact.id) => contact.id,
@@ -409,7 +418,8 @@ impl<A: WireAddress> Search<A> {
         true
     }
 
-    /// Dials the addresses in the newest peer record of each operator; returns whether this node has a contact then.
+    /// Dials the addresses in the newest peer record of each operator; returns whether this node
+    /// has a contact then.
     async fn dial_operators(&self, families: &[Family]) -> bool {
         join_all(
             self.operators

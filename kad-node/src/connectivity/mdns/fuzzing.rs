@@ -4,7 +4,8 @@ use mdns_sd::ServiceInfo;
 
 use super::service;
 
-/// Reads the bytes as the TXT record of a service in the network `fuzz`, and returns whether they describe a peer.
+/// Reads the bytes as the TXT record of a service in the network `fuzz`, and returns whether they
+/// describe a peer.
 ///
 /// # Panics
 /// If the peer has a network, an id or an address that the service does not have.

@@ -61,8 +61,8 @@ impl LocalPeers {
         }
     }
 
-    /// Handles an announcement. Only local addresses are accepted, as a forged announcement could otherwise direct
-    /// dials to hosts in the internet.
+    /// Handles an announcement. Only local addresses are accepted, as a forged announcement could
+    /// otherwise direct dials to hosts in the internet.
     pub(super) fn discovered(&mut self, now: Instant, mut peer: LocalPeer) {
         let is_usable =
             |address: &SocketAddr| is_local(address.ip(), self.loopback) && address.port() >= 1024;
@@ -158,8 +158,8 @@ impl LocalPeers {
         known.map_or_else(Vec::new, |(peer, _)| peer.addresses.clone())
     }
 
-    /// Selects the peer to replace when the list is full: for a server, one in client mode; otherwise one that did
-    /// not answer. Peers that answered stay.
+    /// Selects the peer to replace when the list is full: for a server, one in client mode;
+    /// otherwise one that did not answer. Peers that answered stay.
     fn replaceable(&self, now: Instant, is_server: bool) -> Option<NodeId> {
         let peers = || self.known.values();
         let client = peers()
@@ -170,8 +170,8 @@ impl LocalPeers {
     }
 }
 
-/// Private (RFC 1918, RFC 4193) or link-local. IPv6 link-local addresses are not usable without a scope id, and nodes
-/// that have one usually have another address too.
+/// Private (RFC 1918, RFC 4193) or link-local. IPv6 link-local addresses are not usable without a
+/// scope id, and nodes that have one usually have another address too.
 fn is_local(ip: IpAddr, loopback: bool) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_private() || ip.is_link_local() || loopback && ip.is_loopback(),

@@ -22,7 +22,8 @@ const NETWORK: &str = "net";
 const SERVER_MODE: &str = "serves";
 const PORT_V6: &str = "port6";
 
-/// Service names of peers whose withdrawal is recognised. Others are dropped only if they do not answer.
+/// Service names of peers whose withdrawal is recognised. Others are dropped only if they do not
+/// answer.
 const MAX_NAMES: usize = 256;
 
 /// The announcement of this node.

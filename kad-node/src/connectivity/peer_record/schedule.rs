@@ -13,7 +13,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// The schedule of the next write.
 #[derive(Debug)]
 pub(super) struct Schedule {
-    /// How long a change is delayed: at the start and in a new network, several addresses are detected within a moment.
+    /// How long a change is delayed: at the start and in a new network, several addresses are
+    /// detected within a moment.
     settle_delay: Duration,
     /// The minimum interval between two attempts, which grows with failures.
     backoff: Backoff,
@@ -76,7 +77,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Each step has the seconds before it, whether the record changes then, and whether writes succeed.
+        /// Each step has the seconds before it, whether the record changes then, and whether writes
+        /// succeed.
         #[test]
         fn every_change_is_published_soon_and_the_interval_is_kept(
             steps in prop::collection::vec((0u64..4_000, any::<bool>(), prop::bool::weighted(0.8)), 1..200),
@@ -106,7 +108,8 @@ mod tests {
                         schedule.failed(now);
                     }
                 }
-                // Without failures, no change waits longer than a pause, and no record comes close to its expiry.
+                // Without failures, no change waits longer than a pause, and no record comes close
+                // to its expiry.
                 if succeeds {
                     let waited = last_try.is_some_and(|last| until >= last + MAX_RETRY_DELAY);
                     prop_assert!(written == Some(version) || !waited || until < changed + MIN_WRITE_INTERVAL);

@@ -238,7 +238,8 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
         )
         .await;
         sender.send_replace(silent);
-        // When another publisher with the same interval has published twice, this one has had enough time.
+        // When another publisher with the same interval has published twice, this one has had
+        // enough time.
         for relay in [3, 4] {
             other_sender.send_replace(relayed(relay));
             wait_until_found(

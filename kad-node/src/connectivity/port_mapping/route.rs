@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::connectivity::interfaces::source_address;
 
-/// The requested lifetime of a mapping (RFC 6886, section 3.3). A router that granted less may grant it later.
+/// The requested lifetime of a mapping (RFC 6886, section 3.3). A router that granted less may
+/// grant it later.
 pub(super) const LIFETIME_SECS: u32 = 2 * 3600;
 pub(super) const LIFETIME: Duration = Duration::from_secs(LIFETIME_SECS as u64);
 
@@ -34,7 +35,8 @@ pub(super) struct Route {
 const SSDP: (Ipv4Addr, u16) = (Ipv4Addr::new(239, 255, 255, 250), 1900);
 
 impl Route {
-    /// Reads the routing table. `listen_ip` is the address that the node listens at, if it is a single one.
+    /// Reads the routing table. `listen_ip` is the address that the node listens at, if it is a
+    /// single one.
     pub(super) async fn find(listen_ip: Option<Ipv4Addr>) -> Result<Self, String> {
         let Ok(Some(gateway)) = tokio::task::spawn_blocking(default_gateway).await else {
             return Err("no default route has a router with an IPv4 address".into());
@@ -83,8 +85,8 @@ fn gateway_in(routes: &str) -> Option<Ipv4Addr> {
     (gateway != 0).then(|| gateway.to_ne_bytes().into())
 }
 
-/// Whether an address is not reachable from the internet: private (RFC 1918), link-local, or in 100.64.0.0/10, which
-/// carrier-grade NATs use (RFC 6598).
+/// Whether an address is not reachable from the internet: private (RFC 1918), link-local, or in
+/// 100.64.0.0/10, which carrier-grade NATs use (RFC 6598).
 pub(super) fn is_behind_nat(ip: Ipv4Addr) -> bool {
     ip.is_private() || ip.is_link_local() || matches!(ip.octets(), [100, 64..=127, ..])
 }

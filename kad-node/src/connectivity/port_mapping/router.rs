@@ -12,7 +12,8 @@ use super::pcp::PcpMapping;
 use super::route::{Granted, Route};
 use super::upnp::{UpnpMapping, find_gateway};
 
-/// Timeout for removing the mapping from the router of a former network, which is probably unreachable.
+/// Timeout for removing the mapping from the router of a former network, which is probably
+/// unreachable.
 const FORMER_ROUTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A router that can forward a port.
@@ -23,8 +24,8 @@ pub(super) trait Router: Send + 'static {
     /// Removes the mapping, if the router still answers.
     fn unmap(&mut self) -> impl Future<Output = ()> + Send;
 
-    /// Called after a sleep or a change of network. Returns whether the router is the same, so that the mapping can be
-    /// renewed; otherwise tries for a second to remove it.
+    /// Called after a sleep or a change of network. Returns whether the router is the same, so that
+    /// the mapping can be renewed; otherwise tries for a second to remove it.
     fn network_changed(&mut self) -> impl Future<Output = bool> + Send;
 
     /// Drops a mapping that has expired or belongs to another network.
@@ -48,7 +49,8 @@ enum Mapping {
 }
 
 impl DefaultRouter {
-    /// The router of the default route. `listen_ip` is the address that the node listens at, if it is a single one.
+    /// The router of the default route. `listen_ip` is the address that the node listens at, if it
+    /// is a single one.
     pub(super) fn new(listen_ip: Option<Ipv4Addr>) -> Self {
         Self {
             listen_ip,
@@ -65,8 +67,8 @@ impl DefaultRouter {
 
     async fn create_mapping(&mut self, port: NonZeroU16) -> Result<Granted, String> {
         let route = self.find_route().await?;
-        // The UPnP search is slow, so it runs in parallel. The gateway is asked for a mapping only if PCP and NAT-PMP
-        // fail, as there would be two otherwise.
+        // The UPnP search is slow, so it runs in parallel. The gateway is asked for a mapping only
+        // if PCP and NAT-PMP fail, as there would be two otherwise.
         let pcp = pin!(PcpMapping::new(&route, port));
         let search = pin!(find_gateway(&route));
         let (pcp, search) = match select(pcp, search).await {
@@ -105,9 +107,10 @@ impl Router for DefaultRouter {
         }
     }
 
-    /// A PCP mapping can be renewed only with its nonce: the router refuses another one until the mapping expires (RFC
-    /// 6887, section 11.3). So the mapping is kept if gateway and own address are unchanged, or still unknown, as just
-    /// after a sleep: their appearance counts as another change of network.
+    /// A PCP mapping can be renewed only with its nonce: the router refuses another one until the
+    /// mapping expires (RFC 6887, section 11.3). So the mapping is kept if gateway and own address
+    /// are unchanged, or still unknown, as just after a sleep: their appearance counts as another
+    /// change of network.
     async fn network_changed(&mut self) -> bool {
         let Some((granted_at, _)) = &self.mapping else {
             return false;

@@ -1,4 +1,5 @@
-//! When to request a mapping: at the start, after half of its lifetime, and with back-off after refusals.
+//! When to request a mapping: at the start, after half of its lifetime, and with back-off after
+//! refusals.
 
 use std::time::Duration;
 
@@ -13,10 +14,12 @@ const MIN_LIFETIME: Duration = Duration::from_secs(120);
 /// The shortest interval between two renewals (RFC 6887, section 11.2.1).
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(4);
 
-/// The delay after the first refusal; it doubles up to [`MAX_RETRY_DELAY`], as most routers that refuse always do.
+/// The delay after the first refusal; it doubles up to [`MAX_RETRY_DELAY`], as most routers that
+/// refuse always do.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The longest delay: the user may enable port mapping in the router's settings, and should not wait for a day.
+/// The longest delay: the user may enable port mapping in the router's settings, and should not
+/// wait for a day.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(3600);
 
 /// The schedule of one mapping.
@@ -47,7 +50,8 @@ impl Schedule {
         self.backoff.reset();
     }
 
-    /// The router has refused, or did not answer. Returns whether the last granted mapping is still valid.
+    /// The router has refused, or did not answer. Returns whether the last granted mapping is still
+    /// valid.
     pub(super) fn refused(&mut self, now: Instant) -> bool {
         let left = self
             .expiry

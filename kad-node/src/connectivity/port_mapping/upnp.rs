@@ -12,8 +12,8 @@ use igd_next::{AddPortError, SearchOptions};
 
 use super::route::{Granted, LIFETIME, LIFETIME_SECS, Route};
 
-/// Timeout of a search: devices may take up to two seconds to answer (UPnP Device Architecture, section 1.3.2: MX), and
-/// then send their description over HTTP.
+/// Timeout of a search: devices may take up to two seconds to answer (UPnP Device Architecture,
+/// section 1.3.2: MX), and then send their description over HTTP.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The description of the mapping in the router's user interface.

@@ -179,8 +179,8 @@ impl<T: Transport> Driver<T> {
                 let seconds = offset.unsigned_abs();
                 let side = if offset > 0 { "ahead" } else { "behind" };
                 tracing::warn!(
-                    "this machine's clock is wrong: its contacts' clocks are {seconds} seconds {side}; set it, or records \
-                     are refused, and expire too early or too late"
+                    "this machine's clock is wrong: its contacts' clocks are {seconds} seconds \
+                     {side}; set it, or records are refused, and expire too early or too late"
                 );
             }
             Event::ClockRecovered => {
@@ -195,7 +195,8 @@ impl<T: Transport> Driver<T> {
         let _ = self.parts.events.send(event);
     }
 
-    /// Pings the node that answers at the address of a former storing node, so that the two nodes learn of each other.
+    /// Pings the node that answers at the address of a former storing node, so that the two nodes
+    /// learn of each other.
     fn greet_successor(&self, old: Contact<T::Address>) {
         tracing::info!(id = %old.id, address = %old.address, "another node answers in place of a storing node");
         let rpc = self.parts.rpc.clone();
@@ -212,8 +213,8 @@ impl<T: Transport> Driver<T> {
         });
     }
 
-    /// Dials an address that a peer has for this node's id. The transport detects whether another node uses the same
-    /// key, and warns at both ends.
+    /// Dials an address that a peer has for this node's id. The transport detects whether another
+    /// node uses the same key, and warns at both ends.
     fn dial_own_id(&mut self, address: T::Address) {
         if self
             .own_id_dialled

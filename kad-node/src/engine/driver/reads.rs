@@ -1,8 +1,10 @@
-//! Reads the store for the state machine, so that a slow or hanging store does not keep the node from asking its peers.
+//! Reads the store for the state machine, so that a slow or hanging store does not keep the node
+//! from asking its peers.
 //!
-//! The state machine asks no peer before the local store has answered. So if the local read of an immutable value is slow,
-//! the driver reports a failure, and the query goes on. If no peer has the value, the driver repeats the query with the
-//! result of the slow read: a slow disk must not make the only copy look absent.
+//! The state machine asks no peer before the local store has answered. So if the local read of an
+//! immutable value is slow, the driver reports a failure, and the query goes on. If no peer has the
+//! value, the driver repeats the query with the result of the slow read: a slow disk must not make
+//! the only copy look absent.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,7 +21,8 @@ use tokio::time::timeout;
 use super::{Completion, Driver};
 use crate::storage::Storage;
 
-/// Reads that run at once; further reads wait. The application shares tokio's 512 blocking threads with them.
+/// Reads that run at once; further reads wait. The application shares tokio's 512 blocking threads
+/// with them.
 pub(super) const MAX_READS: usize = 64;
 
 /// The time after which a read counts as slow.
@@ -94,7 +97,8 @@ impl<T: Transport> Driver<T> {
         self.feed(Input::Store { id, reply });
     }
 
-    /// Answers an operation that only reads. `started` is the query whose start has caused the operation.
+    /// Answers an operation that only reads. `started` is the query whose start has caused the
+    /// operation.
     pub(super) fn read(
         &mut self,
         id: StoreId,
@@ -131,7 +135,8 @@ impl<T: Transport> Driver<T> {
         });
     }
 
-    /// Reads on a blocking thread. The read fails if it panics, or if it is slow while the store is unresponsive.
+    /// Reads on a blocking thread. The read fails if it panics, or if it is slow while the store is
+    /// unresponsive.
     fn start_reading(&self, op: StoreOp, now: UnixTime) -> Reading {
         let reader = self.parts.reader.clone();
         let storage = self.parts.storage.clone();
@@ -171,9 +176,9 @@ impl<T: Transport> Driver<T> {
     }
 }
 
-/// Handles damaged records in the store: logs them, and removes unreadable ones, so that the next comparison with other
-/// nodes fetches them again. Records that only break the network's rules stay: the clock may be wrong, or the store may
-/// come from another network.
+/// Handles damaged records in the store: logs them, and removes unreadable ones, so that the next
+/// comparison with other nodes fetches them again. Records that only break the network's rules
+/// stay: the clock may be wrong, or the store may come from another network.
 fn on_damage(storage: Arc<Storage>) -> impl FnMut(&Slot, Damage) + Send {
     move |slot, damage| {
         tracing::error!(key = %slot.key, %damage, "a stored record is damaged; it is ignored");

@@ -1,7 +1,8 @@
-//! A partial file for a download that arrives without the hashes of its chunks, such as a response of the HTTP API.
+//! A partial file for a download that arrives without the hashes of its chunks, such as a response
+//! of the HTTP API.
 //!
-//! Before each block, the hash of all earlier bytes is written behind the space of that block. So the file ends with a
-//! checkpoint whenever the process is killed:
+//! Before each block, the hash of all earlier bytes is written behind the space of that block. So
+//! the file ends with a checkpoint whenever the process is killed:
 //!
 //! ```text
 //! | complete blocks | the block that is being written | hash of the complete blocks |
@@ -19,8 +20,9 @@ use crate::files::{GetFileError, Reference};
 /// The bytes between two checkpoints, and so the most that an interruption loses.
 const BLOCK: u64 = 1 << 20;
 
-/// Writes verified bytes to a path as [`Files::get_to`](crate::files::Files::get_to) does: atomically, and through a
-/// partial file that the next attempt resumes. A damaged partial file is discarded.
+/// Writes verified bytes to a path as [`Files::get_to`](crate::files::Files::get_to) does:
+/// atomically, and through a partial file that the next attempt resumes. A damaged partial file is
+/// discarded.
 ///
 /// After an error or a cancelled call, drop the value and open the file again.
 #[derive(Debug)]
@@ -31,7 +33,8 @@ pub struct ResumableFile {
 }
 
 impl ResumableFile {
-    /// Opens and locks the partial file for `target`. `entry` is a path within a stored directory, or empty.
+    /// Opens and locks the partial file for `target`. `entry` is a path within a stored directory,
+    /// or empty.
     ///
     /// # Errors
     /// [`GetFileError::Target`].
@@ -71,7 +74,8 @@ impl ResumableFile {
     /// Flushes the file to disk, and renames it to its target.
     ///
     /// # Errors
-    /// [`GetFileError::Write`] or [`GetFileError::Target`]. The target has its old content, or all of the new content.
+    /// [`GetFileError::Write`] or [`GetFileError::Target`]. The target has its old content, or all
+    /// of the new content.
     pub async fn finish(mut self) -> Result<(), GetFileError> {
         self.partial
             .file

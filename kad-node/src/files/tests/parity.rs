@@ -9,7 +9,8 @@ use super::super::encryption::tests::secret;
 use super::super::{ErasureCode, RepairOptions};
 use super::*;
 
-/// Two stripes of ten chunks and six parity chunks per index node, so that trees have several levels.
+/// Two stripes of ten chunks and six parity chunks per index node, so that trees have several
+/// levels.
 fn plan(parallel: usize) -> Plan {
     Plan {
         limits: limits(CHUNK, 32),

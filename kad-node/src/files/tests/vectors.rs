@@ -17,7 +17,8 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The lines `name = hex` of the block marked `file-vectors`. Indented lines continue the previous one.
+/// The lines `name = hex` of the block marked `file-vectors`. Indented lines continue the previous
+/// one.
 fn printed() -> BTreeMap<String, String> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md");
     let text = std::fs::read_to_string(path).expect("docs/protocol.md");

@@ -6,10 +6,11 @@ use kad_core::record::{Content, immutable_key};
 
 use super::{Format, Index, MAX_LEVEL, Shape};
 
-/// Takes the chunks of a file in order and returns index nodes as soon as they are complete, children before parents.
+/// Takes the chunks of a file in order and returns index nodes as soon as they are complete,
+/// children before parents.
 ///
-/// A full node is returned only once another one follows on its level, because until then it may be the root. At most
-/// [`MAX_LEVEL`] nodes are held, about 240 KiB.
+/// A full node is returned only once another one follows on its level, because until then it may be
+/// the root. At most [`MAX_LEVEL`] nodes are held, about 240 KiB.
 #[derive(Debug)]
 pub(crate) struct TreeBuilder {
     shape: Shape,
@@ -54,8 +55,9 @@ impl TreeBuilder {
         }
     }
 
-    /// Adds the next stripe, data chunks with their lengths and then parity chunks, and returns the index nodes that
-    /// this completes, at most one per level. Without an erasure code, a stripe is one chunk.
+    /// Adds the next stripe, data chunks with their lengths and then parity chunks, and returns the
+    /// index nodes that this completes, at most one per level. Without an erasure code, a stripe is
+    /// one chunk.
     pub(crate) fn push(
         &mut self,
         data: &[(Key, u64)],
@@ -92,8 +94,8 @@ impl TreeBuilder {
         keys.as_chunks().0.iter().copied().map(Key::from_bytes)
     }
 
-    /// Returns the remaining nodes, children before parents, so the root is the last. A single chunk is its own root,
-    /// unless it is encrypted: then an index node holds the commitment.
+    /// Returns the remaining nodes, children before parents, so the root is the last. A single
+    /// chunk is its own root, unless it is encrypted: then an index node holds the commitment.
     pub(crate) fn finish(mut self) -> Vec<IndexNode> {
         let mut complete = Vec::new();
         let mut level = 0;
@@ -164,8 +166,8 @@ mod tests {
             .collect()
     }
 
-    /// A simple implementation for comparison: it holds all keys of a level and groups them until one is left. The
-    /// children of a level 1 node are stripes.
+    /// A simple implementation for comparison: it holds all keys of a level and groups them until
+    /// one is left. The children of a level 1 node are stripes.
     fn oracle(lengths: &[u64], shape: Shape) -> (Vec<IndexNode>, Option<IndexNode>) {
         let format = shape.format;
         let stripes = lengths.chunks(shape.data as usize).zip(0..);
@@ -221,7 +223,8 @@ mod tests {
         (0..count).map(|i| (total - i * chunk).min(chunk)).collect()
     }
 
-    /// The nodes that a builder returns for a file, or the number of chunks that it took before it refused one.
+    /// The nodes that a builder returns for a file, or the number of chunks that it took before it
+    /// refused one.
     fn build(lengths: &[u64], shape: Shape) -> Result<(Vec<IndexNode>, Option<IndexNode>), u64> {
         let mut builder = TreeBuilder::new(shape);
         let mut given = Vec::new();

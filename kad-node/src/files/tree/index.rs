@@ -81,8 +81,8 @@ impl Index {
         })
     }
 
-    /// Parses a root, which must have the lowest level that its total fits into. A plain file of one chunk has no index
-    /// node.
+    /// Parses a root, which must have the lowest level that its total fits into. A plain file of
+    /// one chunk has no index node.
     pub(super) fn parse_root(bytes: &Bytes, limits: SizeLimits) -> Result<Self, IndexError> {
         let root = Self::parse(bytes, limits)?;
         let total = root.total;
@@ -129,8 +129,8 @@ impl Index {
         Some(Key::from_bytes(*key))
     }
 
-    /// The key of a child node and the bytes of the data chunks below it, or `None` after the last child. Only for
-    /// levels above 1.
+    /// The key of a child node and the bytes of the data chunks below it, or `None` after the last
+    /// child. Only for levels above 1.
     pub(super) fn child(&self, position: u64) -> Option<(Key, u64)> {
         let key = self.key(position)?;
         let full = self.shape.capacity(self.level - 1);

@@ -7,8 +7,8 @@ use super::{Index, IndexError, Shape, SizeLimits};
 
 /// Returns the chunks of a file in order and requests index nodes when they are needed.
 ///
-/// Index nodes are untrusted: their level and total must match their position. At most [`MAX_LEVEL`](super::MAX_LEVEL)
-/// nodes are held, about 240 KiB.
+/// Index nodes are untrusted: their level and total must match their position. At most
+/// [`MAX_LEVEL`](super::MAX_LEVEL) nodes are held, about 240 KiB.
 #[derive(Debug, Clone)]
 pub(crate) struct TreeReader {
     limits: SizeLimits,
@@ -75,7 +75,8 @@ impl Stripe {
 pub(crate) enum Step {
     /// The next stripe.
     Stripe(Stripe),
-    /// This index node must be passed to [`TreeReader::open`] first. Until then, each call returns the same step.
+    /// This index node must be passed to [`TreeReader::open`] first. Until then, each call returns
+    /// the same step.
     Index(Position),
     /// The end of the file.
     Done,
@@ -121,7 +122,8 @@ impl TreeReader {
         Step::Done
     }
 
-    /// Takes the index node that [`step`](Self::step) requested. An invalid one is refused and changes nothing.
+    /// Takes the index node that [`step`](Self::step) requested. An invalid one is refused and
+    /// changes nothing.
     pub(crate) fn open(&mut self, bytes: &Bytes) -> Result<(), IndexError> {
         if let Some(position) = self.requested {
             let index = Index::parse_at(

@@ -6,10 +6,12 @@ use super::super::code::ErasureCode;
 use super::super::encryption::{self, Commitment};
 use super::{HEADER_BYTES, MAX_CHUNK, MAX_LEVEL};
 
-/// The last chunk of an encrypted file is padded to a multiple of this many bytes, which hides the exact size.
+/// The last chunk of an encrypted file is padded to a multiple of this many bytes, which hides the
+/// exact size.
 const PADDING: u64 = 32 * 1024;
 
-/// The format of a stored file. By default its chunks are plain, without parity, and have all replicas.
+/// The format of a stored file. By default its chunks are plain, without parity, and have all
+/// replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Format {
     /// The erasure code, if there is parity.
@@ -35,7 +37,8 @@ impl Format {
     }
 }
 
-/// The largest records of a tree. They follow from the network's parameters, so all nodes of a network agree.
+/// The largest records of a tree. They follow from the network's parameters, so all nodes of a
+/// network agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SizeLimits {
     /// Largest chunk in bytes.
@@ -54,8 +57,8 @@ impl SizeLimits {
         }
     }
 
-    /// The sizes of all trees of a format. `None` if an index node cannot hold two children or one stripe, or if an
-    /// encrypted chunk has no space for content.
+    /// The sizes of all trees of a format. `None` if an index node cannot hold two children or one
+    /// stripe, or if an encrypted chunk has no space for content.
     pub(crate) fn shape(self, format: Format) -> Option<Shape> {
         let fan_out = self.index.saturating_sub(format.header() as u64) / ID_BYTES as u64;
         let (data, parity) = format.code.map_or((1, 0), |code| {
@@ -99,7 +102,8 @@ impl Shape {
         }
     }
 
-    /// The length of the last chunk of an encrypted file, if its content, end mark and tag have this many bytes.
+    /// The length of the last chunk of an encrypted file, if its content, end mark and tag have
+    /// this many bytes.
     pub(crate) fn padded(self, length: u64) -> u64 {
         length.next_multiple_of(PADDING).min(self.chunk)
     }
@@ -121,7 +125,8 @@ impl Shape {
         }
     }
 
-    /// Bytes of the data chunks below a full node of a level; level 0 is a chunk. Saturates at `u64::MAX`.
+    /// Bytes of the data chunks below a full node of a level; level 0 is a chunk. Saturates at
+    /// `u64::MAX`.
     pub(super) fn capacity(self, level: u8) -> u64 {
         let Some(above) = level.checked_sub(1) else {
             return self.chunk;

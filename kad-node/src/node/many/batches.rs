@@ -5,11 +5,12 @@ use kad_core::raw::{MAX_BULK, Prefix};
 
 use super::Numbered;
 
-/// Bytes of records in one batch. The caller is notified of each batch when it is stored: every 1.4 seconds over an
-/// uplink of 6 Mbit/s.
+/// Bytes of records in one batch. The caller is notified of each batch when it is stored: every 1.4
+/// seconds over an uplink of 6 Mbit/s.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// Sorts records by key, and starts a new batch at each region boundary and where the limits of a query are reached.
+/// Sorts records by key, and starts a new batch at each region boundary and where the limits of a
+/// query are reached.
 pub(super) fn batches(mut records: Vec<Numbered>, bits: u8) -> Vec<Vec<Numbered>> {
     records.sort_by_key(|(_, record)| record.key());
     let region = |record: &Record| Prefix::new(record.key().to_limbs()[0], bits);

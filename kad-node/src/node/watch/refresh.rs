@@ -1,5 +1,6 @@
-//! The task of one watch. It looks up the holders of the key, subscribes at some of them, and then reads the records, so
-//! that no change falls between the read and the subscriptions. It repeats this *refresh* when a subscription ends.
+//! The task of one watch. It looks up the holders of the key, subscribes at some of them, and then
+//! reads the records, so that no change falls between the read and the subscriptions. It repeats
+//! this *refresh* when a subscription ends.
 
 use std::convert::Infallible;
 use std::hash::{BuildHasher as _, RandomState};
@@ -19,7 +20,8 @@ use super::view::View;
 use crate::connectivity::backoff::Backoff;
 use crate::{JoinState, Node, NodeError};
 
-/// Holders at which a watch waits, including this node if it is known to be one. Two of them may be dead or withhold changes.
+/// Holders at which a watch waits, including this node if it is known to be one. Two of them may be
+/// dead or withhold changes.
 const HOLDERS: usize = 3;
 
 /// The interval between refreshes begins with the minimum, and doubles while holders keep failing.
@@ -29,8 +31,9 @@ const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest interval after a failed read, and after the loss of the last holder.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A watch without failures is refreshed after this time for each node that its lookup has found, in case all its
-/// holders withhold changes. A refresh takes a handshake with each node, so it costs about 20 kB an hour.
+/// A watch without failures is refreshed after this time for each node that its lookup has found,
+/// in case all its holders withhold changes. A refresh takes a handshake with each node, so it
+/// costs about 20 kB an hour.
 const IDLE_INTERVAL_PER_NODE: Duration = Duration::from_secs(20 * 60);
 
 /// The shortest interval between two warnings of a node about watches that poll.
@@ -97,7 +100,8 @@ impl<A: WireAddress> Refresher<A> {
             if refreshed.elapsed() > 2 * MAX_INTERVAL {
                 backoff.reset();
             }
-            // A faulty holder must not cause one refresh after another, so the whole pause applies while any holder is left.
+            // A faulty holder must not cause one refresh after another, so the whole pause applies
+            // while any holder is left.
             sleep_until(refreshed + pause.min(RETRY_INTERVAL)).await;
             let _ = timeout_at(
                 refreshed + pause,
@@ -132,8 +136,9 @@ impl<A: WireAddress> Refresher<A> {
         self.read().await
     }
 
-    /// The first half of the holders stay holders when some nodes join. The choice among them is random, which spreads
-    /// the watchers of a key, and gives the closest ids no power over all of them.
+    /// The first half of the holders stay holders when some nodes join. The choice among them is
+    /// random, which spreads the watchers of a key, and gives the closest ids no power over all of
+    /// them.
     fn by_preference(&self, mut holders: Vec<Contact<A>>) -> Vec<Contact<A>> {
         let node = &self.node.inner;
         let random = RandomState::new();
@@ -204,11 +209,14 @@ impl<A: WireAddress> Refresher<A> {
             .unwrap_or_else(PoisonError::into_inner);
         if *next <= Instant::now() {
             *next = Instant::now() + WARNING_INTERVAL;
-            tracing::warn!(key = %self.key, "a watch reports changes up to a minute late: its holders are busy or unreachable, or this node watches too many keys");
+            tracing::warn!(key = %self.key,
+                "a watch reports changes up to a minute late: its holders are busy or unreachable, \
+                 or this node watches too many keys");
         }
     }
 
-    /// Waits until a subscription ends, the node joins again, or a missing holder may have appeared.
+    /// Waits until a subscription ends, the node joins again, or a missing holder may have
+    /// appeared.
     async fn holders_changed(&mut self, mut events: broadcast::Receiver<Event<A>>) {
         let lacks_holders = self.remote.len() < self.wanted_remote() && self.is_network_small();
         let subscriptions = self.remote.iter_mut().chain(&mut self.local);

@@ -1,4 +1,5 @@
-//! The waiting requests of this node: one for each holder, shared by all watches that use this holder.
+//! The waiting requests of this node: one for each holder, shared by all watches that use this
+//! holder.
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -19,7 +20,8 @@ use super::view::View;
 use crate::Node;
 use crate::engine::watchers::ChangeFeed;
 
-/// Watches that look up their holders and read at a time, so that other queries need not wait. Further watches wait.
+/// Watches that look up their holders and read at a time, so that other queries need not wait.
+/// Further watches wait.
 const MAX_REFRESHES: usize = 16;
 
 /// The time for an answer, on top of the time that the holder may wait.
@@ -76,7 +78,8 @@ impl Subscriptions {
         }
     }
 
-    /// Whether a request waits at this holder, so that a further subscription costs next to nothing.
+    /// Whether a request waits at this holder, so that a further subscription costs next to
+    /// nothing.
     pub(super) fn has_session(&self, holder: NodeId) -> bool {
         self.sessions().get(&holder).and_then(running).is_some()
     }
@@ -129,8 +132,8 @@ fn running(session: &Weak<Session>) -> Option<Arc<Session>> {
 }
 
 impl Subscription {
-    /// Subscribes to all that a holder, which may be this node, stores after the return of this call. `None` if the holder
-    /// refuses or does not answer, or at a limit of this node.
+    /// Subscribes to all that a holder, which may be this node, stores after the return of this
+    /// call. `None` if the holder refuses or does not answer, or at a limit of this node.
     pub(super) async fn start<A: WireAddress>(
         node: &Node<A>,
         holder: &Contact<A>,
@@ -178,8 +181,8 @@ impl<A: WireAddress> Requester<A> {
             mut depth,
             ..
         } = self.ask(Watch::default()).await?;
-        // A new subscriber replaces the waiting request, but not before an immediate answer could have arrived.
-        // Otherwise a steady arrival of subscribers would keep all answers out.
+        // A new subscriber replaces the waiting request, but not before an immediate answer could
+        // have arrived. Otherwise a steady arrival of subscribers would keep all answers out.
         let patience = began.elapsed() + MIN_INTERVAL;
         let mut useless_answers = 0;
         let mut arrived = Vec::from_iter(arrivals.recv().await);
@@ -250,8 +253,9 @@ impl<A: WireAddress> Requester<A> {
             .map_err(|error| error.to_string())
     }
 
-    /// Merges the valid records into their views. Returns whether one of these views has changed since this holder's
-    /// previous record, as another holder may have been faster with the same news.
+    /// Merges the valid records into their views. Returns whether one of these views has changed
+    /// since this holder's previous record, as another holder may have been faster with the same
+    /// news.
     fn deliver(&mut self, records: Vec<Bytes>) -> bool {
         let node = &self.node.inner;
         let now = UnixTime::system();

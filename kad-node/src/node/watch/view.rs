@@ -1,7 +1,7 @@
 //! The newest records that a watch has seen under its key.
 //!
-//! Reads and holders only add to a view, and the greater version wins. So the order of arrival does not matter, and a
-//! holder cannot bring back an old version or a provider that has withdrawn.
+//! Reads and holders only add to a view, and the greater version wins. So the order of arrival does
+//! not matter, and a holder cannot bring back an old version or a provider that has withdrawn.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,14 +13,16 @@ use kad_core::{Key, Kind, NodeId, Record, UnixTime};
 /// Providers that one holder may add to a view: four times what it stores by default.
 const MAX_PER_HOLDER: usize = 1024;
 
-/// Providers in a view. At either limit, expired and withdrawn providers give way; then new providers are ignored.
+/// Providers in a view. At either limit, expired and withdrawn providers give way; then new
+/// providers are ignored.
 const MAX_PROVIDERS: usize = 4 * MAX_PER_HOLDER;
 
 pub(super) struct View {
     pub(super) key: Key,
     pub(super) kind: Kind,
     max_lifetime: Duration,
-    /// By provider, with the holder that has added the provider; `None` for a read. A mutable record has one entry.
+    /// By provider, with the holder that has added the provider; `None` for a read. A mutable
+    /// record has one entry.
     records: BTreeMap<NodeId, (Record, Option<NodeId>)>,
     /// The number of changes so far.
     pub(super) revision: u64,
@@ -68,7 +70,8 @@ impl View {
         true
     }
 
-    /// Whether neither this version nor an older version can be valid any more. The owner may then begin again at 1.
+    /// Whether neither this version nor an older version can be valid any more. The owner may then
+    /// begin again at 1.
     pub(super) fn is_obsolete(&self, record: &Record, now: UnixTime) -> bool {
         record
             .issued()

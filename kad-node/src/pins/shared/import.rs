@@ -1,5 +1,6 @@
-//! Adds the pins that only this node has to the shared set: pins and names from before it became a member, and files and
-//! values that were written with [`PutOptions::pin`](crate::PutOptions::pin). The node keeps its full copies of them.
+//! Adds the pins that only this node has to the shared set: pins and names from before it became a
+//! member, and files and values that were written with [`PutOptions::pin`](crate::PutOptions::pin).
+//! The node keeps its full copies of them.
 
 use futures::stream::{self, TryStreamExt as _};
 use kad_core::Key;
@@ -23,7 +24,8 @@ impl<A: WireAddress> Pins<'_, A> {
             .await
     }
 
-    /// Takes one read if there is nothing to import. Names wait until the node knows the names of its network.
+    /// Takes one read if there is nothing to import. Names wait until the node knows the names of
+    /// its network.
     pub(super) async fn import(self) -> Result<(), NodeError> {
         let node = self.node;
         let mut after = None;

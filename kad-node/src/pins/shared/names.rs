@@ -1,4 +1,5 @@
-//! Names that belong to a network of members. A name consists only of the pins of its versions, and has no signed record.
+//! Names that belong to a network of members. A name consists only of the pins of its versions, and
+//! has no signed record.
 
 use futures::stream::{self, BoxStream, StreamExt as _};
 use kad_core::{Key, QueryError, Record};
@@ -54,7 +55,8 @@ impl<A: WireAddress> Pins<'_, A> {
         Ok(version)
     }
 
-    /// The network pins each version anyway, so this only sets `keep`, and requests full copies if the handle is local.
+    /// The network pins each version anyway, so this only sets `keep`, and requests full copies if
+    /// the handle is local.
     pub(in crate::pins) async fn follow_versions(
         self,
         name: &Name,
@@ -71,7 +73,8 @@ impl<A: WireAddress> Pins<'_, A> {
         Ok(version)
     }
 
-    /// Like [`verify`](Self::verify). If a full copy does not fit, the node fetches no further versions either.
+    /// Like [`verify`](Self::verify). If a full copy does not fit, the node fetches no further
+    /// versions either.
     pub(in crate::pins) async fn verify_version(
         self,
         version: Version,
@@ -160,7 +163,8 @@ impl<A: WireAddress> Pins<'_, A> {
             .await
     }
 
-    /// The file of the current version makes no new version. Versions that can still be restored stay older than a new version.
+    /// The file of the current version makes no new version. Versions that can still be restored
+    /// stay older than a new version.
     async fn next_version(self, name: &Name, key: Key) -> Result<Version, NodeError> {
         let reason = reason_of(name);
         let seq = match self.current_version(name).await? {

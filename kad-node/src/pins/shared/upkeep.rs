@@ -36,7 +36,8 @@ pub(in crate::pins) async fn run<A: WireAddress>(node: &Node<A>) -> Infallible {
     }
 }
 
-/// Repair gives a storing member the chunks of all pins, also of pins from a run in which it stored nothing.
+/// Repair gives a storing member the chunks of all pins, also of pins from a run in which it stored
+/// nothing.
 async fn resume_skipped<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError> {
     while !node
         .inner
@@ -58,8 +59,8 @@ async fn report_changes<A: WireAddress>(node: &Node<A>) -> Infallible {
     }
 }
 
-/// Checks failed files again when a member appears, and all files when a storing member no longer counts: no census finds a
-/// chunk that has lost its last holder.
+/// Checks failed files again when a member appears, and all files when a storing member no longer
+/// counts: no census finds a chunk that has lost its last holder.
 async fn follow_holders<A: WireAddress>(node: &Node<A>) -> Infallible {
     let mut events = node.events();
     let mut known = Vec::new();
@@ -77,8 +78,9 @@ async fn follow_holders<A: WireAddress>(node: &Node<A>) -> Infallible {
 }
 
 impl<A: WireAddress> Pins<'_, A> {
-    /// Makes one attempt to do this member's part for a pinned file, and returns the size of the file if it has read its
-    /// root. A member that stores nothing has no part, unless a caller waits with `progress`.
+    /// Makes one attempt to do this member's part for a pinned file, and returns the size of the
+    /// file if it has read its root. A member that stores nothing has no part, unless a caller
+    /// waits with `progress`.
     pub(in crate::pins) async fn maintain(
         self,
         key: Key,
@@ -104,7 +106,8 @@ impl<A: WireAddress> Pins<'_, A> {
             } else {
                 Ok(())
             };
-            // A file that no member has ever seen must not keep the members from deleting expired records.
+            // A file that no member has ever seen must not keep the members from deleting expired
+            // records.
             if retained.is_ok() || file.bytes.is_none() {
                 let check = lease.loss_check();
                 let finished = self.node.inner.storage.update_meta(move |meta| {

@@ -1,8 +1,10 @@
-//! The pins of a network of members: an observed-remove set (Shapiro et al. 2011, section 3.3.5) within the shared set.
+//! The pins of a network of members: an observed-remove set (Shapiro et al. 2011, section 3.3.5)
+//! within the shared set.
 //!
-//! Each [`Edit`] adds at most one pin, and removes the additions that its author has seen, by the keys of their entries. A pin
-//! exists while any of its additions is not removed. So a concurrent addition wins over a removal, a removed addition never
-//! returns, and neither the order of arrival nor a clock decides which pins exist.
+//! Each [`Edit`] adds at most one pin, and removes the additions that its author has seen, by the
+//! keys of their entries. A pin exists while any of its additions is not removed. So a concurrent
+//! addition wins over a removal, a removed addition never returns, and neither the order of arrival
+//! nor a clock decides which pins exist.
 
 use kad_core::{Key, UnixTime};
 use kad_store::{Meta, RETAINED_LIFETIME, StoreError};
@@ -24,7 +26,8 @@ const BY_PIN: Table<2> = Table::new("added/");
 /// The removed additions, also those that have not arrived yet.
 const REMOVED: Table<1> = Table::new("removed/");
 
-/// The pins that a user has removed, by tag and key, each with the Unix time until which it can be restored.
+/// The pins that a user has removed, by tag and key, each with the Unix time until which it can be
+/// restored.
 const RESTORABLE: Table<2, (Addition, u64)> = Table::new("undo/");
 
 /// The tags of the names of whose versions this node keeps full copies.
@@ -104,8 +107,8 @@ pub(crate) fn apply(
     Ok(files)
 }
 
-/// The additions of a pin. The last one describes the pin. Each addition replaces the additions that its author has seen,
-/// so a pin has several only after concurrent edits.
+/// The additions of a pin. The last one describes the pin. Each addition replaces the additions
+/// that its author has seen, so a pin has several only after concurrent edits.
 pub(crate) fn of_pin(
     meta: &Meta<'_>,
     file: Key,
@@ -123,8 +126,9 @@ pub(crate) fn of_pin(
     Ok(additions)
 }
 
-/// The files and pins of the versions of a name. The current version comes first: that with the greatest sequence number,
-/// and among concurrent versions the latest one by the clocks of their authors.
+/// The files and pins of the versions of a name. The current version comes first: that with the
+/// greatest sequence number, and among concurrent versions the latest one by the clocks of their
+/// authors.
 pub(crate) fn versions(meta: &Meta<'_>, name: &Reason) -> Result<Vec<(Key, PinRow)>, StoreError> {
     let mut versions: Vec<(Key, PinRow)> = Vec::new();
     loop {

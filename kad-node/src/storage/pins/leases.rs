@@ -64,8 +64,9 @@ pub(crate) fn has_file(meta: &Meta<'_>, record: Key) -> Result<bool, StoreError>
     Ok(false)
 }
 
-/// Releases a page of the records of a lease without a file, as [`Store::unpin`] does with `keep`. Retained records stay
-/// until `expiry`. Returns the freed bytes, or `None` if nothing was left to release.
+/// Releases a page of the records of a lease without a file, as [`Store::unpin`] does with `keep`.
+/// Retained records stay until `expiry`. Returns the freed bytes, or `None` if nothing was left to
+/// release.
 pub(crate) fn release_page(
     store: &mut Store,
     lease: LeaseId,

@@ -1,7 +1,8 @@
 //! The names that this node publishes or follows, and their pinned versions.
 //!
-//! A version is pinned when it is [proposed](propose), and replaces the current version when it is [promoted](promote).
-//! Only a promotion unpins complete versions, so a crash between the two steps loses nothing.
+//! A version is pinned when it is [proposed](propose), and replaces the current version when it is
+//! [promoted](promote). Only a promotion unpins complete versions, so a crash between the two steps
+//! loses nothing.
 
 use kad_core::{Key, NodeId};
 use kad_store::{Meta, StoreError};
@@ -57,8 +58,8 @@ impl NameRow {
     }
 }
 
-/// The next name that a new member adds to its network. There a name has no owner, so the node's own `docs` must come
-/// before a `docs` that it follows.
+/// The next name that a new member adds to its network. There a name has no owner, so the node's
+/// own `docs` must come before a `docs` that it follows.
 pub(crate) fn next_to_import(meta: &Meta<'_>) -> Result<Option<(Key, NameRow)>, StoreError> {
     let Some(([key], row)) = NAMES.list(meta, &[], None, 1)?.pop() else {
         return Ok(None);
@@ -98,7 +99,8 @@ pub(crate) fn propose(
     Ok(())
 }
 
-/// Makes the proposed version current if it is complete, and unpins the versions that are no longer kept.
+/// Makes the proposed version current if it is complete, and unpins the versions that are no longer
+/// kept.
 pub(crate) fn promote(meta: &mut Meta<'_>, key: Key) -> Result<(), StoreError> {
     if let Some(mut row) = NAMES.get(meta, [key])?
         && let Some(version) = row.proposed.take()

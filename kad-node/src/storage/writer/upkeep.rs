@@ -1,4 +1,5 @@
-//! The work of the store's thread between writes: heartbeats, the scrub, and checks of a failed store.
+//! The work of the store's thread between writes: heartbeats, the scrub, and checks of a failed
+//! store.
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +8,15 @@ use kad_store::StoreError;
 use super::Writer;
 use crate::storage::health::is_lasting;
 
-/// The delay until a failed store is checked; it doubles up to [`LONGEST_RETRY_DELAY`]. Writes are refused until then.
+/// The delay until a failed store is checked; it doubles up to [`LONGEST_RETRY_DELAY`]. Writes are
+/// refused until then.
 pub(super) const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The longest delay, and so the longest time until a repaired or emptied disk is used again.
 const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// The interval of the scrub and of the maintenance of the backend, and the pause after either has failed.
+/// The interval of the scrub and of the maintenance of the backend, and the pause after either has
+/// failed.
 pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 const MAINTENANCE_RETRY_DELAY: Duration = Duration::from_secs(60);
 

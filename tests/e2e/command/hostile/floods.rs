@@ -149,7 +149,8 @@ async fn two_thousand_connections_of_as_many_identities() {
     let mut polls = 0;
     eventually("the rest is closed", || {
         open.retain(|connection| connection.close_reason().is_none());
-        // A closing packet may be lost. Another packet of the client causes a new one, but not at every check.
+        // A closing packet may be lost. Another packet of the client causes a new one, but not at
+        // every check.
         polls += 1;
         let silent = if polls % POLLS_PER_PACKET == 0 {
             OPEN_LIMIT

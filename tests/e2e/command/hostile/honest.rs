@@ -14,17 +14,19 @@ use tokio::time::MissedTickBehavior;
 
 use super::attackers::{answer_honestly, find_node, member, ping};
 
-/// A 99th percentile up to this always passes: half of the 2 s after which a contact counts as down. The test shares the
-/// machine with others, so a multiple of the latency at rest would measure the scheduler. The daemon is not optimised
-/// here, and needs up to 400 ms for a full queue of handshakes; `tests/netns/test_attacks.py` allows an
-/// optimised build 250 ms.
+/// A 99th percentile up to this always passes: half of the 2 s after which a contact counts as
+/// down. The test shares the machine with others, so a multiple of the latency at rest would
+/// measure the scheduler. The daemon is not optimised here, and needs up to 400 ms for a full queue
+/// of handshakes; `tests/netns/test_attacks.py` allows an optimised build 250 ms.
 pub(crate) const FLOOR: Duration = Duration::from_secs(1);
 
-/// Between two requests. The rate does not depend on answers, so that a slow one does not hide the latency of others.
+/// Between two requests. The rate does not depend on answers, so that a slow one does not hide the
+/// latency of others.
 const PACE: Duration = Duration::from_millis(4);
 
-/// Requests of one connection that a daemon always accepts (`QuicLimits::inbound_requests`). Further ones may be
-/// refused as Busy, also without an attack: if the machine pauses for 20 ms, five requests wait.
+/// Requests of one connection that a daemon always accepts (`QuicLimits::inbound_requests`).
+/// Further ones may be refused as Busy, also without an attack: if the machine pauses for 20 ms,
+/// five requests wait.
 const SHARE: usize = 2;
 
 /// Requests before the attack: enough for a 99th percentile.

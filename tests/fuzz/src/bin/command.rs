@@ -1,5 +1,5 @@
-//! What the command `kad-node` reads from others: addresses and targets of services, invitations, and locations of files.
-//! No text of a peer reaches the terminal with control characters.
+//! What the command `kad-node` reads from others: addresses and targets of services, invitations,
+//! and locations of files. No text of a peer reaches the terminal with control characters.
 #![no_main]
 
 /// These parsers are part of the program, not of the library, so the target includes their files.

@@ -1,6 +1,8 @@
-//! Authenticated datagrams: a signed frame means what the codec reads, and forged or replayed datagrams are ignored.
+//! Authenticated datagrams: a signed frame means what the codec reads, and forged or replayed
+//! datagrams are ignored.
 //!
-//! An input is a request and a response. The target signs both, so that the fuzzer gets past the signature.
+//! An input is a request and a response. The target signs both, so that the fuzzer gets past the
+//! signature.
 #![no_main]
 
 use std::sync::LazyLock;
@@ -53,7 +55,8 @@ fn check(input: &[u8]) -> bool {
             );
             request
         }
-        // Invalid requests get a rejection. Unsolicited responses do not, or two nodes would never stop.
+        // Invalid requests get a rejection. Unsolicited responses do not, or two nodes would never
+        // stop.
         (Err(rejection), Err(_)) => {
             assert_eq!(rejection.is_none(), Codec::is_response(request));
             return false;

@@ -1,4 +1,5 @@
-//! ZIP files. A valid archive is a tree with safe names, and reading an entry gives the requested length or an error.
+//! ZIP files. A valid archive is a tree with safe names, and reading an entry gives the requested
+//! length or an error.
 #![no_main]
 
 use std::{env, fs, process};

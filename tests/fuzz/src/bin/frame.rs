@@ -1,4 +1,5 @@
-//! Requests and responses of the DHT: a valid frame survives a round trip, and takes memory in proportion to its size.
+//! Requests and responses of the DHT: a valid frame survives a round trip, and takes memory in
+//! proportion to its size.
 #![no_main]
 
 use kad_fuzz::frames;

@@ -1,8 +1,9 @@
-//! KRPC responses to a client of the Mainline DHT: it accepts only authentic items, sends only to public addresses, and
-//! finishes every operation.
+//! KRPC responses to a client of the Mainline DHT: it accepts only authentic items, sends only to
+//! public addresses, and finishes every operation.
 //!
-//! An input selects an address family and a lookup with its first byte, and then has the responses to the client's
-//! queries; the last response is repeated. The target fills in the transaction ids, which the fuzzer cannot guess.
+//! An input selects an address family and a lookup with its first byte, and then has the responses
+//! to the client's queries; the last response is repeated. The target fills in the transaction ids,
+//! which the fuzzer cannot guess.
 #![no_main]
 
 use std::collections::VecDeque;

@@ -1,5 +1,5 @@
-//! Addresses in the values of records: peer records, and the prefix of an announcement. What is valid survives a round
-//! trip, and names only addresses within the scope.
+//! Addresses in the values of records: peer records, and the prefix of an announcement. What is
+//! valid survives a round trip, and names only addresses within the scope.
 #![no_main]
 
 use std::net::SocketAddr;

@@ -1,6 +1,8 @@
-//! Records: the encoder produces exactly the bytes of each valid record, and any change of a signed record is detected.
+//! Records: the encoder produces exactly the bytes of each valid record, and any change of a signed
+//! record is detected.
 //!
-//! An input is an expiry and a record. The target signs the record, so that the fuzzer gets past the signature.
+//! An input is an expiry and a record. The target signs the record, so that the fuzzer gets past
+//! the signature.
 #![no_main]
 
 use kad_core::crypto::{Domain, SIGNATURE_BYTES, hash};

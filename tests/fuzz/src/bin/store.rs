@@ -1,5 +1,5 @@
-//! A damaged database: the store opens or reports an error, serves only valid records under their own keys, and keeps
-//! each record that it acknowledges afterwards.
+//! A damaged database: the store opens or reports an error, serves only valid records under their
+//! own keys, and keeps each record that it acknowledges afterwards.
 //!
 //! An input has the rows of all tables, each as `table:1  key-length:1  key…  value…`.
 #![no_main]

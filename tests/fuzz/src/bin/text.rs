@@ -1,5 +1,5 @@
-//! Text from other people or machines: ids, file references, addresses, deny lists, and the TXT records of mDNS. What
-//! is valid is printed in a form that parses to the same value.
+//! Text from other people or machines: ids, file references, addresses, deny lists, and the TXT
+//! records of mDNS. What is valid is printed in a form that parses to the same value.
 #![no_main]
 
 use std::fmt::{Debug, Display};

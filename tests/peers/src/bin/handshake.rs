@@ -1,6 +1,7 @@
 //! The CPU time of a bare quinn handshake, for both ends together. Prints one JSON object.
 //!
-//! As between two nodes, the handshake is a full one, and each end proves that it owns an Ed25519 key.
+//! As between two nodes, the handshake is a full one, and each end proves that it owns an Ed25519
+//! key.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, 
 const HANDSHAKES: u32 = 2000;
 const SERVER_NAME: &str = "node";
 
-/// The server sends this message, so that the client knows that both ends have finished the handshake.
+/// The server sends this message, so that the client knows that both ends have finished the
+/// handshake.
 const GREETING: &[u8] = b"!";
 
 #[tokio::main]
@@ -71,7 +73,8 @@ async fn greet(incoming: Incoming) -> Result<()> {
     Ok(())
 }
 
-/// The cipher and the key exchange of nodes. The default key exchange, P-384, would take several times as long.
+/// The cipher and the key exchange of nodes. The default key exchange, P-384, would take several
+/// times as long.
 #[expect(deprecated, reason = "nodes use ring too")]
 fn provider() -> CryptoProvider {
     CryptoProvider {

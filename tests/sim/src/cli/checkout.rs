@@ -3,7 +3,8 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-/// Resolves `path` against the root of the current checkout, or else of the one that the command was built from.
+/// Resolves `path` against the root of the current checkout, or else of the one that the command
+/// was built from.
 pub(crate) fn file(path: &str) -> PathBuf {
     root().join(path)
 }

@@ -91,8 +91,8 @@ pub(crate) fn execute(args: &Args) -> Result<Answer, Failure> {
 fn read_all(folder: &Path) -> Result<Vec<(&'static Experiment, Figures)>, Failure> {
     let unreadable = |path: &Path, why: &dyn std::fmt::Display| {
         Failure::usage(format!(
-            "the results in {} cannot be used: {why}; name another folder with --results, or save a new result with \
-             'kad-sim run --save'",
+            "the results in {} cannot be used: {why}; name another folder with --results, or save \
+             a new result with 'kad-sim run --save'",
             path.display()
         ))
     };

@@ -36,7 +36,8 @@ pub(crate) fn execute(args: &Args) -> Answer {
     Answer::new(
         object,
         format!(
-            "{table}\n\nkad-sim run EXPERIMENT repeats one of them; --small takes the small number of nodes"
+            "{table}\n\nkad-sim run EXPERIMENT repeats one of them; --small takes the small number \
+             of nodes"
         ),
     )
 }

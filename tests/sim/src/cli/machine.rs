@@ -3,7 +3,8 @@
 use std::fs;
 use std::thread::available_parallelism;
 
-/// Available memory in bytes: the kernel's figure, capped by the container's limit. `None` if unknown.
+/// Available memory in bytes: the kernel's figure, capped by the container's limit. `None` if
+/// unknown.
 pub(crate) fn available_memory() -> Option<u64> {
     let system = kib("/proc/meminfo", "MemAvailable:");
     // Where there is no limit, the file contains "max" or does not exist.

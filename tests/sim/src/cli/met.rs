@@ -1,12 +1,12 @@
 //! Regression check: `kad-sim run` fails if it misses a target that was met before.
 //!
-//! `tests/sim/met.toml` has a table per experiment and number of nodes, with a line per metric: the bound, and the
-//! seeds whose mean met it. A run is compared with a line if it has the same number of nodes and includes the line's
-//! seeds; more seeds only steady the mean. Other runs are not compared, because noise could make them miss a narrowly
-//! met target.
+//! `tests/sim/met.toml` has a table per experiment and number of nodes, with a line per metric: the
+//! bound, and the seeds whose mean met it. A run is compared with a line if it has the same number
+//! of nodes and includes the line's seeds; more seeds only steady the mean. Other runs are not
+//! compared, because noise could make them miss a narrowly met target.
 //!
-//! The file stores the bound, so loosening a target in the code cannot hide a regression. `--record` adds lines and
-//! tightens bounds. To remove or loosen one, edit the file.
+//! The file stores the bound, so loosening a target in the code cannot hide a regression.
+//! `--record` adds lines and tightens bounds. To remove or loosen one, edit the file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -85,7 +85,8 @@ impl Met {
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let wrong = |why: String| {
             Failure::usage(format!(
-                "the file of met targets {} cannot be used: {why}; mend it, or name another one with --met",
+                "the file of met targets {} cannot be used: {why}; mend it, or name another one \
+                 with --met",
                 path.display()
             ))
         };
@@ -139,7 +140,8 @@ impl Met {
                     super::figures::RowFigures::shown,
                 );
                 comparison.regressions.push(format!(
-                    "{} with {} nodes lost a target that it once met: {metric} is {now} and should be {} (it was {})",
+                    "{} with {} nodes lost a target that it once met: {metric} is {now} and should \
+                     be {} (it was {})",
                     run.experiment,
                     run.nodes,
                     entry.bound(),
@@ -150,7 +152,8 @@ impl Met {
         comparison
     }
 
-    /// Records the targets that a run meets and returns how many were added. Only a stricter bound replaces an entry.
+    /// Records the targets that a run meets and returns how many were added. Only a stricter bound
+    /// replaces an entry.
     pub(crate) fn record(&mut self, run: &Figures) -> usize {
         let mut added = 0;
         for row in run.rows.iter().filter(|row| row.met == Some(true)) {

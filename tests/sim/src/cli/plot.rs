@@ -1,4 +1,5 @@
-//! The charts of a report, one below the other in one SVG. Text stays text, so it can be searched and read aloud.
+//! The charts of a report, one below the other in one SVG. Text stays text, so it can be searched
+//! and read aloud.
 
 use std::ops::Range;
 
@@ -222,8 +223,8 @@ fn tick(number: &f64) -> String {
     short(number)
 }
 
-/// An axis, linear or logarithmic. The library's own logarithmic one has no marks between powers of ten, of which the
-/// latencies of a network may have a single one.
+/// An axis, linear or logarithmic. The library's own logarithmic one has no marks between powers of
+/// ten, of which the latencies of a network may have a single one.
 struct Axis {
     range: Range<f64>,
     log: bool,

@@ -30,7 +30,8 @@ impl Answer {
         }
     }
 
-    /// Marks the result as negative unless `sentences` is empty. They are printed on standard error.
+    /// Marks the result as negative unless `sentences` is empty. They are printed on standard
+    /// error.
     pub(crate) fn negative(self, sentences: Vec<String>) -> Self {
         let code = if sentences.is_empty() {
             self.code

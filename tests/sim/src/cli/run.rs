@@ -47,11 +47,12 @@ pub(crate) struct Args {
     /// Number of consecutive seeds to run; results are means over them
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=MAX_SEEDS))]
     seeds: u64,
-    /// Put the nodes behind access lines with a rate and a queue: adsl, cable, fibre, mobile, satellite, or mixed
-    /// [default: unlimited bandwidth]
+    /// Put the nodes behind access lines with a rate and a queue: adsl, cable, fibre, mobile,
+    /// satellite, or mixed [default: unlimited bandwidth]
     #[arg(long, value_name = "LINES", conflicts_with_all = ["save", "record"])]
     lines: Option<Lines>,
-    /// Number of seeds to run in parallel; does not affect results [default: as many as cores and memory allow]
+    /// Number of seeds to run in parallel; does not affect results [default: as many as cores and
+    /// memory allow]
     #[arg(long, value_name = "T", value_parser = clap::value_parser!(u64).range(1..=1024))]
     threads: Option<u64>,
     /// Draw the charts of the first seed

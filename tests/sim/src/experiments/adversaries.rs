@@ -1,10 +1,12 @@
-//! Experiment 3: lookup success when a share of the nodes are adversaries (S/Kademlia, figures 4 and 5).
+//! Experiment 3: lookup success when a share of the nodes are adversaries (S/Kademlia, figures 4
+//! and 5).
 //!
-//! The paper's model, greedy routing on disjoint paths, runs first, over tables built by the join protocol. The
-//! production lookup then runs limited to 1 path, and with the default limit. *Lying* adversaries respond at once and
-//! only with each other; *framing* ones also return forged ids at the addresses of the honest nodes closest to the
-//! target; *silent* ones never respond. All join as honest nodes, so they are in routing tables when the attack starts.
-//! A lookup targets a random honest node and succeeds if the result contains it.
+//! The paper's model, greedy routing on disjoint paths, runs first, over tables built by the join
+//! protocol. The production lookup then runs limited to 1 path, and with the default limit. *Lying*
+//! adversaries respond at once and only with each other; *framing* ones also return forged ids at
+//! the addresses of the honest nodes closest to the target; *silent* ones never respond. All join
+//! as honest nodes, so they are in routing tables when the attack starts. A lookup targets a random
+//! honest node and succeeds if the result contains it.
 
 mod model;
 
@@ -45,8 +47,8 @@ const PUBLISHED: [(usize, Option<[f64; 5]>); 4] = [
 ];
 /// Model lookups per number of paths and share, spread over 20 sets of adversaries.
 const MODEL_LOOKUPS: usize = 10_000;
-/// Lookups for each share with the default number of paths; a quarter of it with 1 path. Fewer in networks of fewer
-/// nodes.
+/// Lookups for each share with the default number of paths; a quarter of it with 1 path. Fewer in
+/// networks of fewer nodes.
 const LOOKUPS: usize = 5_000;
 /// Time between the last join and the first lookup, in which initial refreshes finish.
 const SETTLE_TIME: Duration = Duration::from_secs(900);
@@ -87,9 +89,10 @@ fn run(setup: &Setup<'_>) -> Report {
     }
     report.charts.push(chart);
     report.notes.push(
-        "A walker is one disjoint path: it proceeds to the closest contact that no other walker has visited; all \
-         start at the same node and take turns. With perfect tables this reproduces the published figures (see the \
-         plot), so the difference is due to the tables that joining produces."
+        "A walker is one disjoint path: it proceeds to the closest contact that no other walker \
+         has visited; all start at the same node and take turns. With perfect tables this \
+         reproduces the published figures (see the plot), so the difference is due to the tables \
+         that joining produces."
             .into(),
     );
     report
@@ -147,7 +150,8 @@ const CLASSES: usize = 16;
 impl Paths {
     const ALL: [Self; 2] = [Self::One, Self::Default];
 
-    /// How a node is configured: a few differ from the rest, so that requesters of all kinds are everywhere.
+    /// How a node is configured: a few differ from the rest, so that requesters of all kinds are
+    /// everywhere.
     const fn of(node: usize) -> Self {
         match node % CLASSES {
             1 => Self::One,

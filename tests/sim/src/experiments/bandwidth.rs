@@ -1,11 +1,13 @@
 //! Experiment 5: lookup latency against bandwidth under churn (Li et al. 2005).
 //!
-//! Sessions last an hour on average, and a new node replaces each one that leaves. Every node looks up a random key
-//! every ten minutes. A lookup succeeds if the node closest to the key responds within four seconds; that response sets
-//! its latency. All traffic counts: joins, refreshes, PINGs and lookups.
+//! Sessions last an hour on average, and a new node replaces each one that leaves. Every node looks
+//! up a random key every ten minutes. A lookup succeeds if the node closest to the key responds
+//! within four seconds; that response sets its latency. All traffic counts: joins, refreshes, PINGs
+//! and lookups.
 //!
-//! The network runs once per setting of the core. The settings that no other beats in both bytes and latency (or
-//! failures) form the lower envelope. The result is its value at 10 and at 40 bytes per node and second.
+//! The network runs once per setting of the core. The settings that no other beats in both bytes
+//! and latency (or failures) form the lower envelope. The result is its value at 10 and at 40 bytes
+//! per node and second.
 
 mod envelope;
 mod settings;
@@ -26,7 +28,8 @@ use crate::{Growth, Links, Notification, Sessions, Site, Traffic, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "bandwidth",
     number: 5,
-    question: "How fast are lookups with a given bandwidth, and how many fail, with sessions of one hour?",
+    question: "How fast are lookups with a given bandwidth, and how many fail, with sessions of \
+               one hour?",
     source: "Li et al. 2005, figures 3 and 4: at 10 B/node/s Kademlia takes 450 ms and OneHop 160 ms",
     nodes: 1_024,
     small: 200,
@@ -84,10 +87,11 @@ fn run(setup: &Setup<'_>) -> Report {
     report.charts.extend(envelope::charts(&points));
     envelope::notes(&mut report, &points);
     report.notes.push(format!(
-        "OneHop took 160 ms at 10 B/s. Bytes follow the cost model of Li et al., 20 for a message and 4 for \
-         each node or key in it, except where QUIC is named. Connections stay open, as in that paper; cold links are \
-         the {CONNECTIONS} connections of a real node, whose handshakes cost a round trip and bytes. Latency is the \
-         time until the closest node has answered."
+        "OneHop took 160 ms at 10 B/s. Bytes follow the cost model of Li et al., 20 for a message \
+         and 4 for each node or key in it, except where QUIC is named. Connections stay open, as \
+         in that paper; cold links are the {CONNECTIONS} connections of a real node, whose \
+         handshakes cost a round trip and bytes. Latency is the time until the closest node has \
+         answered."
     ));
     report
 }
@@ -99,7 +103,8 @@ struct Point {
     bytes: f64,
     /// Bytes per node and second, as frames over QUIC.
     quic: f64,
-    /// Of the bytes, those of PINGs, of joins, of lookups and of everything else, which is refreshes.
+    /// Of the bytes, those of PINGs, of joins, of lookups and of everything else, which is
+    /// refreshes.
     parts: [f64; 4],
     /// Median milliseconds until the closest node answered, over successful lookups.
     median: f64,

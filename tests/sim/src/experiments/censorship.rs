@@ -1,8 +1,9 @@
 //! Experiment 9: whether a key can be censored, and whether a table can be captured.
 //!
-//! An attacker generates Sybil ids closer to a key than any honest node and announces them to the honest nodes nearby.
-//! A node that has never looked up the key then puts its value, and other such nodes read it. Success is counted per
-//! reader. At first each Sybil node has an address group of its own; then the attacker has only a few subnets.
+//! An attacker generates Sybil ids closer to a key than any honest node and announces them to the
+//! honest nodes nearby. A node that has never looked up the key then puts its value, and other such
+//! nodes read it. Success is counted per reader. At first each Sybil node has an address group of
+//! its own; then the attacker has only a few subnets.
 
 mod flood;
 mod sybils;
@@ -21,8 +22,10 @@ use crate::{Growth, Links, SimAddress, Site, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "censorship",
     number: 9,
-    question: "Can Sybil nodes near a key hide its value, and can a flood from few subnets fill a routing table?",
-    source: "Sridhar et al. 2024 (NDSS): 45 sybils hide 99.2 % of keys; Marcus et al. 2018: 272 nodes fill 95 % of a table",
+    question: "Can Sybil nodes near a key hide its value, and can a flood from few subnets fill a \
+               routing table?",
+    source: "Sridhar et al. 2024 (NDSS): 45 sybils hide 99.2 % of keys; Marcus et al. 2018: 272 \
+             nodes fill 95 % of a table",
     nodes: 15_000,
     small: 600,
     memory: |nodes| nodes as u64 * (node_bytes(nodes, 20) + 1_024),
@@ -31,7 +34,8 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 
 /// Sybils around a key.
 const SYBILS: [usize; 3] = [15, 30, 45];
-/// Sybils around each chunk of a file, which has five replicas: five Sybils could be the only nodes that writers find.
+/// Sybils around each chunk of a file, which has five replicas: five Sybils could be the only nodes
+/// that writers find.
 const CHUNK_SYBILS: usize = 10;
 /// Sybils around a key that share a few subnets, and the numbers of these subnets.
 const SHARING_SYBILS: usize = 45;
@@ -48,7 +52,8 @@ const NODES_PER_ATTACK: usize = 1_500;
 const READERS: usize = 5;
 /// Honest nodes around a key that the Sybils contact.
 const NEIGHBOURS: usize = 40;
-/// Rounds of contacting them; after two, most neighbours have all the Sybils that fit into their tables.
+/// Rounds of contacting them; after two, most neighbours have all the Sybils that fit into their
+/// tables.
 const ANNOUNCE_ROUNDS: usize = 5;
 /// Writers and readers are not among the 60 nodes closest to the key.
 const EXCLUDED_CLOSEST: usize = 60;
@@ -112,10 +117,11 @@ fn run(setup: &Setup<'_>) -> Report {
     report.close(&world);
     flood::flood(setup, &mut report);
     report.notes.push(
-        "The Sybil nodes join first, then the value is stored, then other nodes read it: the hardest order. Each \
-         Sybil node has an address group of its own, except in the rows that name subnets; these store in bulk, as \
-         the command stores a file. Undefended nodes read and write at \
-         the k closest nodes only (Tuning::sybil_defence is off); one node in eight is undefended."
+        "The Sybil nodes join first, then the value is stored, then other nodes read it: the \
+         hardest order. Each Sybil node has an address group of its own, except in the rows that \
+         name subnets; these store in bulk, as the command stores a file. Undefended nodes read \
+         and write at the k closest nodes only (Tuning::sybil_defence is off); one node in eight \
+         is undefended."
             .into(),
     );
     report
@@ -235,7 +241,8 @@ fn joined(setup: &Setup<'_>) -> World {
     world
 }
 
-/// The percentage of reads of absent values that detect a Sybil cluster although all nodes are honest.
+/// The percentage of reads of absent values that detect a Sybil cluster although all nodes are
+/// honest.
 fn false_alarms(world: &mut World, reads: usize) -> f64 {
     let alarms = |world: &World| -> u64 {
         let honest = world

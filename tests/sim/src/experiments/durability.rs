@@ -1,8 +1,9 @@
 //! Experiment 7: durability of files over three days of churn, and what repair is worth.
 //!
-//! Files are put once into a network with the session lengths measured in IPFS. Each file is one stripe of 20 data and
-//! 5 parity chunks, and each chunk has 5 replicas. Most nodes return with their records; the others are gone for good,
-//! and strangers replace them. One run has no repair, like IPFS between two publications.
+//! Files are put once into a network with the session lengths measured in IPFS. Each file is one
+//! stripe of 20 data and 5 parity chunks, and each chunk has 5 replicas. Most nodes return with
+//! their records; the others are gone for good, and strangers replace them. One run has no repair,
+//! like IPFS between two publications.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::{Growth, Links, Notification, Sessions, Site, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "durability",
     number: 7,
-    question: "How many files with 5 replicas are lost in three days of churn, and what does repair cost?",
+    question: "How many files with 5 replicas are lost in three days of churn, and what does \
+               repair cost?",
     source: "Trautwein et al. 2022 (IPFS) for the session lengths; an oracle for the cost of repair",
     nodes: 1_000,
     small: 200,
@@ -65,7 +67,8 @@ struct Survival {
     /// Chunks that no node holds, up or not, and files with more of them than parity restores.
     lost_chunks: usize,
     lost_files: usize,
-    /// The most chunks without a running holder at the end of an hour, and the most files with too many of them.
+    /// The most chunks without a running holder at the end of an hour, and the most files with too
+    /// many of them.
     unreadable_chunks: usize,
     unreadable_files: usize,
     /// The share of the first nodes that is gone for good.
@@ -74,7 +77,8 @@ struct Survival {
     moved: u64,
     /// Bytes of repair traffic.
     repair_bytes: u64,
-    /// The nodes that have had each chunk under repair by an oracle, and the number of chunks that it has sent.
+    /// The nodes that have had each chunk under repair by an oracle, and the number of chunks that
+    /// it has sent.
     oracle: Vec<Vec<NodeId>>,
     oracle_moved: u64,
 }
@@ -147,9 +151,10 @@ fn run(setup: &Setup<'_>) -> Report {
     }
     report.charts.push(chart);
     report.notes.push(format!(
-        "{nodes} files of 20+5 chunks of 1 KiB among {nodes} nodes that are up most of the time, {} h. {:.0} % of the \
-         nodes that stop are gone for good. The oracle sends a chunk once to each node that is among the 5 closest at \
-         the end of an hour and lacks it. Repair bytes count SPACE, COMPARE, FETCH and STORE with their answers.",
+        "{nodes} files of 20+5 chunks of 1 KiB among {nodes} nodes that are up most of the time, \
+         {} h. {:.0} % of the nodes that stop are gone for good. The oracle sends a chunk once to \
+         each node that is among the 5 closest at the end of an hour and lacks it. Repair bytes \
+         count SPACE, COMPARE, FETCH and STORE with their answers.",
         churn.hours,
         100.0 * churn.gone,
         nodes = setup.nodes,
@@ -204,7 +209,8 @@ fn simulate(setup: &Setup<'_>, report: &mut Report, churn: Churn, repair: bool) 
     survival
 }
 
-/// Stores files, and returns the key of each chunk with its number. The chunks of a file have consecutive numbers.
+/// Stores files, and returns the key of each chunk with its number. The chunks of a file have
+/// consecutive numbers.
 fn put_files(world: &mut World, files: usize) -> BTreeMap<Key, usize> {
     let now = world.now().unix;
     let content = Content::CHUNK;

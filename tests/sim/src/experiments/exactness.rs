@@ -1,8 +1,9 @@
 //! Experiment 2: accuracy of lookups and of each node's set of neighbours.
 //!
-//! All nodes join through one node. The *static* phase is measured after the joins and initial refreshes. The *churn*
-//! phase uses the sessions measured in IPFS in 2022; its only load is the measuring lookups, so tables depend on
-//! maintenance alone. A node counts as present from its start, before it has joined, until it stops.
+//! All nodes join through one node. The *static* phase is measured after the joins and initial
+//! refreshes. The *churn* phase uses the sessions measured in IPFS in 2022; its only load is the
+//! measuring lookups, so tables depend on maintenance alone. A node counts as present from its
+//! start, before it has joined, until it stops.
 
 use std::sync::Arc;
 
@@ -17,8 +18,10 @@ use crate::{Growth, Links, Sessions, SimAddress, Site, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "exactness",
     number: 2,
-    question: "Do lookups find exactly the closest nodes, and do nodes know their own neighbours, with and without churn?",
-    source: "Trautwein et al. 2022 (IPFS): 61.1 % of nodes know their 20 closest nodes, 95.2 % know 18, buckets are 98 % full",
+    question: "Do lookups find exactly the closest nodes, and do nodes know their own neighbours, \
+               with and without churn?",
+    source: "Trautwein et al. 2022 (IPFS): 61.1 % of nodes know their 20 closest nodes, 95.2 % \
+             know 18, buckets are 98 % full",
     nodes: 10_000,
     small: 500,
     memory: |nodes| nodes as u64 * (node_bytes(nodes, 20) + POOL_BYTES),
@@ -86,9 +89,9 @@ fn run(setup: &Setup<'_>) -> Report {
     of_churn(&mut report, &churned, &spent);
     report.charts.push(churned.dead_by_bucket());
     report.notes.push(format!(
-        "Churn: half of all sessions end within 2 h, 80 % within 8 h; then a node is offline for an hour on average. \
-         Measured for {} h, after {} h of churn. The only load is the measuring lookups, whose bytes are not \
-         counted.",
+        "Churn: half of all sessions end within 2 h, 80 % within 8 h; then a node is offline for \
+         an hour on average. Measured for {} h, after {} h of churn. The only load is the \
+         measuring lookups, whose bytes are not counted.",
         measured.as_secs_f64() / 3600.0,
         warm.as_secs_f64() / 3600.0
     ));

@@ -1,11 +1,12 @@
 //! Experiment 14: availability and cost of files by replica count and parity.
 //!
-//! Values of each replica class are stored in a network with the session lengths measured in IPFS. After some hours a
-//! fifth of the running nodes fail at once and permanently, like a large hosting provider. That moment is the worst for
-//! a file, because nothing has been repaired yet.
+//! Values of each replica class are stored in a network with the session lengths measured in IPFS.
+//! After some hours a fifth of the running nodes fail at once and permanently, like a large hosting
+//! provider. That moment is the worst for a file, because nothing has been repaired yet.
 //!
-//! The loss of all 20 replicas of a value is too rare to count, so its probability is computed from the holders per
-//! value and the share of nodes that are down. For the class with a quarter of the replicas it is also counted.
+//! The loss of all 20 replicas of a value is too rare to count, so its probability is computed from
+//! the holders per value and the share of nodes that are down. For the class with a quarter of the
+//! replicas it is also counted.
 
 use std::sync::Arc;
 
@@ -19,7 +20,8 @@ use crate::{Growth, Links, Sessions, Site, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "files",
     number: 14,
-    question: "Which replicas and parity keep a file of 430 MB readable when a fifth of all nodes disappears?",
+    question: "Which replicas and parity keep a file of 430 MB readable when a fifth of all nodes \
+               disappears?",
     source: "20 replicas of each chunk, as the other DHTs store",
     nodes: 1_000,
     small: 200,
@@ -37,8 +39,8 @@ const SITE: usize = 5;
 /// Chunks of a file of 430 MB.
 const CHUNKS: u32 = 1_628;
 
-/// Data and parity chunks of a stripe, and the replicas of each. The first is what the others are compared with, the
-/// second the default of `kad_node::file`.
+/// Data and parity chunks of a stripe, and the replicas of each. The first is what the others are
+/// compared with, the second the default of `kad_node::file`.
 const COMPARED: [(ReplicaClass, u32, u32); 6] = [
     (ReplicaClass::All, 1, 0),
     (ReplicaClass::Chunk, 20, 5),
@@ -126,8 +128,9 @@ fn run(setup: &Setup<'_>) -> Report {
         });
     }
     report.notes.push(format!(
-        "{} values of each class among {} nodes, {hours} h of sessions as in IPFS, then one in {SITE} of those that \
-         are up disappears. Three nines mean that one file in 1,000 cannot be read at that moment.",
+        "{} values of each class among {} nodes, {hours} h of sessions as in IPFS, then one in \
+         {SITE} of those that are up disappears. Three nines mean that one file in 1,000 cannot be \
+         read at that moment.",
         2 * setup.nodes,
         setup.nodes
     ));

@@ -1,11 +1,12 @@
 //! Experiment 1: how many hops a lookup takes.
 //!
-//! With k contacts in each bucket a greedy hop brings 1 + m_k bits, where m_k is the mean of the leading zeros that the
-//! best of k random ids adds (Cai and Devroye 2013; Stutzbach and Rejaie 2006). Tables here are built by the join
-//! protocol.
+//! With k contacts in each bucket a greedy hop brings 1 + m_k bits, where m_k is the mean of the
+//! leading zeros that the best of k random ids adds (Cai and Devroye 2013; Stutzbach and Rejaie
+//! 2006). Tables here are built by the join protocol.
 //!
-//! A *hop* is a step from one node to the next; a route that starts at the node closest to the target has none. Targets
-//! are random keys, and a greedy route ends at a node that has no closer contact.
+//! A *hop* is a step from one node to the next; a route that starts at the node closest to the
+//! target has none. Targets are random keys, and a greedy route ends at a node that has no closer
+//! contact.
 
 use std::sync::Arc;
 
@@ -36,8 +37,8 @@ const ROUTES: usize = 20_000;
 /// Lookups per second.
 const PER_SECOND: f64 = 200.0;
 
-/// Theoretical results for a bucket size: bits of a hop, and the mean and the p99 of hops in networks of 10^3, 10^4,
-/// 10^5, 10^6.
+/// Theoretical results for a bucket size: bits of a hop, and the mean and the p99 of hops in
+/// networks of 10^3, 10^4, 10^5, 10^6.
 struct Law {
     k: u16,
     bits: f64,

@@ -1,7 +1,7 @@
 //! Experiment 15: the cost of pinning 1 GiB on a home connection.
 //!
-//! The node is on a cable line and stays up. All others have the session lengths measured in IPFS. It publishes the
-//! chunks of its files once and then maintains them for three days.
+//! The node is on a cable line and stays up. All others have the session lengths measured in IPFS.
+//! It publishes the chunks of its files once and then maintains them for three days.
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const CHUNK: usize = 60 * 1024;
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Bytes of data and parity chunks: a store's capacity for the node's own records. The small run only exercises the
-/// code.
+/// Bytes of data and parity chunks: a store's capacity for the node's own records. The small run
+/// only exercises the code.
 const fn bytes(nodes: usize) -> u64 {
     if nodes < EXPERIMENT.nodes {
         1 << 22
@@ -101,8 +101,9 @@ fn run(setup: &Setup<'_>) -> Report {
         mean,
     ));
     report.notes.push(format!(
-        "{} MiB in {chunks} chunks and parity chunks of 60 KiB, {hours} h, {} other nodes with sessions as in IPFS. \
-         The upload includes what the node sends as a holder of other nodes' records.",
+        "{} MiB in {chunks} chunks and parity chunks of 60 KiB, {hours} h, {} other nodes with \
+         sessions as in IPFS. The upload includes what the node sends as a holder of other nodes' \
+         records.",
         bytes(setup.nodes) >> 20,
         setup.nodes
     ));

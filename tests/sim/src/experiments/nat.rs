@@ -1,12 +1,14 @@
 //! Experiment 13: a network most of whose nodes are behind NATs.
 //!
-//! All but a few bootstrap nodes start in client mode, without a known public address. They join through servers, learn
-//! their observed addresses and have them checked by dial-back. Nodes that have been publicly reachable for a minute
-//! switch to server mode; the others make reservations at relays. The state machines of `kad_net::nat` make every
-//! decision, as in the daemon, and each node is behind one of the laboratory's NAT types.
+//! All but a few bootstrap nodes start in client mode, without a known public address. They join
+//! through servers, learn their observed addresses and have them checked by dial-back. Nodes that
+//! have been publicly reachable for a minute switch to server mode; the others make reservations at
+//! relays. The state machines of `kad_net::nat` make every decision, as in the daemon, and each
+//! node is behind one of the laboratory's NAT types.
 //!
-//! Clients then look up keys and read values, and pairs of nodes connect. Finally some servers become unreachable, half
-//! of them without notification. After the joins, all tables are scanned once a minute for unreachable contacts.
+//! Clients then look up keys and read values, and pairs of nodes connect. Finally some servers
+//! become unreachable, half of them without notification. After the joins, all tables are scanned
+//! once a minute for unreachable contacts.
 
 mod modes;
 mod pairs;
@@ -29,16 +31,19 @@ use crate::{Links, Site, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "nat",
     number: 13,
-    question: "Do nodes behind NATs detect their reachability and reach each other, and how much do relays carry?",
-    source: "Trautwein et al. 2025 (arXiv 2510.27500): 70 % of hole punches succeed in IPFS, 97.6 % of these at the first try",
+    question: "Do nodes behind NATs detect their reachability and reach each other, and how much \
+               do relays carry?",
+    source: "Trautwein et al. 2025 (arXiv 2510.27500): 70 % of hole punches succeed in IPFS, 97.6 \
+             % of these at the first try",
     nodes: 10_000,
     small: 300,
     memory: |nodes| nodes as u64 * (node_bytes(nodes, 20) + HOME_BYTES),
     run,
 };
 
-/// A twentieth of the nodes are configured as servers, but at least 250 or a quarter, whichever is less. With few
-/// servers a joining node contacts all of them, and none is left to prove its reachability.
+/// A twentieth of the nodes are configured as servers, but at least 250 or a quarter, whichever is
+/// less. With few servers a joining node contacts all of them, and none is left to prove its
+/// reachability.
 const MIN_SERVERS: usize = 250;
 /// From this number of nodes on, a joining node leaves most servers uncontacted.
 const LARGE: usize = 1_000;
@@ -48,12 +53,14 @@ const CONNECTIONS: usize = 128;
 const HOME_BYTES: u64 = 60_000;
 /// Joins per second as a share of the servers, low enough for them to check every new node.
 const JOINS: f64 = 0.03;
-/// From the last join to the first sample of modes: reachable nodes have been reachable for a minute.
+/// From the last join to the first sample of modes: reachable nodes have been reachable for a
+/// minute.
 const SETTLE_TIME: Duration = Duration::from_secs(600);
 /// Lookups, and values that are read, by clients; fewer in networks of fewer nodes.
 const LOOKUPS: usize = 5_000;
 const PER_SECOND: f64 = 50.0;
-/// Nodes of the network that loses servers, at most: it is watched for much longer than anything else takes.
+/// Nodes of the network that loses servers, at most: it is watched for much longer than anything
+/// else takes.
 const WATCHED_NODES: usize = 2_000;
 /// From the loss of servers to the end: longer than a refresh.
 const WATCH_DURATION: Duration = Duration::from_secs(85 * 60);
@@ -107,8 +114,8 @@ fn run(setup: &Setup<'_>) -> Report {
     modes::add_lost_rows(&mut report, &world, &lost);
     watch.add_rows(&mut report, &world, config.refresh_interval);
     report.notes.push(format!(
-        "{:.0} % of all nodes are behind a NAT or firewall: {}; of these {:.0} % have a port forwarded. Peer records \
-         are taken from their nodes directly, not read from the network.",
+        "{:.0} % of all nodes are behind a NAT or firewall: {}; of these {:.0} % have a port \
+         forwarded. Peer records are taken from their nodes directly, not read from the network.",
         100.0 * Mix::default().behind,
         shares(&Mix::default()),
         100.0 * Mix::default().forwarded,
@@ -121,8 +128,8 @@ fn run(setup: &Setup<'_>) -> Report {
     report
 }
 
-/// Measures whether reachable nodes become servers in a network that starts with 12, with and without an address check
-/// before the join.
+/// Measures whether reachable nodes become servers in a network that starts with 12, with and
+/// without an address check before the join.
 fn few_servers(setup: &Setup<'_>, report: &mut Report, config: &Arc<Config>) {
     for (name, first) in [
         ("at once", None),
@@ -150,7 +157,8 @@ fn shares(mix: &Mix) -> String {
     mix.kinds.iter().map(share).collect::<Vec<_>>().join(", ")
 }
 
-/// A network that has joined. `first`: how many servers are asked for help before a node joins, and how long before.
+/// A network that has joined. `first`: how many servers are asked for help before a node joins, and
+/// how long before.
 fn join(
     setup: &Setup<'_>,
     nodes: usize,
@@ -193,8 +201,8 @@ fn join(
     world
 }
 
-/// Sets a target only in large networks. In small ones a joining node contacts every server and leaves none to test its
-/// reachability, so it switches mode late in both directions.
+/// Sets a target only in large networks. In small ones a joining node contacts every server and
+/// leaves none to test its reachability, so it switches mode late in both directions.
 fn at_scale(world: &World, row: Row, target: Target) -> Row {
     if world.len() >= LARGE {
         row.target(target)

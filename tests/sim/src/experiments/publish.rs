@@ -1,7 +1,7 @@
 //! Experiment 6: latency, replica placement and cost of publishing a record.
 //!
-//! Nodes have the connection pool of a real node, so most holders have to be dialled. Records are put when a share of
-//! all contacts has just died, and read back by others.
+//! Nodes have the connection pool of a real node, so most holders have to be dialled. Records are
+//! put when a share of all contacts has just died, and read back by others.
 
 use std::sync::Arc;
 
@@ -28,7 +28,8 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const DEAD: f64 = 0.10;
 /// Connections of a node: those of the QUIC transport.
 const CONNECTIONS: usize = 128;
-/// Records put per second, all over the network. Few, or every node would soon have cleaned its table.
+/// Records put per second, all over the network. Few, or every node would soon have cleaned its
+/// table.
 const PER_SECOND: f64 = 50.0;
 /// Acknowledgements after which a put may succeed.
 const FEW: usize = 10;
@@ -138,8 +139,8 @@ fn run(setup: &Setup<'_>) -> Report {
         .collect(),
     });
     report.notes.push(
-        "The reference for the number of requests is classic publishing, measured in the same network: a complete \
-         lookup with FIND_NODE, then a STORE to each of the 20 nodes."
+        "The reference for the number of requests is classic publishing, measured in the same \
+         network: a complete lookup with FIND_NODE, then a STORE to each of the 20 nodes."
             .into(),
     );
     report.close(&world);

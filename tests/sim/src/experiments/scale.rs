@@ -1,7 +1,8 @@
 //! Experiment 10: scalability and determinism of the simulator.
 //!
-//! Every node is a complete state machine that joins through one other node and fills its own table. With more than
-//! [`LARGE`] nodes buckets hold 8 contacts instead of 20, so that a million nodes fit into a desktop computer's memory.
+//! Every node is a complete state machine that joins through one other node and fills its own
+//! table. With more than [`LARGE`] nodes buckets hold 8 contacts instead of 20, so that a million
+//! nodes fit into a desktop computer's memory.
 
 use std::sync::Arc;
 use std::time::Instant as Wall;
@@ -17,7 +18,8 @@ use crate::{Growth, Links, Site, World, memory};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "scale",
     number: 10,
-    question: "How much memory does a node take, how fast is the simulator, and does a seed repeat a run exactly?",
+    question: "How much memory does a node take, how fast is the simulator, and does a seed repeat \
+               a run exactly?",
     source: "iroh 2025: 100,000 nodes in one process, some 200 kB each",
     nodes: 100_000,
     small: 1_000,
@@ -123,7 +125,8 @@ fn run(setup: &Setup<'_>) -> Report {
     let same = if same { 1.0 } else { 0.0 };
     report.push(Row::new("same seed, same hash (1 is yes)", "", same).target(Target::AtLeast(1.0)));
     report.notes.push(format!(
-        "Memory is the growth of the process during the join; the hash is compared between two runs with {} nodes.",
+        "Memory is the growth of the process during the join; the hash is compared between two \
+         runs with {} nodes.",
         nodes.min(REPLAY_NODES)
     ));
     report.close(&world);

@@ -1,8 +1,9 @@
 //! Experiment 4: read latency with internet-like delays and many dead contacts.
 //!
-//! Values are put into a healthy network. A share of the nodes then crashes, leaving the same share of dead contacts in
-//! routing tables, and nodes that do not hold the values read them. One run has connections between all nodes (*warm
-//! links*), as the published figures assume; another has the connection pool of a real node (*cold links*).
+//! Values are put into a healthy network. A share of the nodes then crashes, leaving the same share
+//! of dead contacts in routing tables, and nodes that do not hold the values read them. One run has
+//! connections between all nodes (*warm links*), as the published figures assume; another has the
+//! connection pool of a real node (*cold links*).
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "sub-second",
     number: 4,
     question: "How long does it take to read a value, with internet-like delays and 15 % dead contacts?",
-    source: "Jimenez et al. 2011 (Mainline): under a second; Trautwein et al. 2022 (IPFS): lookups take 619 ms on average",
+    source: "Jimenez et al. 2011 (Mainline): under a second; Trautwein et al. 2022 (IPFS): lookups \
+             take 619 ms on average",
     nodes: 10_000,
     small: 500,
     memory: |nodes| nodes as u64 * (3 * node_bytes(nodes, 20) + 4_096),

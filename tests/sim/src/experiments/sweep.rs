@@ -1,7 +1,7 @@
 //! Experiment 8: the cost of republishing many keys from one node.
 //!
-//! One node owns all keys. All others lose their records, and the owner has one cycle to restore them. go-libp2p's
-//! sweep shows that the lookups per cycle need not grow with the number of keys.
+//! One node owns all keys. All others lose their records, and the owner has one cycle to restore
+//! them. go-libp2p's sweep shows that the lookups per cycle need not grow with the number of keys.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "sweep",
     number: 8,
     question: "What does it cost one node to republish all of its keys once?",
-    source: "go-libp2p-kad-dht's reprovide sweep: some 3,000 lookups a cycle, whatever the number of keys",
+    source: "go-libp2p-kad-dht's reprovide sweep: some 3,000 lookups a cycle, whatever the number \
+             of keys",
     nodes: 10_000,
     small: 400,
     // Twenty copies of ten small values for each node.
@@ -25,7 +26,8 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     run,
 };
 
-/// Keys for each node of the network: with 10,000 nodes 100,000 as in the experiment that is repeated.
+/// Keys for each node of the network: with 10,000 nodes 100,000 as in the experiment that is
+/// repeated.
 const KEYS_PER_NODE: usize = 10;
 /// The same network with a tenth of the keys shows what does not depend on their number.
 const FEWER: usize = 10;
@@ -99,8 +101,8 @@ fn run(setup: &Setup<'_>) -> Report {
         many.stats.republish_lag.as_secs_f64(),
     ));
     report.notes.push(format!(
-        "The owner has at most one page of 64 records in memory for each of {} regions. Published one by one, each \
-         key takes a lookup of about 27 requests.",
+        "The owner has at most one page of 64 records in memory for each of {} regions. Published \
+         one by one, each key takes a lookup of about 27 requests.",
         kad_core::raw::MAX_REPUBLISHED_REGIONS,
     ));
     report

@@ -62,8 +62,8 @@ fn sybils(
     let mut members = Vec::new();
     for nth in 0..count {
         let id = match (key, closest) {
-            // The first bit that the closest honest node does not share with the key, and those before it, are the
-            // key's.
+            // The first bit that the closest honest node does not share with the key, and those
+            // before it, are the key's.
             (Some(key), Some(shared)) => id_with_prefix(world, key, shared + 1),
             _ => world.rng().key().to_node_id(),
         };
@@ -131,8 +131,9 @@ mod tests {
 
     #[test]
     fn sybils_are_closer_to_the_first_value_than_any_honest_node() {
-        let text = "[network]\nnodes = 100\nsettle = \"1m\"\n[[adversaries]]\nkind = \"silent\"\ncount = 30\nnear = \
-                    \"first-value\"\n[load]\nvalues = 1\ngets = 0.01\nduration = \"2m\"\n";
+        let text = "[network]\nnodes = 100\nsettle = \"1m\"\n[[adversaries]]\nkind = \
+                    \"silent\"\ncount = 30\nnear = \"first-value\"\n[load]\nvalues = 1\ngets = \
+                    0.01\nduration = \"2m\"\n";
         let scenario = Scenario::parse(Path::new("x.toml"), text).expect("it is a scenario");
         let mut world = World::new(1, scenario.links);
         let key = world.rng().key();

@@ -67,8 +67,8 @@ impl ScenarioError {
     }
 }
 
-/// The field that an offset in the text belongs to: the last one that begins on its line or before, below its table.
-/// Values of several lines and inline tables count to the field that holds them.
+/// The field that an offset in the text belongs to: the last one that begins on its line or before,
+/// below its table. Values of several lines and inline tables count to the field that holds them.
 fn field(text: &str, offset: usize) -> Option<String> {
     let end = text[offset..]
         .find('\n')

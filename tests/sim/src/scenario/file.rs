@@ -47,8 +47,8 @@ pub(super) enum SiteName {
     Scattered,
 }
 
-/// The fields of [`Config`], by their names; `client_mode` and `stores` are left out, because a network without servers
-/// or stores cannot work.
+/// The fields of [`Config`], by their names; `client_mode` and `stores` are left out, because a
+/// network without servers or stores cannot work.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct ConfigTable {

@@ -347,7 +347,8 @@ fn value(world: &mut World, bytes: usize) -> Vec<u8> {
     value
 }
 
-/// The record of a value, with the longest lifetime from now on. `None` only if the rules of the world forbade it.
+/// The record of a value, with the longest lifetime from now on. `None` only if the rules of the
+/// world forbade it.
 pub(super) fn record(world: &World, value: &[u8]) -> Option<Record> {
     let now = world.now().unix;
     Record::immutable(value, now + LIFETIME, world.rules(), now).ok()

@@ -254,7 +254,8 @@ fn churn(path: &Path, table: &Spanned<SessionsTable>) -> Result<Churn, FieldErro
         }
         _ => Err((
             start,
-            "sessions are given in one of three ways: like = \"ipfs\", or up and down (and returns), or trace"
+            "sessions are given in one of three ways: like = \"ipfs\", or up and down (and \
+             returns), or trace"
                 .to_owned(),
         )),
     }
@@ -333,7 +334,8 @@ fn group(table: &Spanned<GroupTable>, config: &Config, load: &Load) -> Result<Gr
         },
         _ => {
             return wrong(
-                "adversaries have either a share (of the nodes) or a count (of nodes that join for it)",
+                "adversaries have either a share (of the nodes) or a count (of nodes that join for \
+                 it)",
             );
         }
     };

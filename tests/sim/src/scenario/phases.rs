@@ -59,7 +59,8 @@ pub(super) fn play(scenario: &Scenario, setup: &Setup<'_>) -> Report {
         report.charts.push(up.chart);
     }
     report.notes.push(
-        "results are compared with the nodes that were up at that moment; queries end when their node goes down"
+        "results are compared with the nodes that were up at that moment; queries end when their \
+         node goes down"
             .to_owned(),
     );
     report.close(&world);

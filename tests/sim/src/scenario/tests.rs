@@ -206,7 +206,8 @@ fn errors_name_the_file_line_and_field() {
             "flooding",
         ),
         (
-            "[[adversaries]]\nkind = \"lying\"\nshare = 0.9\n[[adversaries]]\nkind = \"lying\"\nshare = 0.9",
+            "[[adversaries]]\nkind = \"lying\"\nshare = 0.9\n[[adversaries]]\nkind = \
+             \"lying\"\nshare = 0.9",
             1,
             "adversaries",
             "sum",

@@ -70,7 +70,8 @@ impl World {
         }
     }
 
-    /// Puts a message into the queue of its sender's uplink or, once it has crossed that, of its receiver's downlink.
+    /// Puts a message into the queue of its sender's uplink or, once it has crossed that, of its
+    /// receiver's downlink.
     pub(super) fn advance_in_transit(&mut self, mut message: InTransit) {
         let from = message.from as usize;
         let to = message.to as usize;
@@ -136,8 +137,8 @@ impl World {
         half(one) + half(other)
     }
 
-    /// Whether a request is so large that congestion control holds it back while the uplink is busy. Its sender is
-    /// notified when the peer's host has it.
+    /// Whether a request is so large that congestion control holds it back while the uplink is
+    /// busy. Its sender is notified when the peer's host has it.
     pub(super) fn waits_for_uplink(&self, request: &Request) -> bool {
         self.bytes(|| request_bytes(request)) > FIRST_FLIGHT
     }

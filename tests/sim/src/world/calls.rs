@@ -22,7 +22,8 @@ pub(super) struct Call {
     pub(super) has_decoy: bool,
     /// Whether it opens a connection.
     pub(super) dials: bool,
-    /// The request's observed source port, its destination port, and the response's observed source port.
+    /// The request's observed source port, its destination port, and the response's observed source
+    /// port.
     pub(super) seen: u16,
     pub(super) port: u16,
     pub(super) answered: u16,

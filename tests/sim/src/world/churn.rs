@@ -32,8 +32,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const BOOTSTRAP_NODES: usize = 8;
 
 impl World {
-    /// Adds nodes that all join through the first node of the world, which is created if necessary. Runs the world
-    /// until the last join has started.
+    /// Adds nodes that all join through the first node of the world, which is created if necessary.
+    /// Runs the world until the last join has started.
     pub fn grow(&mut self, nodes: usize, site: Site, config: &Arc<Config>, growth: Growth) {
         self.grow_with_progress(nodes, site, config, growth, |_| {});
     }
@@ -93,9 +93,9 @@ impl World {
         self.bootstrap_nodes.push(self.contact(number));
     }
 
-    /// As [`join`](Self::join), for a node behind a NAT. The node first has its address and reachability checked by
-    /// `asked` random bootstrap nodes, and joins after `duration`. Peers that it has contacted cannot prove its
-    /// reachability.
+    /// As [`join`](Self::join), for a node behind a NAT. The node first has its address and
+    /// reachability checked by `asked` random bootstrap nodes, and joins after `duration`. Peers
+    /// that it has contacted cannot prove its reachability.
     pub fn join_after(&mut self, number: usize, asked: usize, duration: Duration) {
         let mut bootstrap_nodes = self.bootstrap_nodes.clone();
         self.rng.shuffle(&mut bootstrap_nodes);
@@ -121,8 +121,8 @@ impl World {
         );
     }
 
-    /// Starts churn, with each running node partway through a session. The bootstrap nodes are a few running nodes,
-    /// replaced as they go down.
+    /// Starts churn, with each running node partway through a session. The bootstrap nodes are a
+    /// few running nodes, replaced as they go down.
     pub fn churn(&mut self, sessions: Sessions) {
         for number in 0..self.nodes.len() as u32 {
             if self.nodes[number as usize].kademlia().is_some() {
@@ -140,8 +140,8 @@ impl World {
         self.sessions = Some(sessions);
     }
 
-    /// Starts and stops nodes according to a trace, with times relative to now. Missing nodes are created; existing
-    /// ones keep their ids.
+    /// Starts and stops nodes according to a trace, with times relative to now. Missing nodes are
+    /// created; existing ones keep their ids.
     pub fn replay_trace(&mut self, trace: &SessionTrace, site: Site, config: &Arc<Config>) {
         while self.nodes.len() < trace.nodes() {
             let id = self.rng.key().to_node_id();
@@ -176,7 +176,8 @@ impl World {
         }
     }
 
-    /// Replaces a stopped node by a stranger: it comes up next with a new id, and without records and contacts.
+    /// Replaces a stopped node by a stranger: it comes up next with a new id, and without records
+    /// and contacts.
     pub fn replace(&mut self, number: usize) {
         let stranger = &mut self.nodes[number];
         stranger.id = self.rng.key().to_node_id();

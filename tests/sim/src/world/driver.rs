@@ -35,8 +35,8 @@ impl World {
         self.execute_all(number, now, outbox);
     }
 
-    /// Gives a command to a node that is up. `name` is the query's id in the world; the core's are unique in a node
-    /// only.
+    /// Gives a command to a node that is up. `name` is the query's id in the world; the core's are
+    /// unique in a node only.
     pub(super) fn start_query(&mut self, number: u32, name: QueryId, command: Command<SimAddress>) {
         let now = self.now();
         let mut outbox = std::mem::take(&mut self.outbox);

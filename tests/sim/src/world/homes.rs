@@ -1,8 +1,9 @@
 //! Nodes behind NATs: the NAT model and NAT agent of each.
 //!
-//! To enable NATs, call [`World::settle`] for every node. From then on each message goes through the NATs of both ends
-//! (`delivery.rs`). The world drives the agent of `kad_net::nat` (`agent.rs`), as the transport does, and nodes can
-//! connect to each other (`connect.rs`, `hole_punch.rs`).
+//! To enable NATs, call [`World::settle`] for every node. From then on each message goes through
+//! the NATs of both ends (`delivery.rs`). The world drives the agent of `kad_net::nat`
+//! (`agent.rs`), as the transport does, and nodes can connect to each other (`connect.rs`,
+//! `hole_punch.rs`).
 
 mod agent;
 mod connect;
@@ -79,8 +80,8 @@ impl World {
     /// Puts an existing node behind a NAT or firewall. The node must not have communicated yet.
     ///
     /// # Panics
-    /// If nodes are not settled in the order of their numbers, if there are too many, or if the world's links have no
-    /// connections: bugs of the experiment.
+    /// If nodes are not settled in the order of their numbers, if there are too many, or if the
+    /// world's links have no connections: bugs of the experiment.
     pub fn settle(&mut self, number: usize, front: Front, policy: ModePolicy) {
         assert_eq!(
             number,
@@ -95,8 +96,8 @@ impl World {
         self.start_agent(number as u32);
     }
 
-    /// Changes a node's NAT or firewall. With `notify`, the node is notified of a network change; otherwise it has to
-    /// detect it.
+    /// Changes a node's NAT or firewall. With `notify`, the node is notified of a network change;
+    /// otherwise it has to detect it.
     pub fn move_behind(&mut self, number: usize, front: Front, notify: bool) {
         let home = &mut self.homes[number];
         home.front = front;
@@ -281,7 +282,8 @@ impl Home {
             reachability,
             ..NatConfig::default()
         };
-        // Each reservation keeps a connection; half of them are for other uses, as in the transport.
+        // Each reservation keeps a connection; half of them are for other uses, as in the
+        // transport.
         let mut relay = RelayConfig::default();
         let connections = links.connections.unwrap_or(usize::MAX);
         relay.reservations = relay.reservations.min(connections / 2);

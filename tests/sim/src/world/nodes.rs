@@ -92,7 +92,8 @@ impl World {
         self.add_node(id, site, config, Handler::Down)
     }
 
-    /// Adds the nodes of an adversary and starts it. They are in no honest node's routing table yet.
+    /// Adds the nodes of an adversary and starts it. They are in no honest node's routing table
+    /// yet.
     pub fn add_adversary(
         &mut self,
         members: &[(NodeId, Site)],

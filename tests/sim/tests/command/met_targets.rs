@@ -30,7 +30,8 @@ fn a_planted_loss_is_found_and_named_and_can_be_replayed() {
     let met = folder.path().join("met.toml");
     let line = |bound: f64, nodes: &str, seed: u64| {
         format!(
-            "[{EXPERIMENT}.{nodes}]\n{metric:?} = {{ at_least = {bound:?}, seed = {seed}, seeds = 1, result = 9.5 }}\n"
+            "[{EXPERIMENT}.{nodes}]\n{metric:?} = {{ at_least = {bound:?}, seed = {seed}, seeds = \
+             1, result = 9.5 }}\n"
         )
     };
     let run = |json: &[&str]| {

@@ -5,7 +5,8 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 
-/// Runs the command in an empty folder of its own, so that it finds no checkout but the one it was built from.
+/// Runs the command in an empty folder of its own, so that it finds no checkout but the one it was
+/// built from.
 pub(crate) fn kad_sim(arguments: &[&str]) -> Outcome {
     let folder = tempfile::tempdir().expect("a folder for files");
     run_in(folder.path(), arguments)

@@ -4,7 +4,8 @@ use std::fs;
 
 use crate::command::process::{EXPERIMENT, NODES, run_in};
 
-const DOCUMENT: &str = "before\n<!-- figures: 'kad-sim docs' writes from here -->\nold\n<!-- figures: to here -->\nafter\n";
+const DOCUMENT: &str = "before\n<!-- figures: 'kad-sim docs' writes from here -->\nold\n<!-- \
+    figures: to here -->\nafter\n";
 
 #[test]
 fn kept_figures_are_shown_in_the_document_until_they_change() {

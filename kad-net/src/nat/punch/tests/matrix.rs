@@ -129,8 +129,8 @@ fn both_peers_keep_the_same_connection() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// With 5 % packet loss and a skewed start, the same pairs connect within three seconds and one more round, agree
-    /// on the connection, and respect the packet limit.
+    /// With 5 % packet loss and a skewed start, the same pairs connect within three seconds and one
+    /// more round, agree on the connection, and respect the packet limit.
     #[test]
     fn packet_loss_and_skew_do_not_change_the_outcome(
         one in 0usize..8, other in 0usize..8, swap: bool, seed: u8, late in 0u64..35, loss in 0usize..6,

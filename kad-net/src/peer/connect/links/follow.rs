@@ -1,6 +1,7 @@
 //! Keeps the DHT connection to a member on the best path.
 //!
-//! The connection does not migrate. A new connection replaces it in the pool, and the old one finishes its requests.
+//! The connection does not migrate. A new connection replaces it in the pool, and the old one
+//! finishes its requests.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -81,8 +82,8 @@ async fn connect(network: &PeerNetwork, link: &Link, to: SocketAddr) -> Result<(
     dial::add_to_pool(transport, connection, peer).map(drop)
 }
 
-/// Pings the path when the connection gets no answer or is replaced. The session then detects a dead path, or the peer
-/// a new address, without waiting for the next keep-alive.
+/// Pings the path when the connection gets no answer or is replaced. The session then detects a
+/// dead path, or the peer a new address, without waiting for the next keep-alive.
 async fn ping_after_silence(network: &PeerNetwork, link: &Link, path: &Path) {
     let mut before = Traffic::default();
     let mut connected = link.connected.subscribe();

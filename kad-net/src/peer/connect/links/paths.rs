@@ -20,13 +20,15 @@ use crate::quic::dial::get_or_dial;
 use crate::quic::error::QuicError;
 use crate::quic::pool::PooledConnection;
 
-/// The pause between two searches is the time without a path divided by this number, within the bounds below.
+/// The pause between two searches is the time without a path divided by this number, within the
+/// bounds below.
 const PAUSE_DIVISOR: u32 = 20;
 
 /// The shortest pause, unless there is a new address or relay.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 
-/// The longest pause. The dials keep the NAT of this node open for a peer that returns, and NATs forget after 30 s.
+/// The longest pause. The dials keep the NAT of this node open for a peer that returns, and NATs
+/// forget after 30 s.
 const MAX_PAUSE: Duration = Duration::from_secs(20);
 
 /// Interval of dials beside a relayed path, as a firewall may have been opened.
@@ -52,7 +54,8 @@ enum Attempt {
     Relay(usize),
 }
 
-/// Dials the known addresses and opens circuits while there is no healthy path. Returns when the link is unused.
+/// Dials the known addresses and opens circuits while there is no healthy path. Returns when the
+/// link is unused.
 pub(super) async fn search(network: &Arc<PeerNetwork>, link: &Arc<Link>) {
     let mut healthy = link.session().healthy();
     let mut changes = network.connector.changes.subscribe();
@@ -131,8 +134,8 @@ async fn dial(network: &Arc<PeerNetwork>, link: &Link, address: SocketAddr) {
             );
             session.add_path(connection, path);
         }
-        // A new server at the address of a lost one cannot dial members behind NATs. The node may also be a stranger,
-        // so only an admitted connection opens its link.
+        // A new server at the address of a lost one cannot dial members behind NATs. The node may
+        // also be a stranger, so only an admitted connection opens its link.
         Err(QuicError::WrongIdentity { found, .. }) => {
             drop(get_or_dial(&network.transport, &Contact::new(found, address.into())).await);
         }
@@ -158,8 +161,8 @@ async fn open_circuit(
     }
 }
 
-/// The direct connections to other members. Members at public addresses come first: they see the addresses that hole
-/// punching needs, and have faster uplinks than homes.
+/// The direct connections to other members. Members at public addresses come first: they see the
+/// addresses that hole punching needs, and have faster uplinks than homes.
 fn relays(network: &PeerNetwork, link: &Link) -> Vec<Arc<PooledConnection>> {
     let mut relays = network.transport.pool.connections();
     relays.retain(|relay| relay.peer != link.session().peer && !is_virtual(relay.address.ip()));

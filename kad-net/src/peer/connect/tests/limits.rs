@@ -6,7 +6,8 @@ use super::*;
 use crate::peer::connect::{direct, hole_punch, relayed};
 use crate::wire::Scope;
 
-/// A node in the internet, as far as it knows; the addresses of these tests lead nowhere, and nothing is sent to them.
+/// A node in the internet, as far as it knows; the addresses of these tests lead nowhere, and
+/// nothing is sent to them.
 fn in_the_internet(n: u8) -> Arc<QuicTransport> {
     let config = NatConfig {
         scope: Scope::Global,

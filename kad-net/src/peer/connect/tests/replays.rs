@@ -1,4 +1,5 @@
-//! Genuine packets that an attacker captures and replays, from the same address or from another one.
+//! Genuine packets that an attacker captures and replays, from the same address or from another
+//! one.
 
 use std::net::{SocketAddr, UdpSocket};
 
@@ -172,8 +173,8 @@ async fn replayed_relay_packets_are_forwarded_only_from_an_end_of_an_open_circui
     .await;
     attacker.assert_received_nothing();
 
-    // From the address of a circuit end each is forwarded once, out of the bytes of the circuit; QUIC drops what it has
-    // had already.
+    // From the address of a circuit end each is forwarded once, out of the bytes of the circuit;
+    // QUIC drops what it has had already.
     let before = relay();
     from(&topology.other, &packet, &topology.relay);
     eventually("they are forwarded", || {
@@ -200,7 +201,8 @@ async fn replayed_relay_packets_are_forwarded_only_from_an_end_of_an_open_circui
 
 #[tokio::test]
 async fn replayed_probes_prove_nothing() {
-    // Helpers whose targets are known to them, as in a network in which every node has met some others.
+    // Helpers whose targets are known to them, as in a network in which every node has met some
+    // others.
     let servers: Vec<_> = (248..=253).map(server).collect();
     for (index, server) in servers.iter().enumerate() {
         for other in servers.iter().cycle().skip(index + 1).take(3) {

@@ -15,8 +15,8 @@ use crate::quic::state::Request;
 use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 
 impl Service {
-    /// Handles a request. It is refused if the address of the peer has changed, as packets to third parties may depend
-    /// on the address.
+    /// Handles a request. It is refused if the address of the peer has changed, as packets to third
+    /// parties may depend on the address.
     pub(super) fn on_inbound(&mut self, inbound: Request) {
         match NatRequest::decode(&inbound.frame, self.agent.scope()) {
             Ok(request) if request.depends_on_address() && inbound.reply.pooled.has_migrated() => {
@@ -71,7 +71,8 @@ impl Service {
         }
     }
 
-    /// Makes a reservation on behalf of a member; `None` without a working direct connection to that member.
+    /// Makes a reservation on behalf of a member; `None` without a working direct connection to
+    /// that member.
     fn reserve_for(&mut self, member: NodeId) -> Option<()> {
         let network = self.network.clone();
         let mut out = Vec::new();
@@ -93,7 +94,8 @@ impl Service {
             .then(|| drop(self.clients.insert(member, pooled)))
     }
 
-    /// Accepts a circuit that a peer has opened, if its relay is a member or has a reservation of this node.
+    /// Accepts a circuit that a peer has opened, if its relay is a member or has a reservation of
+    /// this node.
     fn accept_circuit(
         &self,
         pooled: &ConnectionGuard,
@@ -179,8 +181,8 @@ impl Service {
         self.reply(inbound, answer.encode(request).ok());
     }
 
-    /// Sends an answer on a task of its own, as the peer may read slowly. The limit on requests bounds the number of
-    /// tasks.
+    /// Sends an answer on a task of its own, as the peer may read slowly. The limit on requests
+    /// bounds the number of tasks.
     fn reply(&self, inbound: Request, frame: Option<Bytes>) {
         if let Some(frame) = frame {
             self.network

@@ -138,7 +138,8 @@ async fn a_peer_has_eight_requests_under_way_and_others_have_theirs() {
 
 #[tokio::test]
 async fn nonces_that_are_seen_again_prove_nothing() {
-    // A helper that knows a way in, as it sends the probes itself, and does it again and again from other hosts.
+    // A helper that knows a way in, as it sends the probes itself, and does it again and again from
+    // other hosts.
     let accomplices: Arc<Vec<Scripted>> = Arc::new(
         (122..125)
             .map(|n| Scripted::new(n, Arc::new(|_, _, _| None)))

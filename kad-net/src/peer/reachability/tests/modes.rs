@@ -267,7 +267,8 @@ async fn a_port_mapping_is_reported_as_such() {
 
 #[tokio::test]
 async fn a_server_behind_a_nat_keeps_its_mapping_alive() {
-    // All see the node at an address of a router, and have it probed there by others; a router brings the probes in.
+    // All see the node at an address of a router, and have it probed there by others; a router
+    // brings the probes in.
     let outside: SocketAddr = "127.0.170.9:4444".parse().unwrap();
     let inside: Arc<std::sync::OnceLock<SocketAddr>> = Arc::default();
     let hellos = Arc::new(std::sync::atomic::AtomicU64::new(0));

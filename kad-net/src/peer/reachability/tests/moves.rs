@@ -1,4 +1,5 @@
-//! Peers that change address, and on-path attackers that fake a change by forwarding packets from another address.
+//! Peers that change address, and on-path attackers that fake a change by forwarding packets from
+//! another address.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,8 +24,9 @@ enum Spoofing {
     Twice,
 }
 
-/// A router with one address inside, which forwards to one server, from one address outside at a time. It can also
-/// forward packets from the address of a victim, which receives the resulting traffic.
+/// A router with one address inside, which forwards to one server, from one address outside at a
+/// time. It can also forward packets from the address of a victim, which receives the resulting
+/// traffic.
 struct Router {
     inside: UdpSocket,
     server: SocketAddr,
@@ -137,7 +139,8 @@ impl Router {
     }
 }
 
-/// A relay, a client that has its reservation there through a router, and another one; and the client's connection.
+/// A relay, a client that has its reservation there through a router, and another one; and the
+/// client's connection.
 struct Topology {
     relay: Arc<QuicTransport>,
     client: Arc<QuicTransport>,
@@ -190,7 +193,8 @@ impl Topology {
     }
 }
 
-/// Makes a client's packets come from a victim's address, while all nodes do what could direct traffic at the victim.
+/// Makes a client's packets come from a victim's address, while all nodes do what could direct
+/// traffic at the victim.
 async fn check_spoofing(first: u8, spoofing: Spoofing) {
     let topology = Topology::new(first).await;
     let Topology {
@@ -215,8 +219,8 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
     router.spoof(spoofing);
     let mut received = Vec::new();
     let mut redirects = 0;
-    // A client that wants a circuit, one that only sends requests, and another one that wants both to meet, all the
-    // time.
+    // A client that wants a circuit, one that only sends requests, and another one that wants both
+    // to meet, all the time.
     let asking = {
         let client = client.clone();
         let pooled = topology.pooled.clone();
@@ -279,7 +283,8 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
     assert!(matches!(hello, Ok(NatResponse::Hello { .. })), "{hello:?}");
     assert!(!pooled_at_relay.has_migrated() && pooled_at_relay.connection.close_reason().is_none());
 
-    // All that the victim was sent are packets of the connection itself, and not more than QUIC allows for each move.
+    // All that the victim was sent are packets of the connection itself, and not more than QUIC
+    // allows for each move.
     received.extend(router.at_victim());
     let ours: Vec<_> = received
         .iter()
@@ -397,7 +402,8 @@ async fn a_silent_path_triggers_an_immediate_keep_alive_to_the_relays() {
         })
         .await;
     }
-    // However often, there is one refresh in two seconds. A new connection causes a few requests more.
+    // However often, there is one refresh in two seconds. A new connection causes a few requests
+    // more.
     let before = asked();
     for _ in 0..1000 {
         sessions.report_silence();

@@ -7,7 +7,8 @@ use std::sync::Arc;
 /// Longest name in bytes, enough for a host name and a version.
 pub const MAX_PROTOCOL: usize = 64;
 
-/// The name of an application protocol, such as `example.org/chat/1`: 1 to [`MAX_PROTOCOL`] bytes of UTF-8.
+/// The name of an application protocol, such as `example.org/chat/1`: 1 to [`MAX_PROTOCOL`] bytes
+/// of UTF-8.
 ///
 /// Each connection is for one protocol that the peer listens for.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -55,7 +56,8 @@ impl fmt::Debug for Protocol {
 /// A protocol name was empty or too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the name of a protocol has 1 to {MAX_PROTOCOL} bytes, and this one has {bytes}: choose another name"
+    "the name of a protocol has 1 to {MAX_PROTOCOL} bytes, and this one has {bytes}: choose \
+     another name"
 )]
 #[non_exhaustive]
 pub struct InvalidProtocol {

@@ -1,4 +1,5 @@
-//! The state of an application connection at one end, and the task that moves its QUIC connection between paths.
+//! The state of an application connection at one end, and the task that moves its QUIC connection
+//! between paths.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,8 +29,8 @@ pub(crate) const MAX_STREAMS: usize = 64;
 /// Interval of checks whether a connection may change its path; below most round trips.
 const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A peer that does not know a connection may have closed it. Its CONNECTION_CLOSE may arrive this much later; without
-/// the wait, the peer would seem to have restarted.
+/// A peer that does not know a connection may have closed it. Its CONNECTION_CLOSE may arrive this
+/// much later; without the wait, the peer would seem to have restarted.
 const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Shared by the handles, the streams and the task of one connection.
@@ -38,7 +39,8 @@ pub(crate) struct ConnectionState {
     pub(crate) protocol: Protocol,
     /// Whether this node opened it.
     pub(crate) dialled: bool,
-    /// Whether the peer has accepted this connection. KNOWN is sent only afterwards, as it could overtake CONNECT.
+    /// Whether the peer has accepted this connection. KNOWN is sent only afterwards, as it could
+    /// overtake CONNECT.
     pub(crate) is_accepted: AtomicBool,
     pub(crate) session: Arc<PeerSession>,
     ended: watch::Sender<Option<ConnectionError>>,
@@ -49,7 +51,8 @@ pub(crate) struct ConnectionState {
     max_streams: AtomicUsize,
     /// Streams that were read to their end, and whose report the peer has not acknowledged yet.
     unreported: watch::Sender<usize>,
-    /// Streams that were shut down and that the peer's application has not read to the end, and whether they have data.
+    /// Streams that were shut down and that the peer's application has not read to the end, and
+    /// whether they have data.
     undelivered: watch::Sender<HashMap<u64, bool>>,
     /// Whether one of them was given up with data in it.
     has_lost_data: AtomicBool,
@@ -144,8 +147,8 @@ impl ConnectionState {
         }
     }
 
-    /// Waits for the QUIC connection, and also returns it after it has closed, as received streams and datagrams are
-    /// still available then.
+    /// Waits for the QUIC connection, and also returns it after it has closed, as received streams
+    /// and datagrams are still available then.
     pub(super) async fn quic_for_reading(&self) -> Result<quinn::Connection, ConnectionError> {
         self.quic()
             .await
@@ -221,8 +224,8 @@ impl ConnectionState {
         let serving = self.serve(connecting, listener);
         tokio::pin!(serving);
         let mut current = Some(path.mark_in_use(&self.session));
-        // A server ignores packets from a new address until its handshake is complete. So the first path stays in use
-        // until the server has confirmed the handshake, or the path is closed.
+        // A server ignores packets from a new address until its handshake is complete. So the first
+        // path stays in use until the server has confirmed the handshake, or the path is closed.
         let mut first = self.dialled.then(|| path.mark_in_use(&self.session));
         drop(path);
         let mut known_request = None;
@@ -241,7 +244,8 @@ impl ConnectionState {
                 error = self.closed() => return Err(error),
                 Ok(()) = best.changed() => {
                     let Some(path) = best.borrow_and_update().clone() else {
-                        // A relay closes circuits whose path is lost, so no handshake can begin over it.
+                        // A relay closes circuits whose path is lost, so no handshake can begin
+                        // over it.
                         current = None;
                         first = None;
                         continue;
@@ -270,8 +274,8 @@ impl ConnectionState {
         }
     }
 
-    /// Completes the handshake, passes an inbound connection to its listener, and receives the peer's reports of
-    /// streams that it has read. Returns when the connection fails.
+    /// Completes the handshake, passes an inbound connection to its listener, and receives the
+    /// peer's reports of streams that it has read. Returns when the connection fails.
     async fn serve(
         self: &Arc<Self>,
         connecting: Option<quinn::Connecting>,
@@ -310,7 +314,8 @@ impl ConnectionState {
         }
     }
 
-    /// Checks the peer of a dialled connection: a relay or another host on the path could have answered the handshake.
+    /// Checks the peer of a dialled connection: a relay or another host on the path could have
+    /// answered the handshake.
     async fn authenticate(&self, quic: &quinn::Connection) -> Result<(), ConnectionError> {
         if tls::peer_id(quic) != Some(self.session.peer) {
             quic.close(code::WRONG_IDENTITY, b"");
@@ -359,7 +364,8 @@ impl ConnectionState {
         self.window.lock().stream_closed();
     }
 
-    /// The application has read a stream to its end. The connection stays open until the peer's node knows that.
+    /// The application has read a stream to its end. The connection stays open until the peer's
+    /// node knows that.
     pub(crate) fn report_read(handle: &Arc<Handle>, stream: StreamId) {
         let handle = handle.clone();
         let Some(quic) = handle.0.current_quic() else {
@@ -391,8 +397,8 @@ impl ConnectionState {
             .await;
     }
 
-    /// A stream was shut down. Waits until the peer's application has read it, or makes no progress. An empty stream
-    /// cannot lose data.
+    /// A stream was shut down. Waits until the peer's application has read it, or makes no
+    /// progress. An empty stream cannot lose data.
     pub(crate) fn track_delivery<F>(
         self: &Arc<Self>,
         stream: StreamId,

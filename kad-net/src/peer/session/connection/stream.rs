@@ -17,12 +17,13 @@ use crate::quic::error::code;
 
 /// A bidirectional byte stream of a [`Connection`](super::Connection), independent of the path.
 ///
-/// Each direction ends by itself: `shutdown` of `AsyncWriteExt` marks the end, and the reader then knows that it has
-/// everything. Dropping the stream earlier reports incomplete data to the peer ([`StreamError::Reset`]). A stream that
-/// was shut down is delivered even if it is dropped then, as long as the connection lasts.
+/// Each direction ends by itself: `shutdown` of `AsyncWriteExt` marks the end, and the reader then
+/// knows that it has everything. Dropping the stream earlier reports incomplete data to the peer
+/// ([`StreamError::Reset`]). A stream that was shut down is delivered even if it is dropped then,
+/// as long as the connection lasts.
 ///
-/// Writing waits while 2 MiB are unread by the peer's application. Errors are a [`StreamError`] inside an
-/// [`io::Error`]. Use `tokio::io::split` to read and write at the same time.
+/// Writing waits while 2 MiB are unread by the peer's application. Errors are a [`StreamError`]
+/// inside an [`io::Error`]. Use `tokio::io::split` to read and write at the same time.
 pub struct Stream {
     send: SendStream,
     recv: RecvStream,
@@ -66,7 +67,8 @@ impl From<StreamError> for io::Error {
 }
 
 impl Stream {
-    /// An outbound stream has a permit, which it holds until both directions have ended. An inbound one has none.
+    /// An outbound stream has a permit, which it holds until both directions have ended. An inbound
+    /// one has none.
     pub(crate) fn new(
         send: SendStream,
         recv: RecvStream,
@@ -104,8 +106,8 @@ impl Stream {
         self.handle.0.session.peer
     }
 
-    /// Waits until the stream is shut down and the peer's node has all data. The future does not borrow the stream, so it
-    /// also notices a failure while nothing is written.
+    /// Waits until the stream is shut down and the peer's node has all data. The future does not
+    /// borrow the stream, so it also notices a failure while nothing is written.
     ///
     /// # Errors
     /// [`StreamError::Stopped`] if the peer stops reading before, or the end of the connection.
@@ -189,7 +191,8 @@ impl AsyncWrite for Stream {
         Poll::Ready(Ok(()))
     }
 
-    /// Never waits. [`Connection::close`](super::Connection::close) waits until the peer has all data.
+    /// Never waits. [`Connection::close`](super::Connection::close) waits until the peer has all
+    /// data.
     fn poll_shutdown(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let state = &self.handle.0;
         if self.is_shut_down {

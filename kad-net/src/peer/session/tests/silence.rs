@@ -4,7 +4,8 @@ use std::sync::atomic::AtomicBool;
 
 use super::*;
 
-/// Forwards packets until it is switched off, like a NAT that loses a mapping or an unplugged cable.
+/// Forwards packets until it is switched off, like a NAT that loses a mapping or an unplugged
+/// cable.
 struct Proxy {
     address: SocketAddr,
     mute: Arc<AtomicBool>,
@@ -40,8 +41,8 @@ impl Proxy {
     }
 }
 
-/// A silent path, on which `lost on the way` was written, stays in use until there is another one, carries nothing from
-/// then on, and is taken again when something comes over it.
+/// A silent path, on which `lost on the way` was written, stays in use until there is another one,
+/// carries nothing from then on, and is taken again when something comes over it.
 async fn check_failover_and_recovery(
     pair: &Pair,
     proxy: &Proxy,
@@ -102,7 +103,8 @@ async fn a_reader_detects_a_silent_path_as_soon_as_a_writer() {
         silences.has_changed().unwrap(),
         "the silent path is not reported"
     );
-    // The keep-alive of the dialling end is due after 5 s, and its absence would be detected a second later.
+    // The keep-alive of the dialling end is due after 5 s, and its absence would be detected a
+    // second later.
     assert!(
         muted.elapsed() < Duration::from_secs(6),
         "{:?}",
@@ -132,7 +134,8 @@ async fn a_silent_path_is_suspect_before_quic_closes_it_and_used_again_once_it_r
     check_failover_and_recovery(&pair, &proxy, &ours, &mut other).await;
 }
 
-/// As after an outage of a minute: QUIC has waited twice as long after each try, and would for as long again.
+/// As after an outage of a minute: QUIC has waited twice as long after each try, and would for as
+/// long again.
 #[tokio::test]
 #[ignore = "timing: .ci/long slow"]
 async fn both_directions_continue_at_once_after_an_outage() {
@@ -169,7 +172,8 @@ async fn both_directions_continue_at_once_after_an_outage() {
 #[tokio::test]
 async fn a_connection_moves_if_its_first_path_dies_before_the_handshake_is_confirmed() {
     let pair = Pair::new();
-    // A short header with the id of a connection that changes its path; the first such packet has HANDSHAKE_DONE.
+    // A short header with the id of a connection that changes its path; the first such packet has
+    // HANDSHAKE_DONE.
     let is_after_handshake = |packet: &[u8]| packet[0] & 0x80 == 0 && packet[1] & 0x80 != 0;
     let proxy = Proxy::losing(pair.b.local().address.sockets()[0], is_after_handshake).await;
     let first = pair.path_at(PathKind::Relayed, proxy.address).await;

@@ -43,7 +43,8 @@ impl Events {
         }
     }
 
-    /// The next event with this name; `None` once the node has stopped. Warns of the first problem until then.
+    /// The next event with this name; `None` once the node has stopped. Warns of the first problem
+    /// until then.
     pub(crate) async fn next<T: DeserializeOwned>(
         &mut self,
         wanted: &str,

@@ -104,8 +104,8 @@ impl RemoteFile {
 impl Download {
     /// The next bytes; `None` only after the last byte.
     ///
-    /// The node ends a response early if a chunk is missing, or if the reader pauses while other transfers wait. The
-    /// next request returns either the rest or the reason.
+    /// The node ends a response early if a chunk is missing, or if the reader pauses while other
+    /// transfers wait. The next request returns either the rest or the reason.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         if self.remaining.is_empty() {
             return Ok(None);

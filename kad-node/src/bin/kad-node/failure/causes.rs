@@ -25,17 +25,20 @@ impl From<JoinError> for Failure {
                 "no node is running, and no bootstrap node is known",
             )
             .with_hint(
-                "start a node with 'kad-node run', or name the directory of a running node with --data DIR",
+                "start a node with 'kad-node run', or name the directory of a running node with \
+                 --data DIR",
             )
             .with_hint("or join a network with --bootstrap HOST:PORT, KAD_BOOTSTRAP or --mainline"),
-            JoinError::Unreachable(_) => {
-                Self::new(Code::NoPeers, format!("no bootstrap node can be used: {error}"))
-                    .with_hint("if it belongs to another network, give its --network and parameters")
-                    .with_hint("a network of members admits only nodes that run with --join FILE")
-                    .with_hint(
-                        "if it does not answer, check that it is running, and that no firewall blocks UDP",
-                    )
-            }
+            JoinError::Unreachable(_) => Self::new(
+                Code::NoPeers,
+                format!("no bootstrap node can be used: {error}"),
+            )
+            .with_hint("if it belongs to another network, give its --network and parameters")
+            .with_hint("a network of members admits only nodes that run with --join FILE")
+            .with_hint(
+                "if it does not answer, check that it is running, and that no firewall \
+                         blocks UDP",
+            ),
             _ => Problem::from(error).into(),
         };
         failure.with_status(EXIT_USAGE)
@@ -84,7 +87,8 @@ impl From<kad_store::StoreError> for Failure {
                 "give its bucket with --object-store, or to 'store copy' with --from-object-store",
             ),
 StoreError::ObsoleteFormat => Self::usage(error.to_string())
-.with_hint("fetch your files with the old version, and store them in a new data directory (--data) or database")
+.with_hint("fetch your files with the old version, and store them in a new data directory (--data) \
+            or database")
 .with_hint("to keep the node id, copy the file 'key' into the new directory"),
 StoreError::NewerFormat { .. } => Self::usage(error.to_string()).with_hint("install the newer version again, or restore a backup from before the upgrade"),
             _ => failure,
@@ -96,7 +100,8 @@ StoreError::NewerFormat { .. } => Self::usage(error.to_string()).with_hint("inst
 fn io_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
-            "; let this user read and write it, run the node as its owner, or give another directory with --data"
+            "; let this user read and write it, run the node as its owner, or give another \
+             directory with --data"
         }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => {
             "; make space there, or give another directory with --data"

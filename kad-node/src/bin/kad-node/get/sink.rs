@@ -20,7 +20,8 @@ pub(super) enum Sink {
 }
 
 impl Sink {
-    /// Reports the usual mistakes before the first request. Without a path, the sink is standard output.
+    /// Reports the usual mistakes before the first request. Without a path, the sink is standard
+    /// output.
     pub(super) fn check(path: Option<&Path>) -> Result<(), Failure> {
         match path {
             None if is_json() => Err(Failure::usage(
@@ -70,7 +71,8 @@ impl Sink {
         }
     }
 
-    /// The bytes that fit, if the sink is on a disk. For redirected standard output, only Linux reports them.
+    /// The bytes that fit, if the sink is on a disk. For redirected standard output, only Linux
+    /// reports them.
     pub(super) async fn max_size(&self) -> Option<u64> {
         let stdout = Path::new("/proc/self/fd/1");
         match self {

@@ -35,7 +35,8 @@ Examples:
 Exit status 0 without --background: the node, or its network of members, has the whole file. After Ctrl-C, the node continues the download. An \
 encrypted file is pinned without its secret.")]
 pub(crate) struct Args {
-    /// Key of the file, a name for its current version, or among members a label or name that was removed
+    /// Key of the file, a name for its current version, or among members a label or name that was
+    /// removed
     #[arg(value_name = "KEY|NAME")]
     target: String,
     /// Label of the pin [default: the name, or none]
@@ -93,7 +94,8 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     }
 }
 
-/// Undoes the removal of a label or a name. `None` if the node knows no such removal, or is not running.
+/// Undoes the removal of a label or a name. `None` if the node knows no such removal, or is not
+/// running.
 async fn restore(args: &Args) -> Result<Option<Output>, Failure> {
     let Ok(client) = running_node(&args.node) else {
         return Ok(None);

@@ -18,7 +18,8 @@ use crate::output::{CommandResult, Output, is_json, notice};
 use crate::parse::{parse_key, without_secret};
 use crate::session::running_node;
 
-/// The longest list whose copies are counted. Each file takes up to 8 lookups, and a node runs 256 at a time.
+/// The longest list whose copies are counted. Each file takes up to 8 lookups, and a node runs 256
+/// at a time.
 const MAX_COUNTED: usize = 16;
 
 /// After this time, a number of copies is shown as unknown.
@@ -92,7 +93,8 @@ pub(crate) async fn pins(client: &Client, filter: &Filter) -> Result<Vec<Pin>, F
     }
 }
 
-/// The pins of a key; otherwise the files with this label and the versions of this name. Fails if there are none.
+/// The pins of a key; otherwise the files with this label and the versions of this name. Fails if
+/// there are none.
 pub(super) async fn select(client: &Client, selector: &str) -> Result<Vec<Pin>, Failure> {
     let selector = without_secret(selector);
     let mut found = Vec::new();

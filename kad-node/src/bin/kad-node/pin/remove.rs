@@ -96,7 +96,8 @@ pub(super) async fn execute(args: Args) -> CommandResult {
             );
         }
         None => {
-            text += "\nunless another pin keeps them, the remaining copies expire and free their space, usually within 24 hours";
+            text += "\nunless another pin keeps them, the remaining copies expire and free their \
+                     space, usually within 24 hours";
         }
     }
     Ok(Output::new(total, text))

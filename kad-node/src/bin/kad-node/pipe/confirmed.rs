@@ -1,7 +1,9 @@
-//! The protocol between `connect` and `listen`: data in both directions, and an end-to-end confirmation of each output.
+//! The protocol between `connect` and `listen`: data in both directions, and an end-to-end
+//! confirmation of each output.
 //!
-//! A frame is a type of one byte, a length of two bytes, and a payload. Each end sends DATA frames, then END, and then
-//! CONFIRMED once its output has taken all data of the peer. FAILED, with a reason, may replace any frame.
+//! A frame is a type of one byte, a length of two bytes, and a payload. Each end sends DATA frames,
+//! then END, and then CONFIRMED once its output has taken all data of the peer. FAILED, with a
+//! reason, may replace any frame.
 
 use std::io;
 
@@ -34,8 +36,8 @@ pub(super) enum Error {
     Unconfirmed,
 }
 
-/// Copies in both directions until both outputs have all data. A terminal has no end of file, so that input ends with
-/// the input of the peer.
+/// Copies in both directions until both outputs have all data. A terminal has no end of file, so
+/// that input ends with the input of the peer.
 pub(super) async fn exchange(
     tunnel: impl AsyncRead + AsyncWrite,
     mut input: impl AsyncRead + Unpin,

@@ -134,7 +134,8 @@ fn own_addresses() -> Vec<IpAddr> {
     usable.map(if_addrs::Interface::ip).collect()
 }
 
-/// The addresses of a node. A socket that listens on all interfaces has those of the machine, if there are any.
+/// The addresses of a node. A socket that listens on all interfaces has those of the machine, if
+/// there are any.
 fn reachable(
     requested: &[SocketAddr],
     sockets: &[SocketAddr],
@@ -158,7 +159,8 @@ fn reachable(
     reachable
 }
 
-/// The requested addresses, with the port that the system chose in place of 0. Families without a socket are left out.
+/// The requested addresses, with the port that the system chose in place of 0. Families without a
+/// socket are left out.
 fn bound(requested: &[SocketAddr], sockets: &[SocketAddr]) -> Vec<SocketAddr> {
     let bound = requested.iter().filter_map(|requested| {
         let mut sockets = sockets.iter();

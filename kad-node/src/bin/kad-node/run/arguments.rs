@@ -1,5 +1,5 @@
-//! The flags of `run`. Each has a config key of the same name; `--no-relay` is `relay = false`, and `--store`
-//! is `store_url`.
+//! The flags of `run`. Each has a config key of the same name; `--no-relay` is `relay = false`, and
+//! `--store` is `store_url`.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -41,68 +41,82 @@ ends it at once. To retire the node, run 'kad-node leave'. SIGHUP reloads the de
 standard output has the id, the addresses and the network, and the last line has what was saved, and which records \
 were refused.")]
 pub(crate) struct Args {
-    /// Join a network of members with the file from 'kad-node member add'; the data directory keeps a copy
+    /// Join a network of members with the file from 'kad-node member add'; the data directory keeps
+    /// a copy
     #[arg(long = "join", value_name = "FILE")]
     join_file: Option<PathBuf>,
-    /// Address to listen on, at most one IPv4 and one IPv6; port 0 is any free port [default: 0.0.0.0:4000 and [::]:4000]
+    /// Address to listen on, at most one IPv4 and one IPv6; port 0 is any free port [default:
+    /// 0.0.0.0:4000 and [::]:4000]
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     listen: Vec<SocketAddr>,
-    /// Address at which peers reach this node, if a router or a container host forwards it to the listening address;
-    /// implies server mode [default: the address that peers see]
+    /// Address at which peers reach this node, if a router or a container host forwards it to the
+    /// listening address; implies server mode [default: the address that peers see]
     #[arg(long, value_name = "ADDR", value_parser = parse_external_address)]
     external_address: Option<SocketAddr>,
-    /// Space for all records and pins, such as 500GB [default: half of the disk that was free when the data directory
-    /// was created, at most 5GB in an open network; 1GB without a directory]
+    /// Space for all records and pins, such as 500GB [default: half of the disk that was free when
+    /// the data directory was created, at most 5GB in an open network; 1GB without a directory]
     #[arg(long, value_name = "SIZE", value_parser = parse_max_storage)]
     max_storage: Option<u64>,
-    /// Limit on the rate at which this node sends chunks and other large records, such as 2MB/s or 10Mbit/s [default:
-    /// none]
+    /// Limit on the rate at which this node sends chunks and other large records, such as 2MB/s or
+    /// 10Mbit/s [default: none]
     #[arg(long, value_name = "RATE", value_parser = parse_rate)]
     max_upload: Option<NonZeroU64>,
-    /// Limit on the average rate at which this node receives chunks and other large records [default: none]
+    /// Limit on the average rate at which this node receives chunks and other large records
+    /// [default: none]
     #[arg(long, value_name = "RATE", value_parser = parse_rate)]
     max_download: Option<NonZeroU64>,
-    /// Key file to use as this node's identity [default: the one in the data directory, or a new one]
+    /// Key file to use as this node's identity [default: the one in the data directory, or a new
+    /// one]
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
-    /// Server or client mode; `auto` becomes a server once other nodes can reach this one [default: auto]
+    /// Server or client mode; `auto` becomes a server once other nodes can reach this one [default:
+    /// auto]
     #[arg(long, value_enum, value_name = "MODE")]
     mode: Option<ModeSetting>,
     /// Do not store records for other nodes; routing continues
     #[arg(long)]
     no_store: bool,
-    /// Use a store of another node id or network, and record the new id and network; needed once, so it has no config key
+    /// Use a store of another node id or network, and record the new id and network; needed once,
+    /// so it has no config key
     #[arg(long)]
     reassign_store: bool,
-    /// Stop when the parent process, which has this id, ends; for programs that start a node, so it has no config key
+    /// Stop when the parent process, which has this id, ends; for programs that start a node, so it
+    /// has no config key
     #[arg(long, value_name = "PID")]
     pub(super) parent: Option<u32>,
     /// Deny list: a file of keys and publishers that this node does not serve; reloaded on SIGHUP
     #[arg(long, value_name = "FILE")]
     deny: Option<PathBuf>,
-    /// Keep records and pins in PostgreSQL: postgres://USER@HOST/DATABASE?schema=NAME, with the password in PGPASSWORD;
-    /// needs --max-storage, and --join or --identity [default: the data directory]
+    /// Keep records and pins in PostgreSQL: postgres://USER@HOST/DATABASE?schema=NAME, with the
+    /// password in PGPASSWORD; needs --max-storage, and --join or --identity [default: the data
+    /// directory]
     #[arg(long, value_name = "URL", help_heading = "External store")]
     store: Option<String>,
-    /// Keep large records in s3://BUCKET/PREFIX, with the endpoint and the credentials in AWS_* variables
+    /// Keep large records in s3://BUCKET/PREFIX, with the endpoint and the credentials in AWS_*
+    /// variables
     #[arg(long, value_name = "URL", help_heading = "External store")]
     object_store: Option<String>,
-    /// Keep the object of a removed record for this long, for backups of the database [default: 24h]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "External store")]
+    /// Keep the object of a removed record for this long, for backups of the database [default:
+    /// 24h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "External \
+        store")]
     object_retention: Option<Duration>,
     /// Serve the HTTP API on TCP too, such as at 127.0.0.1:4080; 'kad-node token' prints its token
     #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
     api: Option<SocketAddr>,
-    /// Serve files, directories and names to browsers and download tools, read-only and without a token
+    /// Serve files, directories and names to browsers and download tools, read-only and without a
+    /// token
     #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
     gateway: Option<SocketAddr>,
     /// What the gateway serves [default: all on loopback, else pinned]
     #[arg(long, value_enum, value_name = "CONTENT", help_heading = "HTTP")]
     gateway_content: Option<ContentSetting>,
-    /// DNS name, without a port, under which clients reach the API or the gateway; repeat the flag for more than one
+    /// DNS name, without a port, under which clients reach the API or the gateway; repeat the flag
+    /// for more than one
     #[arg(long, value_name = "NAME", help_heading = "HTTP")]
     http_host: Vec<String>,
-    /// Serve metrics for Prometheus at http://ADDR/metrics; anyone who reaches the address can read them
+    /// Serve metrics for Prometheus at http://ADDR/metrics; anyone who reaches the address can read
+    /// them
     #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
     metrics: Option<SocketAddr>,
     /// Format of the log on standard error [default: text]

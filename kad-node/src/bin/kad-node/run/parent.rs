@@ -1,7 +1,7 @@
 //! `--parent`: stops the node when the process that started it has ended.
 //!
-//! The node polls its parent's id. A pipe would stay open in forks of the parent, and `PR_SET_PDEATHSIG` exists only on
-//! Linux, where it follows a thread instead of the process.
+//! The node polls its parent's id. A pipe would stay open in forks of the parent, and
+//! `PR_SET_PDEATHSIG` exists only on Linux, where it follows a thread instead of the process.
 
 use std::os::unix::process::parent_id;
 use std::time::Duration;

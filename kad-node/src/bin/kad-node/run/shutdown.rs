@@ -10,7 +10,8 @@ use crate::external_store::ExternalStore;
 use crate::format::counted;
 use crate::output::{CommandResult, Output};
 
-/// How long a node that stops counts the chunks that only it holds. Docker kills a process 10 s after SIGTERM.
+/// How long a node that stops counts the chunks that only it holds. Docker kills a process 10 s
+/// after SIGTERM.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn shut_down(
@@ -48,7 +49,8 @@ pub(super) async fn shut_down(
         Some(0) if has_left => "\nthe node has left its network".to_owned(),
         Some(0) => "\nother nodes hold all of its chunks".to_owned(),
         Some(chunks) => format!(
-            "\nno other node holds {} of this node; 'kad-node leave' hands chunks over before a node stops",
+            "\nno other node holds {} of this node; 'kad-node leave' hands chunks over before a \
+             node stops",
             counted(chunks, "chunk")
         ),
         None => {

@@ -1,4 +1,5 @@
-//! Reports readiness to systemd, and feeds its watchdog (`sd_notify(3)`). Without `NOTIFY_SOCKET`, nothing is sent.
+//! Reports readiness to systemd, and feeds its watchdog (`sd_notify(3)`). Without `NOTIFY_SOCKET`,
+//! nothing is sent.
 
 use std::ffi::OsStr;
 #[cfg(target_os = "linux")]
@@ -31,8 +32,8 @@ pub(super) async fn while_starting<T>(start: impl Future<Output = T>) -> T {
     alongside(start, extend).await
 }
 
-/// Reports readiness, and then feeds the watchdog each time the driver has answered. Neither depends on peers: the first
-/// node has none, and a restart does not repair a network.
+/// Reports readiness, and then feeds the watchdog each time the driver has answered. Neither
+/// depends on peers: the first node has none, and a restart does not repair a network.
 pub(super) async fn report_running(node: Node) {
     notify("READY=1");
     while node.contacts().await.is_ok() && notify("WATCHDOG=1") {
@@ -55,7 +56,8 @@ fn interval() -> Duration {
         })
 }
 
-/// Returns whether systemd supervises this process. The child of another service inherits the variables.
+/// Returns whether systemd supervises this process. The child of another service inherits the
+/// variables.
 fn notify(state: &str) -> bool {
     let is_inherited = env::var("WATCHDOG_PID").is_ok_and(|id| id.parse() != Ok(process::id()));
     let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|_| !is_inherited) else {

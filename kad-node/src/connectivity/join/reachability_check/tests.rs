@@ -64,7 +64,8 @@ async fn network(first: u8) -> (Vec<Arc<QuicTransport>>, Vec<Node>) {
             identify(one, other).await;
         }
     }
-    // Waits until each has greeted the nodes that it dialled, which makes them available for probes.
+    // Waits until each has greeted the nodes that it dialled, which makes them available for
+    // probes.
     let end = tokio::time::Instant::now() + TIMEOUT;
     while transports
         .iter()
@@ -73,7 +74,8 @@ async fn network(first: u8) -> (Vec<Arc<QuicTransport>>, Vec<Node>) {
         assert!(tokio::time::Instant::now() < end, "greetings are missing");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    // The last transport starts the network. Each node joins through the one after it, which it has dialled anyway.
+    // The last transport starts the network. Each node joins through the one after it, which it has
+    // dialled anyway.
     let mut nodes: Vec<Node> = Vec::new();
     for (n, transport) in (first..first + SERVERS).zip(&transports).rev() {
         let builder = Builder::default().mode(ModePolicy::Server);
@@ -187,7 +189,8 @@ impl Fixture {
             .send_modify(|reachability| reachability.mode = Mode::Server);
     }
 
-    /// Runs the check after two dials. Returns whether the node was reached, the seconds until then, and further dials.
+    /// Runs the check after two dials. Returns whether the node was reached, the seconds until
+    /// then, and further dials.
     async fn wait(&self, check: ReachabilityCheck<SocketAddr>) -> (bool, u64, usize) {
         let began = Instant::now();
         let mut count = 0;

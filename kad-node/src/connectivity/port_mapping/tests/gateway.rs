@@ -128,7 +128,8 @@ fn note(mapped: &Mapped, port: u16, is_kept: bool) {
     };
 }
 
-/// RFC 6887, sections 7.2, 11.1 and 11.3: a mapping can be changed only with the nonce that created it.
+/// RFC 6887, sections 7.2, 11.1 and 11.3: a mapping can be changed only with the nonce that created
+/// it.
 fn pcp(request: &[u8], mapped: &Mapped, nonces: &mut BTreeMap<u16, Vec<u8>>) -> Vec<u8> {
     let is_kept = request[4..8] != [0; 4];
     let internal = u16::from_be_bytes([request[40], request[41]]);
@@ -195,7 +196,8 @@ async fn serve(mut stream: TcpStream, mapped: Mapped) {
     };
     let answer = answer(&body, &mapped);
     let head = format!(
-        "HTTP/1.1 200 OK\r\nContent-Type: text/xml\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
+        "HTTP/1.1 200 OK\r\nContent-Type: text/xml\r\nConnection: close\r\nContent-Length: \
+         {}\r\n\r\n",
         answer.len()
     );
     stream.write_all(head.as_bytes()).await.unwrap();
@@ -213,19 +215,15 @@ fn answer(request: &str, mapped: &Mapped) -> String {
     };
     let soap = |name: &str, inner: &str| {
         format!(
-            "<?xml version=\"1.0\"?><s:Envelope xmlns:s=\"http://schemas.xmlsoap.org/soap/envelope/\"><s:Body>\
-             <u:{name} xmlns:u=\"{SERVICE}\">{inner}</u:{name}></s:Body></s:Envelope>"
+            "<?xml version=\"1.0\"?><s:Envelope \
+             xmlns:s=\"http://schemas.xmlsoap.org/soap/envelope/\"><s:Body><u:{name} \
+             xmlns:u=\"{SERVICE}\">{inner}</u:{name}></s:Body></s:Envelope>"
         )
     };
     match path {
         "/root.xml" => format!(
-            "<?xml version=\"1.0\"?><root xmlns=\"urn:schemas-upnp-org:device-1-0\"><device>\
-             <deviceType>urn:schemas-upnp-org:device:InternetGatewayDevice:1</deviceType><deviceList><device>\
-             <deviceType>urn:schemas-upnp-org:device:WANDevice:1</deviceType><deviceList><device>\
-             <deviceType>urn:schemas-upnp-org:device:WANConnectionDevice:1</deviceType><serviceList><service>\
-             <serviceType>{SERVICE}</serviceType><serviceId>urn:upnp-org:serviceId:WANIPConn1</serviceId>\
-             <controlURL>/control</controlURL><eventSubURL>/events</eventSubURL><SCPDURL>/actions.xml</SCPDURL>\
-             </service></serviceList></device></deviceList></device></deviceList></device></root>"
+            "<?xml version=\"1.0\"?><root \
+             xmlns=\"urn:schemas-upnp-org:device-1-0\"><device><deviceType>urn:schemas-upnp-org:device:InternetGatewayDevice:1</deviceType><deviceList><device><deviceType>urn:schemas-upnp-org:device:WANDevice:1</deviceType><deviceList><device><deviceType>urn:schemas-upnp-org:device:WANConnectionDevice:1</deviceType><serviceList><service><serviceType>{SERVICE}</serviceType><serviceId>urn:upnp-org:serviceId:WANIPConn1</serviceId><controlURL>/control</controlURL><eventSubURL>/events</eventSubURL><SCPDURL>/actions.xml</SCPDURL></service></serviceList></device></deviceList></device></deviceList></device></root>"
         ),
         "/actions.xml" => {
             let action = |name: &str, arguments: &[&str]| {
@@ -247,7 +245,8 @@ fn answer(request: &str, mapped: &Mapped) -> String {
                 "NewLeaseDuration",
             ];
             format!(
-                "<?xml version=\"1.0\"?><scpd xmlns=\"urn:schemas-upnp-org:service-1-0\"><actionList>{}{}{}</actionList></scpd>",
+                "<?xml version=\"1.0\"?><scpd \
+                 xmlns=\"urn:schemas-upnp-org:service-1-0\"><actionList>{}{}{}</actionList></scpd>",
                 action("AddPortMapping", &[&key[..], &rest[..]].concat()),
                 action("DeletePortMapping", &key),
                 action("GetExternalIPAddress", &[]),

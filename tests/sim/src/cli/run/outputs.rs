@@ -21,7 +21,8 @@ pub(super) struct Outputs {
 }
 
 impl Outputs {
-    /// Resolves the output paths and checks that they are writable. Creates only the results folder, if it is missing.
+    /// Resolves the output paths and checks that they are writable. Creates only the results
+    /// folder, if it is missing.
     ///
     /// # Errors
     /// If a path is not writable or the file of met targets is invalid.
@@ -34,7 +35,8 @@ impl Outputs {
             && (args.save || args.record)
         {
             return Err(Failure::usage(
-                "only experiments that 'kad-sim list' names are kept and have targets; leave out --save and --record",
+                "only experiments that 'kad-sim list' names are kept and have targets; leave out \
+                 --save and --record",
             ));
         }
         let met = args
@@ -43,7 +45,8 @@ impl Outputs {
             .unwrap_or_else(|| checkout::file("tests/sim/met.toml"));
         if args.met.is_some() && !args.record && !met.exists() {
             return Err(Failure::usage(format!(
-                "the file of met targets {} is not there; name another one, or make it with --record",
+                "the file of met targets {} is not there; name another one, or make it with \
+                 --record",
                 met.display()
             )));
         }

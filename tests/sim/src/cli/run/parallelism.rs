@@ -4,7 +4,8 @@ use crate::cli::machine;
 use crate::cli::reply::Failure;
 use crate::cli::table::memory;
 
-/// The number of parallel runs, given the peak memory of one: as requested, or as many as cores and memory allow.
+/// The number of parallel runs, given the peak memory of one: as requested, or as many as cores and
+/// memory allow.
 ///
 /// # Errors
 /// If the memory is insufficient for the requested threads, or for a single run.
@@ -31,8 +32,8 @@ pub(super) fn threads(
     }
     if requested.is_some() && fitting < most {
         return Err(Failure::usage(format!(
-            "{most} runs at a time need about {} of memory and this machine has {} available; give --threads {fitting} or \
-             fewer --nodes",
+            "{most} runs at a time need about {} of memory and this machine has {} available; give \
+             --threads {fitting} or fewer --nodes",
             memory(each.saturating_mul(most as u64)),
             memory(available)
         )));

@@ -26,13 +26,16 @@ impl Selection {
                 .map_err(|error| Failure::usage(error.to_string()))?;
             return Ok(Self::Scenario(Box::new(scenario)));
         }
-        experiments::find(name).map(Self::Experiment).ok_or_else(|| {
-            let names: Vec<_> = ALL.iter().map(|experiment| experiment.name).collect();
-            Failure::usage(format!(
-                "there is no experiment '{name}'; there are {}, and scenario files that end in .toml",
-                names.join(", ")
-            ))
-        })
+        experiments::find(name)
+            .map(Self::Experiment)
+            .ok_or_else(|| {
+                let names: Vec<_> = ALL.iter().map(|experiment| experiment.name).collect();
+                Failure::usage(format!(
+                    "there is no experiment '{name}'; there are {}, and scenario files that end in \
+                 .toml",
+                    names.join(", ")
+                ))
+            })
     }
 
     pub(super) fn subject(&self) -> &dyn Subject {
@@ -69,7 +72,8 @@ impl Selection {
         }
         if nodes > most {
             return Err(Failure::usage(format!(
-                "{count} nodes are too many: a simulation numbers no more than {}; give fewer with --nodes",
+                "{count} nodes are too many: a simulation numbers no more than {}; give fewer with \
+                 --nodes",
                 grouped(most as u64)
             )));
         }

@@ -1,9 +1,10 @@
 //! The lookup model of S/Kademlia: greedy routing on disjoint paths.
 //!
-//! Each path advances to the unvisited contact closest to the target, and fails if that is an adversary. All paths
-//! start at the same node and advance round-robin, one hop each. The lookup succeeds when a path reaches a node that
-//! knows the target, which is honest. Running the paths in sequence, or allowing hops away from the target, changes
-//! results by at most a few tenths of a percent.
+//! Each path advances to the unvisited contact closest to the target, and fails if that is an
+//! adversary. All paths start at the same node and advance round-robin, one hop each. The lookup
+//! succeeds when a path reaches a node that knows the target, which is honest. Running the paths in
+//! sequence, or allowing hops away from the target, changes results by at most a few tenths of a
+//! percent.
 
 use std::collections::BTreeSet;
 
@@ -47,8 +48,8 @@ pub(super) fn reaches(
     false
 }
 
-/// Ideal tables, as used for the published figures: each bucket is filled with random nodes. They distinguish faults of
-/// the model from faults of the tables.
+/// Ideal tables, as used for the published figures: each bucket is filled with random nodes. They
+/// distinguish faults of the model from faults of the tables.
 pub(super) struct Perfect<'k> {
     keys: &'k [Key],
     tables: Vec<Vec<u32>>,
@@ -102,8 +103,8 @@ impl Tables for Perfect<'_> {
 mod tests {
     use super::*;
 
-    /// With perfect tables the model gives what the published plots were computed to show, within a point and the error
-    /// of 2,000 lookups.
+    /// With perfect tables the model gives what the published plots were computed to show, within a
+    /// point and the error of 2,000 lookups.
     #[test]
     fn the_model_on_perfect_tables_has_the_published_success_rates() {
         let mut rng = SimRng::new(1);

@@ -105,8 +105,8 @@ pub(super) fn parts(report: &mut Report, label: &str, point: &Point) {
 pub(super) fn notes(report: &mut Report, points: &[Point]) {
     for point in points {
         report.notes.push(format!(
-            "{}: {} B/s ({} as QUIC); the closest node answers after {} ms (p90 {}) and is confirmed as such after \
-             {}; {} % of {} lookups failed; {} requests each",
+            "{}: {} B/s ({} as QUIC); the closest node answers after {} ms (p90 {}) and is \
+             confirmed as such after {}; {} % of {} lookups failed; {} requests each",
             point.setting,
             short(point.bytes),
             short(point.quic),

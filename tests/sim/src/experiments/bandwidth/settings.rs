@@ -5,7 +5,8 @@ use std::fmt;
 use kad_core::Duration;
 use kad_core::raw::Config;
 
-/// Parameters of the core that trade bytes for latency and success; everything else has its default.
+/// Parameters of the core that trade bytes for latency and success; everything else has its
+/// default.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Setting {
     /// Results of a lookup, which is what an answer has and a quarter more.

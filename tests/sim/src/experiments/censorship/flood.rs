@@ -1,4 +1,5 @@
-//! A table flood: many ids from few subnets contact one node to eclipse it (Marcus, Heilman and Goldberg 2018).
+//! A table flood: many ids from few subnets contact one node to eclipse it (Marcus, Heilman and
+//! Goldberg 2018).
 
 use std::sync::Arc;
 
@@ -119,8 +120,8 @@ fn capture(
     }
 }
 
-/// The ids are spread evenly over the victim's first buckets, so that none overflows: 17 in each of 16. Grinding the
-/// last of these costs 65,000 keys.
+/// The ids are spread evenly over the victim's first buckets, so that none overflows: 17 in each
+/// of 16. Grinding the last of these costs 65,000 keys.
 fn sybil_id(victim: NodeId, n: usize, rng: &mut SimRng) -> NodeId {
     let bucket = n as u32 % 16;
     let [first, second, third, fourth] = rng.key().to_limbs();

@@ -24,8 +24,8 @@ impl Behaviour {
     }
 }
 
-/// The Sybil cluster around one key. Its nodes answer PINGs, which routing tables require, and contact the honest nodes
-/// closest to the key to enter their tables.
+/// The Sybil cluster around one key. Its nodes answer PINGs, which routing tables require, and
+/// contact the honest nodes closest to the key to enter their tables.
 #[derive(Debug)]
 pub(super) struct Sybils {
     pub(super) behaviour: Behaviour,

@@ -90,7 +90,8 @@ pub(super) struct Lost {
     at: Instant,
 }
 
-/// Moves some servers behind a router that blocks inbound connections; half are notified of the network change.
+/// Moves some servers behind a router that blocks inbound connections; half are notified of the
+/// network change.
 pub(super) fn lose(world: &mut World) -> Lost {
     let fixed = super::configured_servers(world.len());
     let mut servers: Vec<_> = (fixed..world.len())

@@ -15,7 +15,8 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// Periodic scans of all routing tables.
 #[derive(Default)]
 pub(super) struct TableScans {
-    /// When each unreachable contact was first seen, by table owner and contact, regardless of the contact's mode.
+    /// When each unreachable contact was first seen, by table owner and contact, regardless of the
+    /// contact's mode.
     bad: BTreeMap<(u32, u32), Instant>,
     /// Minutes that removed contacts spent in tables while unreachable.
     durations: Samples,
@@ -78,7 +79,8 @@ impl TableScans {
             let what = format!("{what} of the time that one stayed");
             report.push(row(&what, "min", self.durations.quantile(share)));
         }
-        // A contact that is silent for nearly a refresh interval is probed, and fails twice before the interval ends.
+        // A contact that is silent for nearly a refresh interval is probed, and fails twice before
+        // the interval ends.
         let most = refresh.as_secs_f64() / 60.0;
         let silent = self.silent.as_secs_f64() / 60.0;
         let longest = row("the longest after it was last heard of", "min", silent);

@@ -1,4 +1,5 @@
-//! Drives the NAT agents: sends their requests through the NATs, and passes answers and timeouts back.
+//! Drives the NAT agents: sends their requests through the NATs, and passes answers and timeouts
+//! back.
 
 use std::net::SocketAddr;
 
@@ -19,7 +20,8 @@ use crate::world::SimEvent;
 /// Interval at which an agent that needs peers learns of the open connections.
 pub(super) const TICK: Duration = Duration::from_secs(1);
 
-/// Interval at which other agents learn of the open connections. The transport has one interval for all agents.
+/// Interval at which other agents learn of the open connections. The transport has one interval for
+/// all agents.
 const IDLE_TICK: Duration = Duration::from_secs(60);
 
 /// Timeout of requests, as in the transport.
@@ -96,7 +98,8 @@ impl World {
         self.homes[by as usize].dialled.insert(to);
     }
 
-    /// Opens a connection without a request, so that the agent can ask the peer for the observed address.
+    /// Opens a connection without a request, so that the agent can ask the peer for the observed
+    /// address.
     pub(in crate::world) fn dial(&mut self, by: u32, to: u32) {
         if self.leaves(by, to, PORT).is_some() {
             self.traffic.dials += 1;

@@ -1,4 +1,5 @@
-//! Connection attempts: direct if the target is reachable, otherwise through a relay with hole punching in parallel.
+//! Connection attempts: direct if the target is reachable, otherwise through a relay with hole
+//! punching in parallel.
 //!
 //! ```text
 //! dialler ─OPEN─► relay ─► both have a circuit ─► a handshake and the first request through it ─► CANDIDATES known
@@ -80,8 +81,8 @@ pub(in crate::world) enum ConnectStep {
 }
 
 impl World {
-    /// Connects a node to another, using the address and relay reservations in the target's peer record. Returns the
-    /// index of the attempt in [`meetings`](Self::meetings).
+    /// Connects a node to another, using the address and relay reservations in the target's peer
+    /// record. Returns the index of the attempt in [`meetings`](Self::meetings).
     ///
     /// # Panics
     /// If one of them has not been [settled](Self::settle): a bug of the experiment.
@@ -226,7 +227,8 @@ impl World {
         self.homes[relay as usize].circuits.get(&circuit).copied()
     }
 
-    /// Handles a relay's notification of a circuit, with the observed addresses of the peer and of the node.
+    /// Handles a relay's notification of a circuit, with the observed addresses of the peer and of
+    /// the node.
     pub(super) fn on_circuit(
         &mut self,
         relay: u32,

@@ -12,8 +12,8 @@ use crate::world::calls::{Call, CallId};
 use crate::world::{Handler, NO_NODE, SimEvent, World};
 
 impl World {
-    /// Passes an outbound packet through the sender's NAT. Returns its external source port, or `None` if it is
-    /// blocked. Without NATs all nodes use the same port.
+    /// Passes an outbound packet through the sender's NAT. Returns its external source port, or
+    /// `None` if it is blocked. Without NATs all nodes use the same port.
     pub(in crate::world) fn leaves(&mut self, from: u32, to: u32, port: u16) -> Option<u16> {
         if self.homes.is_empty() || from == NO_NODE {
             return Some(PORT);
@@ -39,8 +39,8 @@ impl World {
         self.homes[to as usize].nat.receive(self.now, source, port)
     }
 
-    /// The port at which `by` reaches `to`: on an open connection the source port of its latest packet, otherwise the
-    /// port of its address.
+    /// The port at which `by` reaches `to`: on an open connection the source port of its latest
+    /// packet, otherwise the port of its address.
     pub(in crate::world) fn port_of(&self, to: u32, by: u32, connected: bool) -> u16 {
         if !connected || self.homes.is_empty() {
             return PORT;
@@ -52,7 +52,8 @@ impl World {
             .unwrap_or(PORT)
     }
 
-    /// Whether a request passes the receiver's NAT. The first one of a connection is reported to the agent.
+    /// Whether a request passes the receiver's NAT. The first one of a connection is reported to
+    /// the agent.
     pub(in crate::world) fn admits(&mut self, call: CallId) -> bool {
         if self.homes.is_empty() {
             return true;
@@ -67,7 +68,8 @@ impl World {
         is_admitted
     }
 
-    /// Whether an answer passes the receiver's NAT. The first one of a connection marks the peer as dialled.
+    /// Whether an answer passes the receiver's NAT. The first one of a connection marks the peer as
+    /// dialled.
     pub(in crate::world) fn admits_answer(&mut self, call: &Call) -> bool {
         if self.homes.is_empty() {
             return true;

@@ -1,4 +1,5 @@
-//! Hole punching: both ends of a relayed connection run a state machine that tries to open a direct path.
+//! Hole punching: both ends of a relayed connection run a state machine that tries to open a direct
+//! path.
 
 use std::net::SocketAddr;
 
@@ -45,7 +46,8 @@ impl World {
             .collect()
     }
 
-    /// Starts hole punching at one end, which has the peer's candidates. Returns whether it can succeed.
+    /// Starts hole punching at one end, which has the peer's candidates. Returns whether it can
+    /// succeed.
     pub(super) fn start_punch(&mut self, node: u32, meeting: u32, is_initiator: bool) -> bool {
         let [from, to] = self.ends(meeting);
         let (peer, this, that) = if is_initiator {
