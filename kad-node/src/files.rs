@@ -54,11 +54,12 @@
 //!
 //! Chunks expire after their time to live like all records, unless a node republishes them: the one
 //! that stored them ([`PutFileOptions::pin`]), or any other that pins the file
-//! ([`pins`](crate::pins)). [`GetFileOptions::repair`] and [`Files::repair`] restore missing
+//! ([`pins`](crate::files::pins)). [`GetFileOptions::repair`] and [`Files::repair`] restore missing
 //! replicas on request.
 
 mod chunk_store;
 pub(crate) mod code;
+pub mod directory;
 mod download;
 mod encryption;
 mod error;
@@ -68,14 +69,18 @@ pub mod fuzzing;
 mod get;
 pub(crate) mod lease;
 mod maintenance;
+mod name;
 mod open;
 mod options;
 mod partial_file;
+pub mod pins;
 pub(crate) mod purge;
 mod put;
 mod reference;
 mod repair;
 mod retention;
+pub(crate) mod state;
+pub(crate) mod tables;
 #[cfg(test)]
 mod tests;
 pub mod tree;
@@ -91,11 +96,12 @@ use kad_net::quic::QuicAddress;
 pub use self::code::{DEFAULT_CODE, ErasureCode, ErasureCodeError, MAX_DATA, MAX_PARITY, Parity};
 pub use self::encryption::Secret;
 pub use self::error::{GetFileError, PutFileError};
+pub use self::name::{Name, ParseNameError};
 pub use self::open::OpenFile;
 pub use self::options::{DEFAULT_MIN_REPLICAS, GetFileOptions, PutFileOptions, RepairOptions};
 pub use self::partial_file::ResumableFile;
 pub use self::reference::{Reference, ReferenceError};
-use crate::node::{CopyCount, Node, Value};
+use crate::dht::node::{CopyCount, Node, Value};
 
 /// The default limit on chunks in flight: 12 MiB, and three quarters of the requests that one peer
 /// accepts at a time. A transfer starts with 4 chunks, and adds more while each takes less than a

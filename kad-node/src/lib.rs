@@ -58,10 +58,10 @@
 //! |---|---|
 //! | `api` | the HTTP API, the gateway and the metrics (feature `api`) |
 //! | `builder` | configures a node, starts its tasks, and stops them |
-//! | [`pins`] | pins and names, and the task that maintains them |
+//! | [`files::pins`] | pins and names, and the task that maintains them |
 //! | [`members`] | networks of members: names, join files, revocations |
 //! | [`files`], [`crawl`] | files of any size; crawls of the network |
-//! | [`directory`] | directories as ZIP files |
+//! | [`files::directory`] | directories as ZIP files |
 //! | `node` | the handle [`Node`] |
 //! | `connectivity` | joining, server or client mode, the peer record, port mapping, mDNS, saved contacts |
 //! | `engine` | the driver of the state machine in `kad-core`, and its handle |
@@ -83,50 +83,36 @@
 pub mod api;
 mod as_text;
 pub mod atomic_file;
-mod builder;
-mod clock;
-mod connectivity;
 pub mod crawl;
-pub mod directory;
-mod disk;
-mod engine;
-mod error;
+mod dht;
 pub mod files;
-pub mod identity;
 pub mod members;
-mod memory;
-mod name;
-mod node;
 #[cfg(test)]
 #[path = "../../kad-store/tests/backends/observed.rs"]
 mod observed;
-mod peer;
-pub mod pins;
 mod private;
 pub mod services;
-mod shared;
-mod storage;
 
-pub use self::builder::{Builder, DEFAULT_NETWORK, Mdns};
-#[cfg(all(fuzzing, feature = "mdns"))]
-pub use self::connectivity::mdns::fuzzing as mdns_fuzzing;
-pub use self::connectivity::mode::{Mode, ModePolicy};
 pub use self::crawl::{CrawlOptions, CrawlReport};
-pub use self::disk::DiskSpace;
-pub use self::engine::address_filter::IgnoredAddress;
-pub use self::engine::membership::JoinState;
-pub use self::error::{JoinError, NodeError, SpawnError};
-pub use self::name::{Name, ParseNameError};
-pub use self::node::{
+pub use self::dht::builder::{Builder, DEFAULT_NETWORK, Mdns};
+#[cfg(all(fuzzing, feature = "mdns"))]
+pub use self::dht::connectivity::mdns::fuzzing as mdns_fuzzing;
+pub use self::dht::connectivity::mode::{Mode, ModePolicy};
+pub use self::dht::disk::DiskSpace;
+pub use self::dht::engine::address_filter::IgnoredAddress;
+pub use self::dht::engine::join_state::JoinState;
+pub use self::dht::error::{JoinError, NodeError, SpawnError};
+pub use self::dht::identity;
+pub use self::dht::node::{
     BatchReport, Change, Closest, ConnectError, CopyCount, DEFAULT_LIFETIME, Destination,
     ForgetError, Health, HealthState, KeyOutcome, LeaveError, LeaveProgress, MutableOptions,
     MutableValue, Node, NodeAddresses, NodeStats, PeerContacts, PeerInfo, Pong, Problem, Provider,
     PutOptions, ShutdownReport, Stored, Value, Watch, WatchOptions, topic_key,
 };
-pub use self::peer::Peer;
-pub use self::storage::StorageStats;
-pub use self::storage::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED};
-pub use self::storage::policy::{Refusal, Validator};
+pub use self::dht::peer::Peer;
+pub use self::dht::storage::StorageStats;
+pub use self::dht::storage::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED};
+pub use self::dht::storage::policy::{Refusal, Validator};
 
 // The crates whose types appear in signatures, so that an application needs no matching versions of
 // them.

@@ -22,10 +22,12 @@
 //! # }
 //! ```
 
+pub(crate) mod adoption;
 mod authority;
 pub(crate) mod entries;
 pub(crate) mod join_file;
 pub(crate) mod reference;
+pub(crate) mod shared_set;
 mod status;
 pub(crate) mod upkeep;
 

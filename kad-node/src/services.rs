@@ -58,7 +58,7 @@ use self::server::RunningService;
 pub use self::splice::Transferred;
 pub use self::target::Target;
 pub use self::tunnel::Tunnel;
-use crate::storage::table::Table;
+use crate::dht::storage::table::Table;
 use crate::{Node, NodeError};
 
 /// The most services of one node: half of the listeners of its transport.

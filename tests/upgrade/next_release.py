@@ -75,7 +75,7 @@ def records() -> None:
 
 def shared_set() -> None:
     """Pins with the label `next-only` are entries of a new collection."""
-    shared = "kad-node/src/storage/shared.rs"
+    shared = "kad-node/src/members/shared_set/rows.rs"
     replace(shared, "&[self as u8]", '&[if payload.windows(9).any(|it| it == b"next-only") { 99 } else { self as u8 }]')
     replace(shared, "usize::from(*number)", "if *number == 99 { 3 } else { usize::from(*number) }")
 

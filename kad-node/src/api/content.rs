@@ -21,7 +21,7 @@ use super::Api;
 use super::extract::{Target, header, parse};
 use super::turns::{Pieces, Turn};
 use super::types::{Code, KEY_HEADER, Problem, SECRET_HEADER};
-use crate::directory::{Directory, Entry, EntryKind};
+use crate::files::directory::{Directory, Entry, EntryKind};
 use crate::files::{OpenFile, Reference};
 
 /// All bytes but the unreserved characters of RFC 3986.

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use kad_core::Key;
 use tokio::sync::Semaphore;
 
-use crate::directory::{Directory, DirectoryError};
 use crate::files::OpenFile;
+use crate::files::directory::{Directory, DirectoryError};
 
 /// The least recently used directories are dropped beyond this number, or beyond these bytes
 /// besides the largest directory.

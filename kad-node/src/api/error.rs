@@ -9,9 +9,9 @@ use axum::response::{IntoResponse, Response};
 use kad_core::{QueryError, RecordError};
 
 use super::types::{Code, Copies, MissingCopies, Problem};
-use crate::directory::DirectoryError;
+use crate::files::directory::DirectoryError;
+use crate::files::pins::PinError;
 use crate::files::{GetFileError, PutFileError};
-use crate::pins::PinError;
 use crate::{CopyCount, JoinError, NodeError};
 
 pub(super) const STORE_REMEDY: &str = "make space on its disk, or replace the disk";

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::Api;
 use super::types::{Code, Problem};
-use crate::Name;
+use crate::files::Name;
 
 /// The time for the body of a record or an announcement.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -23,7 +23,7 @@ use super::extract::{Target, header};
 use super::server::Connection;
 use super::turns::{Pieces, Turn};
 use super::types::{Code, Problem};
-use crate::directory::{Directory, Entry, EntryKind};
+use crate::files::directory::{Directory, Entry, EntryKind};
 
 const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-downloads";
 

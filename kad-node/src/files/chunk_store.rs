@@ -10,8 +10,8 @@ use kad_net::WireAddress;
 use tracing::Instrument as _;
 
 use super::CHUNK_ATTEMPTS;
-use crate::node::Renewed;
-use crate::storage::{blocking, slot};
+use crate::dht::node::Renewed;
+use crate::dht::storage::{blocking, slot};
 use crate::{Node, NodeError, PutOptions, Stored, Value};
 
 /// A store of immutable values.

@@ -10,9 +10,10 @@ use kad_net::WireAddress;
 use kad_store::{Meta, Prefetch, StoreError};
 
 use super::chunk_store::ChunkStore;
-use crate::node::{LeaseUse, Renewed};
-use crate::storage::pins::leases::{self, LeaseId};
-use crate::storage::pins::{self, PAGE_SIZE, Reason};
+use crate::dht::node::Renewed;
+use crate::files::state::LeaseUse;
+use crate::files::tables::leases::{self, LeaseId};
+use crate::files::tables::{self as pins, PAGE_SIZE, Reason};
 use crate::{Node, NodeError, PutOptions, Stored, Value};
 
 /// The exclusive use of a lease. If the lease has no file when this is dropped, the node releases

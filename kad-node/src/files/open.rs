@@ -24,7 +24,8 @@ use super::fetcher::{FetchedStripe, Fetcher};
 use super::tree::{Position, Shape, Step, Stripe, TreeReader};
 use super::window::Window;
 use super::{DEFAULT_PARALLEL, Files, GetFileError, Reference, get};
-use crate::{Node, directory};
+use crate::Node;
+use crate::files::directory;
 
 /// A consumer that takes longer for a chunk halves its read-ahead, which leaves the memory to
 /// faster consumers.

@@ -17,7 +17,7 @@ pub use self::resumable::ResumableFile;
 use super::tree::{Position, Shape};
 use super::{GetFileError, Reference, Secret};
 use crate::atomic_file::{self, Existing, directory_of};
-use crate::disk::DiskSpace;
+use crate::dht::disk::DiskSpace;
 use crate::private;
 
 /// The longest target name, in bytes, that the name of its partial file repeats. File systems allow

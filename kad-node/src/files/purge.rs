@@ -7,8 +7,8 @@ use kad_core::{Key, Kind, Rules};
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::tree::{self, SizeLimits};
-use crate::storage::policy::Policy;
-use crate::storage::{self, Storage, slot};
+use crate::dht::storage::policy::Policy;
+use crate::dht::storage::{self, Storage, slot};
 
 /// Removes the records on the deny list, and the records below denied index nodes that no other
 /// stored file has. Returns their number. Blocks, and takes about 50 bytes of memory for each index

@@ -21,7 +21,7 @@ use super::tree::{Format, IndexNode, Shape, SizeLimits, TreeBuilder};
 use super::upload::{Tally, Upload};
 use super::window::Window;
 use super::{Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredFile};
-use crate::storage::pins::{Reason, leases};
+use crate::files::tables::{Reason, leases};
 use crate::{CopyCount, NodeError, PutOptions, Stored};
 
 /// The bytes that a record adds to its immutable value: version, kind and content type.
@@ -39,7 +39,7 @@ impl<'a, A: WireAddress> Files<'a, A> {
     /// hour plus the duration of the upload so far, so that a put that fails gives its space back.
     /// Files of one chunk get their time to live at once.
     ///
-    /// With [`PutFileOptions::pin`], the complete file gets a [pin](crate::pins) without a label.
+    /// With [`PutFileOptions::pin`], the complete file gets a [pin](crate::files::pins) without a label.
     ///
     /// `progress` is called after each record and must not block.
     ///

@@ -13,7 +13,7 @@ use super::fetcher::Fetcher;
 use super::lease::Lease;
 use super::tree::Step;
 use super::{Files, GetFileError, GetFileOptions};
-use crate::storage::pins::{PAGE_SIZE, leases};
+use crate::files::tables::{PAGE_SIZE, leases};
 use crate::{NodeError, PutOptions};
 
 impl<A: WireAddress> Lease<'_, A> {

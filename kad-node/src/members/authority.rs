@@ -13,7 +13,7 @@ use super::join_file::JoinFile;
 use super::reference::{NameOrId, ResolveError};
 use super::{Members, upkeep};
 use crate::identity::{self, KeyFileError};
-use crate::shared::Collection;
+use crate::members::shared_set::Collection;
 use crate::{NodeError, Peer};
 
 /// The addresses in a join file. The first member that answers supplies the other members.

@@ -7,8 +7,8 @@ use kad_net::membership::{Certificate, Membership, Revocation};
 use kad_store::{Meta, StoreError};
 
 use super::join_file::JoinFile;
-use crate::peer::Peer;
-use crate::storage::shared::{self, Collection};
+use crate::dht::peer::Peer;
+use crate::members::shared_set::rows::{self as shared, Collection};
 
 /// The valid entries of a store.
 #[derive(Default)]

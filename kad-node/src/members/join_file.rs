@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::atomic_file::{self, Existing};
+use crate::dht::peer::Peer;
 use crate::files::code::Parity;
-use crate::peer::Peer;
 
 /// The copies of a chunk in a new network of members.
 pub const DEFAULT_COPIES: usize = 3;

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::entries::{Entries, certificate_entry};
 use super::join_file::JoinFile;
-use crate::shared::Collection;
+use crate::members::shared_set::Collection;
 use crate::{Node, NodeError, Peer};
 
 /// The pause between two rounds of dials, and after a failure of the store.

@@ -16,8 +16,9 @@ use super::Services;
 use super::address::ServiceName;
 use super::definition::Naming;
 use super::error::ServiceError;
-use crate::shared::Collection;
-use crate::{NodeError, storage};
+use crate::NodeError;
+use crate::dht::storage;
+use crate::members::shared_set::Collection;
 
 const SIGNATURE_CONTEXT: &str = "nautilus-kad 2026-12 service claim";
 

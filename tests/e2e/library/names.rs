@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kad_core::{Key, Keypair};
 use kad_node::files::PutFileOptions;
-use kad_node::pins::{PinError, PinState, Version};
+use kad_node::files::pins::{PinError, PinState, Version};
 use kad_node::{MutableOptions, Node};
 use kad_store::MemoryBackend;
 

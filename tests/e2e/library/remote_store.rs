@@ -6,7 +6,7 @@ mod remote;
 use std::time::{Duration, Instant};
 
 use kad_node::files::PutFileOptions;
-use kad_node::pins::PinState;
+use kad_node::files::pins::PinState;
 use kad_node::{
     Builder, HealthState, Key, Keypair, NetworkKind, Node, PutOptions, SpawnError, WireAddress as _,
 };

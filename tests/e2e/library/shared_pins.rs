@@ -4,12 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use kad_node::files::{GetFileOptions, PutFileOptions};
+use kad_node::files::pins::{PinError, PinFilter, PinState};
+use kad_node::files::{GetFileOptions, Name, PutFileOptions};
 use kad_node::members::JoinFile;
-use kad_node::pins::{PinError, PinFilter, PinState};
-use kad_node::{
-    Builder, HealthState, Key, Keypair, Name, Node, Problem, SpawnError, WireAddress as _,
-};
+use kad_node::{Builder, HealthState, Key, Keypair, Node, Problem, SpawnError, WireAddress as _};
 use tempfile::TempDir;
 use tokio::time::sleep;
 

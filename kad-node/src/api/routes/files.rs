@@ -16,6 +16,7 @@ use percent_encoding::percent_decode_str;
 use tokio_util::io::StreamReader;
 
 use super::ATTACHMENT;
+use crate::DEFAULT_LIFETIME;
 use crate::api::Api;
 use crate::api::content::{Location, encode, find};
 use crate::api::extract::{self, Query, header, parse};
@@ -24,9 +25,8 @@ use crate::api::turns::{Turn, within_pause};
 use crate::api::types::{
     self, Code, Listing, ListingQuery, Problem, PutFileQuery, StoredFile, Timestamp, WriteQuery,
 };
-use crate::directory::{Directory, Entry, EntryKind};
-use crate::files::{DEFAULT_PARALLEL, PutFileOptions};
-use crate::{DEFAULT_LIFETIME, Name};
+use crate::files::directory::{Directory, Entry, EntryKind};
+use crate::files::{DEFAULT_PARALLEL, Name, PutFileOptions};
 
 /// An upload asks for its turn after this many bytes. So small files do not wait for large files,
 /// and a client that sends next to nothing holds no turn.

@@ -21,8 +21,8 @@ use crate::api::types::{
     Alive, Code, Forgotten, Health, HealthState, LeaveQuery, Leaving, Left, MemberState, Peer,
     Peers, PinChange, Problem, Status,
 };
+use crate::files::pins::PinFilter;
 use crate::members::NameOrId;
-use crate::pins::PinFilter;
 use crate::{ForgetError, LeaveError, Node, NodeError};
 
 /// The interval of the event `status`.

@@ -6,14 +6,14 @@ use axum::http::StatusCode;
 use kad_core::Key;
 
 use super::Reply;
-use crate::Name;
 use crate::api::Api;
 use crate::api::extract::{self, Path, Query, parse};
 use crate::api::types::{
     AddPinQuery, Code, FollowQuery, NameVersion, Pin, PinCopies, PinKind, PinState, Pins,
     PinsQuery, Problem, PublishQuery, RemovePinQuery, RestoreQuery, Timestamp, Unpinned,
 };
-use crate::pins::{self, PinError, PinFilter};
+use crate::files::Name;
+use crate::files::pins::{self, PinError, PinFilter};
 
 pub(super) async fn list(State(api): State<Api>, Query(query): Query<PinsQuery>) -> Reply<Pins> {
     let after = query

@@ -22,8 +22,9 @@ use crate::api::server::Connection;
 use crate::api::types::{
     Code, EXPIRES_HEADER, KEY_HEADER, Problem, Record, Timestamp, Value, WriteQuery, Written,
 };
-use crate::pins::{PinError, Version};
-use crate::{Change, DEFAULT_LIFETIME, MutableOptions, Name, NodeError, WatchOptions};
+use crate::files::Name;
+use crate::files::pins::{PinError, Version};
+use crate::{Change, DEFAULT_LIFETIME, MutableOptions, NodeError, WatchOptions};
 
 pub(super) async fn get(
     State(api): State<Api>,

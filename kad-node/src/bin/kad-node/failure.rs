@@ -80,8 +80,8 @@ impl Failure {
         let mut problem = self.problem.as_deref()?.clone();
         if let (None, Some((detail, hint))) = (&problem.hint, problem.detail.split_once(SEPARATOR))
         {
-            problem.detail = detail.to_owned();
             problem.hint = Some(hint.to_owned());
+            problem.detail = detail.to_owned();
         }
         Some(problem)
     }

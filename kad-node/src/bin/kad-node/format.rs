@@ -6,7 +6,7 @@ use std::time::Duration;
 use comfy_table::{Table, presets};
 use kad_core::UnixTime;
 use kad_node::api::types::{Copies, Mode, Timestamp};
-use kad_node::directory::Totals;
+use kad_node::files::directory::Totals;
 
 use crate::untrusted::Untrusted;
 

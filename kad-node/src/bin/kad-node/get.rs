@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use indicatif::DecimalBytes;
 use kad_node::api::types::Code;
-use kad_node::directory::Directory;
 use kad_node::files::GetFileError;
+use kad_node::files::directory::Directory;
 use serde::Serialize;
 
 use self::sink::Sink;

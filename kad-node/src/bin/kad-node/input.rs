@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use kad_node::api::types::Code;
-use kad_node::directory::{Archive, PackError, PackOptions, Totals};
+use kad_node::files::directory::{Archive, PackError, PackOptions, Totals};
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 

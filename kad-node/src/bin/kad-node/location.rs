@@ -5,8 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use kad_core::Key;
-use kad_node::Name;
-use kad_node::files::{Reference, Secret};
+use kad_node::files::{Name, Reference, Secret};
 
 /// This many hexadecimal digits are taken for a key, so that an incomplete key is not looked up as
 /// a name.

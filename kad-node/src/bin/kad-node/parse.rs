@@ -8,7 +8,7 @@ use bytesize::ByteSize;
 use kad_core::Key;
 use kad_node::Scope;
 use kad_node::files::Parity;
-use kad_node::pins::MAX_KEEP;
+use kad_node::files::pins::MAX_KEEP;
 
 pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {

@@ -8,11 +8,10 @@ use std::time::Duration;
 use axum::body::Body;
 use futures::TryStreamExt as _;
 use indicatif::DecimalBytes;
-use kad_node::Name;
 use kad_node::api::types::{Code, Lifetime, PutFileQuery, SECRET_HEADER, SIZE_HEADER, StoredFile};
-use kad_node::directory::{PackOptions, Totals};
-use kad_node::files::Secret;
+use kad_node::files::directory::{PackOptions, Totals};
 use kad_node::files::tree::MAX_CHUNK;
+use kad_node::files::{Name, Secret};
 use tokio::sync::mpsc;
 use tokio_util::io::ReaderStream;
 

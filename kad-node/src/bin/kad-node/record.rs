@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use axum::http::header::{ETAG, IF_MATCH};
 use kad_core::raw::MAX_MUTABLE_VALUE;
-use kad_node::Name;
 use kad_node::api::types::{Code, EXPIRES_HEADER, KEY_HEADER, Record, Value, Written};
+use kad_node::files::Name;
 use kad_node::members::NameOrId;
 
 use crate::arguments::JoinArgs;

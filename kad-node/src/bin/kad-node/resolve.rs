@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use kad_core::Key;
 use kad_node::api::types::{Code, Lookup, NameVersion, Pins, PinsQuery};
-use kad_node::directory::MAX_PATH;
 use kad_node::files::Reference;
+use kad_node::files::directory::MAX_PATH;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 

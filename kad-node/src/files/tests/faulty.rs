@@ -10,8 +10,8 @@ use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, QueryError, QueryId, UnixTime};
 use tokio::time::Instant;
 
+use crate::dht::node::Renewed;
 use crate::files::chunk_store::ChunkStore;
-use crate::node::Renewed;
 use crate::{CopyCount, NodeError, PutOptions, Stored, Value};
 
 #[derive(Default)]

@@ -6,7 +6,7 @@ use std::{env, fs, process};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use kad_node::directory::{Archive, Directory, DirectoryError, EntryKind, PackOptions};
+use kad_node::files::directory::{Archive, Directory, DirectoryError, EntryKind, PackOptions};
 
 kad_fuzz::target!(seeds, check);
 

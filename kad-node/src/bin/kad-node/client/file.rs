@@ -9,8 +9,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_node::api::types::{Code, Listing, ListingQuery, SECRET_HEADER};
-use kad_node::directory::{DirectoryError, Source};
 use kad_node::files::Reference;
+use kad_node::files::directory::{DirectoryError, Source};
 
 use super::{Client, Request, read_header, segment};
 use crate::failure::Failure;

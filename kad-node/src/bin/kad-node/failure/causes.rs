@@ -4,8 +4,8 @@ use std::error::Error;
 use std::io;
 
 use kad_node::api::types::{Code, Problem};
-use kad_node::directory::{DirectoryError, ExtractError, PackError};
 use kad_node::files::GetFileError;
+use kad_node::files::directory::{DirectoryError, ExtractError, PackError};
 use kad_node::identity::KeyFileError;
 use kad_node::{DenyFileError, JoinError, NodeError, SpawnError, StoreError};
 

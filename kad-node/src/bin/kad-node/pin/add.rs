@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use indicatif::DecimalBytes;
-use kad_node::Name;
 use kad_node::api::types::{
     AddPinQuery, Code, FollowQuery, NameVersion, Pin, PinState, Pins, RestoreQuery,
 };
+use kad_node::files::Name;
 use tokio::time::sleep;
 
 use super::list::{Filter, pins, table};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use indicatif::DecimalBytes;
 use kad_core::Key;
-use kad_node::Name;
 use kad_node::api::types::{Code, Pin, PinCopies, PinKind, PinState, Pins, PinsQuery};
+use kad_node::files::Name;
 use tokio::time::timeout;
 
 use crate::arguments::NodeArgs;

@@ -1,0 +1,755 @@
+//! Configures, assembles and stops a node.
+
+mod assemble;
+mod bootstrap;
+mod local_network;
+mod mainline;
+mod membership;
+mod network_kind;
+mod open_store;
+mod recorded;
+mod shutdown;
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use kad_core::raw::{Config, NetworkKind};
+use kad_core::{Keypair, NetworkId, Parameters};
+use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
+use kad_net::quic::{
+    DatagramSocket, NatConfig, QuicAddress, QuicConfig, QuicLimits, QuicTransport,
+};
+use kad_net::wire::Scope;
+use kad_net::{Transport, WireAddress as _};
+use kad_store::store::PutRule;
+use kad_store::{Backend, Limits};
+
+use self::bootstrap::BootstrapAddresses;
+pub use self::local_network::Mdns;
+use self::local_network::is_loopback;
+use self::mainline::MainlineSettings;
+use self::recorded::Recorded;
+use crate::dht::connectivity::join::CHECK_TIMEOUT;
+use crate::dht::connectivity::mode::Reachability;
+use crate::dht::connectivity::saved_contacts;
+use crate::dht::memory;
+use crate::dht::storage::data_directory::DataDirectory;
+use crate::dht::storage::policy::OptionalValidator;
+use crate::dht::storage::saved_state::Document;
+use crate::files::Parity;
+use crate::members::join_file::JoinFile;
+use crate::{DenyList, ModePolicy, Node, Peer, SpawnError, Validator, identity};
+
+/// The name of the default network.
+pub const DEFAULT_NETWORK: &str = "nautilus";
+
+/// The default listening addresses: a free port of both families, IPv4 first.
+const DEFAULT_LISTEN: [SocketAddr; 2] = [
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
+    SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0),
+];
+
+/// Implements `Debug` for a value that does not.
+#[derive(Clone)]
+struct Opaque<T>(Option<T>);
+
+impl<T> fmt::Debug for Opaque<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0.is_some() { "Some" } else { "None" })
+    }
+}
+
+/// A builder of nodes; see [`Node::builder`].
+#[derive(Debug, Clone)]
+pub struct Builder {
+    keypair: Option<Keypair>,
+    network: String,
+    membership: Option<JoinFile>,
+    /// The key of the standalone node that this node is, or joins.
+    local_authority: Option<Keypair>,
+    network_kind: Option<NetworkKind>,
+    /// At the start of the node, it is removed unless the node is standalone.
+    standalone_key: Option<Keypair>,
+    parameters: Parameters,
+    copies: Option<usize>,
+    parity: Option<Parity>,
+    listen: Vec<SocketAddr>,
+    default_port: u16,
+    external_address: Option<SocketAddr>,
+    socket: Option<Arc<dyn DatagramSocket>>,
+    peers: Vec<Peer>,
+    data: Option<PathBuf>,
+    mode: ModePolicy,
+    peer_record: bool,
+    nat: bool,
+    relay: bool,
+    stores: bool,
+    validator: OptionalValidator,
+    deny_list: Option<DenyList>,
+    scope: Option<Scope>,
+    limits: Limits,
+    max_storage: Option<u64>,
+    store: Opaque<Arc<dyn Backend>>,
+    reassign_store: bool,
+    put_rule: Opaque<PutRule>,
+    quic: QuicLimits,
+    config: Option<Config>,
+    port_mapping: bool,
+    mdns: Mdns,
+    mainline: MainlineSettings,
+    /// How long a node waits for the check of its reachability before it joins; only tests change
+    /// it.
+    pub(crate) reachability_timeout: Duration,
+}
+
+impl Default for Builder {
+    fn default() -> Self {
+        Self {
+            keypair: None,
+            network: DEFAULT_NETWORK.to_owned(),
+            membership: None,
+            local_authority: None,
+            network_kind: None,
+            standalone_key: None,
+            parameters: Parameters::default(),
+            copies: None,
+            parity: None,
+            listen: Vec::new(),
+            default_port: 0,
+            external_address: None,
+            socket: None,
+            peers: Vec::new(),
+            data: None,
+            mode: ModePolicy::Auto,
+            peer_record: true,
+            nat: true,
+            relay: true,
+            stores: true,
+            validator: OptionalValidator::default(),
+            deny_list: None,
+            scope: None,
+            limits: Limits::default(),
+            max_storage: None,
+            store: Opaque(None),
+            reassign_store: false,
+            put_rule: Opaque(None),
+            quic: Self::default_quic_limits(),
+            config: None,
+            port_mapping: true,
+            mdns: Mdns::default(),
+            mainline: MainlineSettings::default(),
+            reachability_timeout: CHECK_TIMEOUT,
+        }
+    }
+}
+
+impl Node {
+    /// A builder with the defaults: a memory store, any free port on all interfaces, the network
+    /// "nautilus".
+    #[must_use]
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+}
+
+impl Builder {
+    /// The identity. Default: the one in the data directory, which is created if necessary; without
+    /// a data directory, a new one.
+    #[must_use]
+    pub fn keypair(mut self, keypair: Keypair) -> Self {
+        self.keypair = Some(keypair);
+        self
+    }
+
+    /// The name of the network. Default [`DEFAULT_NETWORK`].
+    #[must_use]
+    pub fn network(mut self, name: impl Into<String>) -> Self {
+        self.network = name.into();
+        self
+    }
+
+    /// Whether the peers are one's own machines, which may use the whole store, or strangers, which
+    /// get shares. A data directory records the kind at the first start, and only this setting
+    /// changes it.
+    ///
+    /// Default: [`NetworkKind::Own`] with a [membership](Self::membership), or if the network has a
+    /// name, a bootstrap node or a listening address, and all its addresses are private. A wildcard
+    /// address counts as the addresses of the machine. Otherwise, and with
+    /// [`spawn_with`](Self::spawn_with), [`NetworkKind::Open`].
+    #[must_use]
+    pub fn network_kind(mut self, kind: NetworkKind) -> Self {
+        self.network_kind = Some(kind);
+        self
+    }
+
+    /// Makes the node standalone, unless a setting or the data directory selects a network. A
+    /// standalone node listens on loopback, uses no mDNS, and accepts only nodes that
+    /// [join it](Self::join_standalone) with this key. It trusts them with its whole store, and
+    /// records no kind of network. Default: such a node is in the open network [`DEFAULT_NETWORK`].
+    #[must_use]
+    pub fn standalone_by_default(mut self, key: Keypair) -> Self {
+        self.standalone_key = Some(key);
+        self
+    }
+
+    /// Connects only to the [standalone](Self::standalone_by_default) node with this key, as
+    /// another process on its machine.
+    #[must_use]
+    pub fn join_standalone(mut self, key: Keypair) -> Self {
+        self.local_authority = Some(key);
+        self
+    }
+
+    /// The parameters on which all members of the network agree. Other parameters make another
+    /// network, even under the same name.
+    #[must_use]
+    pub fn parameters(mut self, parameters: Parameters) -> Self {
+        self.parameters = parameters;
+        self
+    }
+
+    /// The copies of each chunk of a file, from 1 to k. Default: a quarter of k, so 5. Give all
+    /// nodes of a network the same number. Keys do not depend on it: after an increase, repair
+    /// makes the missing copies, and after a decrease, the surplus copies expire.
+    #[must_use]
+    pub fn copies(mut self, copies: usize) -> Self {
+        self.copies = Some(copies);
+        self
+    }
+
+    /// The parity of the files that this node stores. Default 20+5. Give all nodes of a network the
+    /// same parity, so that a file has one key. Any node reads files with any parity.
+    #[must_use]
+    pub fn parity(mut self, parity: impl Into<Parity>) -> Self {
+        self.parity = Some(parity.into());
+        self
+    }
+
+    /// Adds a UDP address to listen at, at most one for each address family. Default `0.0.0.0:0`
+    /// and `[::]:0`: a free port of each family that the machine supports.
+    #[must_use]
+    pub fn listen(mut self, address: SocketAddr) -> Self {
+        self.listen.push(address);
+        self
+    }
+
+    /// The UDP port of a node without a [listening address](Self::listen). Unlike an address, it
+    /// selects no network. If the port is in use, the node logs a warning and takes a free port.
+    /// Default 0: any free port.
+    #[must_use]
+    pub fn default_port(mut self, port: u16) -> Self {
+        self.default_port = port;
+        self
+    }
+
+    /// The address at which peers reach this node, if a router or a container host forwards it to
+    /// the listening address. Peers list the node there, [`ModePolicy::Auto`] becomes server mode,
+    /// and no port mapping is requested. Default: peers list the source address of the node's
+    /// packets.
+    #[must_use]
+    pub fn external_address(mut self, address: SocketAddr) -> Self {
+        self.external_address = Some(address);
+        self
+    }
+
+    /// Runs QUIC over this socket in place of UDP; `examples/unix_datagrams.rs` has one. The
+    /// addresses of [`listen`](Self::listen), mDNS, port mapping and the Mainline DHT then have no
+    /// effect. Default: none.
+    #[must_use]
+    pub fn socket(mut self, socket: impl DatagramSocket) -> Self {
+        self.socket = Some(Arc::new(socket));
+        self
+    }
+
+    /// Adds a bootstrap node.
+    #[must_use]
+    pub fn bootstrap(mut self, peer: impl Into<Peer>) -> Self {
+        self.peers.push(peer.into());
+        self
+    }
+
+    /// A directory for the identity, the records (redb) and the contacts, which is created if
+    /// necessary. Default: all of them are in memory.
+    #[must_use]
+    pub fn data(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.data = Some(directory.into());
+        self
+    }
+
+    /// Server or client mode. A client is in no routing table, and stores nothing for others.
+    /// Default
+    /// [`ModePolicy::Auto`]: the node is a server while nodes that it has never contacted can reach it, or while it has
+    /// a public address that no firewall filters. In private networks it is a server until it dials
+    /// a public address, and with a transport that does not detect reachability always.
+    #[must_use]
+    pub fn mode(mut self, choice: ModePolicy) -> Self {
+        self.mode = choice;
+        self
+    }
+
+    /// Whether the node publishes a peer record with its addresses and relays. Default true.
+    /// Without it, other nodes do not find a client.
+    #[must_use]
+    pub fn peer_record(mut self, peer_record: bool) -> Self {
+        self.peer_record = peer_record;
+        self
+    }
+
+    /// Whether the node detects how others can reach it, reserves slots at relays while they cannot
+    /// dial it, and relays for others in server mode. Default true. Short-lived clients can turn it
+    /// off; they then publish no peer record.
+    #[must_use]
+    pub fn nat(mut self, nat: bool) -> Self {
+        self.nat = nat;
+        self
+    }
+
+    /// Whether the node relays for others in server mode: peers that cannot be dialled reserve
+    /// slots at it, and their connections pass through it until they are direct. Default true.
+    /// `RelayConfig` has the limits.
+    #[must_use]
+    pub fn relay(mut self, relay: bool) -> Self {
+        self.relay = relay;
+        self
+    }
+
+    /// Whether the node stores records for others, if `stores` of [`config`](Self::config) is set
+    /// too. Default true. Otherwise it still routes, and stores its own records. A network of such
+    /// nodes stores nothing (`docs/security.md`).
+    #[must_use]
+    pub fn stores(mut self, stores: bool) -> Self {
+        self.stores = stores;
+        self
+    }
+
+    /// Decides which records this node accepts from others and publishes. Default: all valid ones.
+    #[must_use]
+    pub fn validator(mut self, validator: impl Validator) -> Self {
+        self.validator = OptionalValidator(Some(Arc::new(validator)));
+        self
+    }
+
+    /// Keys and publishers whose records this node refuses; stored ones are removed before it
+    /// starts. Default none. [`Node::set_deny_list`] replaces the list.
+    #[must_use]
+    pub fn deny_list(mut self, list: DenyList) -> Self {
+        self.deny_list = Some(list);
+        self
+    }
+
+    /// The addresses that this node accepts from all peers. Default: [`Scope::Any`] from a peer at
+    /// a private address, and [`Scope::Global`] from a peer at a public address.
+    /// [`Node::ignored_addresses`] lists what is refused.
+    #[must_use]
+    pub fn scope(mut self, scope: Scope) -> Self {
+        self.scope = Some(scope);
+        self
+    }
+
+    /// The providers that the store accepts for one key. Default 256.
+    #[must_use]
+    pub fn max_providers_per_key(mut self, providers: u32) -> Self {
+        self.limits.max_providers_per_key = providers;
+        self
+    }
+
+    /// Sets [`max_storage`](Self::max_storage) and
+    /// [`max_providers_per_key`](Self::max_providers_per_key). The store has shares exactly if the
+    /// [kind of network](Self::network_kind) is open.
+    #[must_use]
+    pub fn limits(self, limits: Limits) -> Self {
+        self.max_storage(limits.max_bytes)
+            .max_providers_per_key(limits.max_providers_per_key)
+    }
+
+    /// The space for all records, pinned ones included, in bytes. The default is recorded when the
+    /// data directory is created: half of the free disk, and at most 5 GB in an open network.
+    /// Without a data directory, or with another [`store`](Self::store), it is 1 GB.
+    #[must_use]
+    pub fn max_storage(mut self, bytes: u64) -> Self {
+        self.max_storage = Some(bytes);
+        self
+    }
+
+    /// The database for the records. It also keeps the pins, the contacts and the kind of network,
+    /// so a node with a [`keypair`](Self::keypair) needs no data directory. The start fails if the
+    /// store belongs to another node or network.
+    ///
+    /// Unless the backend is [exclusive](Backend::is_exclusive), its calls have
+    /// [time limits](Backend#time-limits), and the node claims it with a commit each second:
+    ///
+    /// - The start fails while another node uses the store. If that node was killed, the start
+    ///   takes 15 s.
+    /// - A node whose commits have failed for 10 s answers no peer until a commit succeeds.
+    /// - A node [stops](Node::stopped) when it finds that another node has taken over its store.
+    #[must_use]
+    pub fn store(mut self, backend: impl Backend) -> Self {
+        self.store = Opaque(Some(Arc::new(backend)));
+        self
+    }
+
+    /// Whether to accept a store of another node or network, and to record this node and network in
+    /// it: after the loss of a key, or to move to another network. Pinned files stay. Signed
+    /// records of the old key are no longer renewed, and signed records of the old network are
+    /// invalid. The store of a member always needs a [membership](Self::membership), and brings its
+    /// pins and names into that network. Default false.
+    #[must_use]
+    pub fn reassign_store(mut self, reassign: bool) -> Self {
+        self.reassign_store = reassign;
+        self
+    }
+
+    /// Another rule for which records the store accepts, for tests with nodes that violate the
+    /// protocol.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn put_rule(mut self, rule: PutRule) -> Self {
+        self.put_rule = Opaque(Some(rule));
+        self
+    }
+
+    /// The limits of the QUIC transport for this machine: [`QuicLimits::for_memory`] with the
+    /// memory of the machine or container on Linux, and [`QuicLimits::default`] elsewhere.
+    #[must_use]
+    pub fn default_quic_limits() -> QuicLimits {
+        memory::limit()
+            .map(QuicLimits::for_memory)
+            .unwrap_or_default()
+    }
+
+    /// The limits of the QUIC transport. Default
+    /// [`default_quic_limits`](Self::default_quic_limits); many nodes in one process should use
+    /// [`QuicLimits::default`].
+    #[must_use]
+    pub fn quic_limits(mut self, limits: QuicLimits) -> Self {
+        self.quic = limits;
+        self
+    }
+
+    /// The configuration of the state machine; start from [`Config::for_network`] with the same
+    /// parameters. Its `client_mode` is replaced by [`mode`](Self::mode), and its `network_kind` by
+    /// [`network_kind`](Self::network_kind).
+    #[must_use]
+    pub fn config(mut self, config: Config) -> Self {
+        self.config = Some(config);
+        self
+    }
+
+    /// Whether to request a port mapping from the router, so that others can reach a node behind a
+    /// NAT. Default true. It applies only to nodes with public peers that listen at a private
+    /// address or at all addresses, and needs the feature `port-mapping`.
+    #[must_use]
+    pub fn port_mapping(mut self, port_mapping: bool) -> Self {
+        self.port_mapping = port_mapping;
+        self
+    }
+
+    /// Whether to announce the node in the local network, and to join through nodes found there.
+    /// Default [`Mdns::Auto`]. Needs the feature `mdns`.
+    #[must_use]
+    pub fn mdns(mut self, mdns: Mdns) -> Self {
+        self.mdns = mdns;
+        self
+    }
+
+    /// Whether to find members through BitTorrent's Mainline DHT when no known node answers, and to
+    /// announce this node there. Default false: firewalls of offices take this traffic for file
+    /// sharing, and anyone who knows the name of a network without certificates learns the
+    /// addresses of its nodes. `docs/mainline.md` has the details.
+    #[cfg(feature = "mainline")]
+    #[must_use]
+    pub fn mainline(mut self, mainline: bool) -> Self {
+        self.mainline.announces = mainline;
+        self
+    }
+
+    /// Adds a bootstrap node by its public key: a server with [`mainline`](Self::mainline) on,
+    /// whose signed peer record is read from the Mainline DHT. This alone announces nothing there.
+    #[cfg(feature = "mainline")]
+    #[must_use]
+    pub fn mainline_bootstrap(mut self, key: kad_core::PublicKey) -> Self {
+        self.mainline.operators.push(key);
+        self
+    }
+
+    /// Adds a node of the Mainline DHT to ask first, in place of the public entry points such as
+    /// `dht.libtorrent.org`.
+    #[cfg(feature = "mainline")]
+    #[must_use]
+    pub fn mainline_entry(mut self, entry_point: impl Into<Peer>) -> Self {
+        self.mainline.entry_points.push(entry_point.into());
+        self
+    }
+
+    /// Starts a node with the QUIC transport, and returns while it joins the network. Queries wait
+    /// for the first contact, and [`Node::joined`] until the closest nodes know this one.
+    ///
+    /// # Errors
+    /// [`SpawnError`]; no file was overwritten.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub async fn spawn(self) -> Result<Node, SpawnError> {
+        self.spawn_boxed().await
+    }
+
+    /// The body of an `async fn` is compiled in each crate that awaits it. Boxed, the whole node is
+    /// compiled here once.
+    #[inline(never)]
+    fn spawn_boxed(self) -> BoxFuture<'static, Result<Node, SpawnError>> {
+        Box::pin(self.spawn_quic())
+    }
+
+    async fn spawn_quic(mut self) -> Result<Node, SpawnError> {
+        self.apply_membership();
+        let files = self.data.as_deref().map(DataDirectory::open).transpose()?;
+        let has_lasting_key = self.keypair.is_some() || files.is_some();
+        let keypair = match (self.keypair.take(), &files) {
+            (Some(keypair), _) => keypair,
+            (None, Some(files)) => identity::read_or_create(&files.path("key"))?,
+            (None, None) => identity::generate()?,
+        };
+        if let Some(socket) = &self.socket {
+            self.listen = vec![socket.local_addr()];
+            self.mdns = Mdns::Off;
+            self.port_mapping = false;
+            self.mainline = MainlineSettings::default();
+        }
+        let network = self.network_id();
+        let saved = self.saved_state(files).await?;
+        let contacts = saved_contacts::load::<QuicAddress>(&saved, &network);
+        let contacts: Vec<_> = contacts
+            .iter()
+            .flat_map(|contact| contact.address.sockets())
+            .copied()
+            .collect();
+        let bootstrap = BootstrapAddresses::resolve(&self.peers, &self.mainline).await;
+        let mut recorded = Recorded::open(&saved)?;
+        let kind_to_record = self.choose_network_kind(recorded, &bootstrap, &contacts);
+        if let (Some(kind), None, None) = (self.network_kind, self.max_storage, &self.store.0) {
+            self.max_storage = recorded.max_storage(kind);
+        }
+        let has_default_listen = self.listen.is_empty();
+        if has_default_listen {
+            self.listen = DEFAULT_LISTEN.into();
+        }
+        if !self.mdns.is_wanted(&self.listen, &bootstrap.addresses) {
+            self.mdns = Mdns::Off;
+        }
+        if self.external_address.is_some() && self.mode == ModePolicy::Auto {
+            self.mode = ModePolicy::Server;
+        }
+        let scope = if self.scope == Some(Scope::Global)
+            || bootstrap.is_public && !is_loopback(&self.listen)
+        {
+            Scope::Global
+        } else {
+            Scope::Any
+        };
+        let mut config = QuicConfig {
+            socket: self.socket.clone(),
+            limits: self.quic.clone(),
+            nat: self.nat_config(scope, !contacts.is_empty()),
+            ..QuicConfig::new(keypair.clone(), network, self.listen.clone())
+        };
+        // Only the owner of the store may use its id in the network.
+        let store = self
+            .open_store(has_lasting_key.then(|| keypair.node_id()), saved)
+            .await?;
+        config.membership = store
+            .membership
+            .clone()
+            .or_else(|| self.local_membership(&keypair));
+        let bound = if has_default_listen {
+            bind_default(&mut config, self.default_port)
+        } else {
+            QuicTransport::bind(config.clone()).map_err(SpawnError::from)
+        };
+        let transport = match bound {
+            Ok(transport) => Arc::new(transport),
+            Err(error) => {
+                // The next start should find the store released.
+                let _ = tokio::task::spawn_blocking(move || store.storage.close()).await;
+                return Err(error);
+            }
+        };
+        self.listen = config.listen;
+        // A start that fails at a wrong listening address records nothing.
+        if let Some(kind) = kind_to_record {
+            recorded.record_network_kind(&store.saved, kind);
+            store
+                .saved
+                .write_row(&store.storage, Document::Defaults, &recorded);
+        }
+        if let Some(address) = self.external_address {
+            transport.reachability().set_mapped(vec![address]);
+        }
+        let reachability = self
+            .nat
+            .then(|| Reachability::follow(transport.reachability().network_report()));
+        self.assemble(
+            keypair,
+            transport.clone(),
+            store,
+            reachability,
+            Some(transport),
+        )
+        .await
+    }
+
+    /// Sets the kind of network, and makes the node standalone if it has no network. Returns the
+    /// kind if it is final: a bootstrap name without an address may still turn out to be public.
+    fn choose_network_kind(
+        &mut self,
+        recorded: Recorded,
+        bootstrap: &BootstrapAddresses,
+        contacts: &[SocketAddr],
+    ) -> Option<NetworkKind> {
+        self.network_kind = self.network_kind.or_else(|| recorded.network_kind());
+        if self.has_chosen_network(contacts) {
+            self.standalone_key = None;
+        }
+        if self.membership.is_some() {
+            // A later start without the membership must not trust strangers.
+            return None;
+        }
+        if let Some(key) = &self.standalone_key {
+            self.local_authority = Some(key.clone());
+            self.network_kind = Some(NetworkKind::Own);
+            self.listen = vec![(Ipv4Addr::LOCALHOST, 0).into()];
+            return None;
+        }
+        if self.network_kind.is_some() {
+            return self.network_kind;
+        }
+        let kind = self.default_network_kind(bootstrap, contacts, &network_kind::interfaces());
+        self.network_kind = Some(kind);
+        let is_final = kind == NetworkKind::Open || !bootstrap.is_incomplete;
+        is_final.then_some(kind)
+    }
+
+    /// Starts a node with another transport, which must belong to `keypair` and to the network of
+    /// this builder. The listening addresses, the data directory and everything else that concerns
+    /// QUIC and the local network have no effect.
+    ///
+    /// # Errors
+    /// [`SpawnError::OtherIdentity`] and [`SpawnError::OtherNetwork`] if it does not,
+    /// [`SpawnError::Store`] if the store cannot be read, [`SpawnError::System`].
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub async fn spawn_with<T: Transport>(
+        mut self,
+        keypair: Keypair,
+        transport: T,
+    ) -> Result<Node<T::Address>, SpawnError> {
+        if self.membership.is_some() {
+            return Err(SpawnError::Parameters(
+                "a member needs the node's own QUIC transport",
+            ));
+        }
+        let local = transport.local().id;
+        let own = keypair.node_id();
+        if local != own {
+            return Err(SpawnError::OtherIdentity {
+                transport: local,
+                keypair: own,
+            });
+        }
+        if transport
+            .network()
+            .is_some_and(|network| network != self.network_id())
+        {
+            return Err(SpawnError::OtherNetwork);
+        }
+        self.standalone_key = None;
+        self.spawn_on(keypair, Arc::new(transport), None).await
+    }
+
+    fn network_id(&self) -> NetworkId {
+        match &self.membership {
+            Some(file) => file.network_id(),
+            None => NetworkId::new(&self.network, &self.parameters),
+        }
+    }
+
+    /// The reachability settings of the QUIC transport. `has_contacts` says whether the last run
+    /// has saved any.
+    fn nat_config(&self, scope: Scope, has_contacts: bool) -> NatConfig {
+        let mut reachability = ReachabilityConfig::default();
+        reachability.mode = self.mode;
+        NatConfig {
+            scope,
+            reachability,
+            relay: (self.nat && self.relay).then(RelayConfig::default),
+            // With the Mainline DHT, a node is the first only after it has found no other there.
+            is_first_node: self.peers.is_empty()
+                && !has_contacts
+                && self.mainline.entry_points().is_empty(),
+            // Members need neither proofs nor reservations.
+            is_passive: !self.nat || self.membership.is_some(),
+            links_members: self.membership.is_some(),
+            ..NatConfig::default()
+        }
+    }
+}
+
+/// Listens on all interfaces, and leaves the addresses that were used in `config`.
+fn bind_default(config: &mut QuicConfig, port: u16) -> Result<QuicTransport, SpawnError> {
+    config.listen = DEFAULT_LISTEN
+        .map(|any| SocketAddr::new(any.ip(), port))
+        .into();
+    let bound = QuicTransport::bind(config.clone()).or_else(|_| {
+        // The machine may have no IPv6.
+        config.listen.truncate(1);
+        QuicTransport::bind(config.clone())
+    });
+    match bound {
+        Err(error) if port != 0 => {
+            tracing::warn!(%error, "the default port {port} cannot be used, so the node takes a free port");
+            bind_default(config, 0)
+        }
+        bound => Ok(bound?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_relays_unless_relaying_or_reachability_is_off() {
+        let relays = |builder: Builder| builder.nat_config(Scope::Global, false).relay.is_some();
+        assert!(relays(Node::builder()));
+        assert!(!relays(Node::builder().relay(false)));
+        assert!(!relays(Node::builder().nat(false)));
+    }
+
+    #[tokio::test]
+    async fn a_transport_of_another_key_pair_or_network_is_refused() {
+        let own = Keypair::from_secret(&[1; 32]);
+        let other = Keypair::from_secret(&[2; 32]);
+        let spawn = async |keypair: &Keypair, network: &str| {
+            let network = NetworkId::new(network, &Parameters::default());
+            let listen = vec![(Ipv4Addr::LOCALHOST, 0).into()];
+            let transport =
+                QuicTransport::bind(QuicConfig::new(keypair.clone(), network, listen)).unwrap();
+            Node::builder().spawn_with(own.clone(), transport).await
+        };
+        let refused = spawn(&other, DEFAULT_NETWORK).await;
+        assert!(
+            matches!(refused, Err(SpawnError::OtherIdentity { .. })),
+            "{refused:?}"
+        );
+        let refused = spawn(&own, "another").await;
+        assert!(
+            matches!(refused, Err(SpawnError::OtherNetwork)),
+            "{refused:?}"
+        );
+        spawn(&own, DEFAULT_NETWORK).await.unwrap();
+    }
+}

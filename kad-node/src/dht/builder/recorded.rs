@@ -1,0 +1,132 @@
+//! The defaults that a node records, so that they do not change with the circumstances of a later
+//! start.
+
+use std::io;
+
+use kad_core::raw::NetworkKind;
+use serde::{Deserialize, Serialize};
+
+use crate::dht::storage::saved_state::{Document, SavedState};
+use crate::{DiskSpace, SpawnError, StoreError};
+
+/// The default limit of the store in an open network, in bytes.
+const OPEN_MAX_STORAGE: u64 = 5_000_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Kind {
+    Own,
+    Open,
+}
+
+/// The content of the file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Recorded {
+    /// `None` until the node has been part of a network whose addresses are known.
+    network_kind: Option<Kind>,
+    /// The free space of the disk when the directory was first opened; `None` if the file system
+    /// reports none.
+    free_bytes: Option<u64>,
+}
+
+impl Recorded {
+    /// Reads the file, or creates it. A damaged file is an error: a new default could make the node
+    /// trust strangers.
+    pub(super) fn open(saved: &SavedState) -> Result<Self, SpawnError> {
+        let name = Document::Defaults.name();
+        match (saved.read(Document::Defaults), &saved.files) {
+            (Ok(Some(recorded)), _) => Ok(recorded),
+            (Ok(None), files) => {
+                let disk = files
+                    .as_ref()
+                    .and_then(|files| DiskSpace::of(&files.path("")));
+                let recorded = Self {
+                    network_kind: None,
+                    free_bytes: disk.map(|disk| disk.free),
+                };
+                saved.write_file(Document::Defaults, &recorded);
+                Ok(recorded)
+            }
+            (Err(error), None) => Err(StoreError::Corrupt {
+                what: format!("{name}: {error}"),
+            }
+            .into()),
+            (Err(error), Some(files)) => Err(SpawnError::Data {
+                path: files.path(""),
+                source: io::Error::other(format!(
+                    "{name}: {error}; delete this file, and set the kind of network at the next \
+                     start"
+                )),
+            }),
+        }
+    }
+
+    pub(super) fn network_kind(self) -> Option<NetworkKind> {
+        self.network_kind.map(|kind| match kind {
+            Kind::Own => NetworkKind::Own,
+            Kind::Open => NetworkKind::Open,
+        })
+    }
+
+    pub(super) fn record_network_kind(&mut self, saved: &SavedState, kind: NetworkKind) {
+        if self.network_kind() != Some(kind) {
+            self.network_kind = Some(match kind {
+                NetworkKind::Own => Kind::Own,
+                NetworkKind::Open => Kind::Open,
+            });
+            saved.write_file(Document::Defaults, self);
+        }
+    }
+
+    /// The default limit of the store in bytes; `None` if the size of the disk is unknown.
+    pub(super) fn max_storage(self, kind: NetworkKind) -> Option<u64> {
+        let half = self.free_bytes? / 2;
+        Some(match kind {
+            NetworkKind::Own => half,
+            NetworkKind::Open => half.min(OPEN_MAX_STORAGE),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::dht::storage::data_directory::DataDirectory;
+
+    #[test]
+    fn the_default_space_is_half_of_the_disk_and_at_most_5_gb_in_an_open_network() {
+        let limits = |free: u64| {
+            let recorded = Recorded {
+                network_kind: None,
+                free_bytes: Some(free),
+            };
+            [NetworkKind::Own, NetworkKind::Open].map(|kind| recorded.max_storage(kind).unwrap())
+        };
+        assert_eq!(limits(100_000_000_000), [50_000_000_000, 5_000_000_000]);
+        assert_eq!(limits(4_000_000_000), [2_000_000_000; 2]);
+    }
+
+    #[test]
+    fn the_defaults_are_those_of_the_first_start_and_a_damaged_file_is_an_error() {
+        let directory = tempfile::tempdir().unwrap();
+        let saved = SavedState::new(Some(DataDirectory::open(directory.path()).unwrap()));
+        let file = directory.path().join("node.json");
+        assert!(Recorded::open(&saved).unwrap().free_bytes > Some(0));
+        fs::write(&file, r#"{"free_bytes": 1000}"#).unwrap();
+        Recorded::open(&saved)
+            .unwrap()
+            .record_network_kind(&saved, NetworkKind::Open);
+        let recorded = Recorded::open(&saved).unwrap();
+        assert_eq!(recorded.network_kind(), Some(NetworkKind::Open));
+        assert_eq!(recorded.max_storage(NetworkKind::Own), Some(500));
+        fs::write(&file, "{").unwrap();
+        assert!(
+            Recorded::open(&saved)
+                .unwrap_err()
+                .to_string()
+                .contains("kind of network")
+        );
+    }
+}

@@ -1,0 +1,328 @@
+//! Joining the network at the start, and again after the loss of all contacts or a change of
+//! network.
+
+pub(super) mod partition;
+mod reachability_check;
+#[cfg(test)]
+mod tests;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use kad_core::raw::{Command, MAX_SEEDS};
+use kad_core::{Contact, outcome};
+use kad_net::Transport;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use self::partition::{PARTITION_CHECK_INTERVAL, check_for_partition};
+use self::reachability_check::INITIAL_BOOTSTRAP_DIALS;
+pub(crate) use self::reachability_check::{CHECK_TIMEOUT, ReachabilityCheck};
+use super::backoff::Backoff;
+use super::mode::Reachability;
+use crate::dht::engine::handle::WeakDriverHandle;
+use crate::dht::engine::join_state::{JoinState, RecentContacts, TableState, wait_until};
+use crate::dht::error::{JoinError, NodeError};
+use crate::dht::peer::{Peer, identify};
+
+/// The delay after the first failed attempt; it doubles up to [`MAX_RETRY_DELAY`].
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The longest delay between attempts, and so between the end of an outage and the return of the
+/// node.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// Once a bootstrap node has answered, the others have a grace period of this multiple of its
+/// response time.
+const GRACE_FACTOR: u32 = 4;
+/// The shortest grace period, as busy machines answer late.
+const MIN_GRACE_PERIOD: Duration = Duration::from_millis(50);
+/// The longest grace period: three round trips of a bad path.
+const MAX_GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+/// How long a node without bootstrap nodes waits for mDNS before it reports that it is alone. mDNS
+/// answers within a tenth of a second, and repeats a lost query after one.
+const MDNS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The delay after a change of network, as addresses and routes appear one by one.
+const SETTLE_DELAY: Duration = Duration::from_secs(1);
+
+/// The task that joins the network.
+pub(crate) struct Joiner<T: Transport> {
+    pub(crate) transport: Arc<T>,
+    pub(crate) engine: WeakDriverHandle<T::Address>,
+    pub(crate) table_state: watch::Receiver<TableState>,
+    /// The bootstrap nodes.
+    pub(crate) peers: Vec<Peer>,
+    pub(crate) uses_mdns: bool,
+    pub(crate) reachability: Option<watch::Receiver<Reachability<T::Address>>>,
+    pub(crate) recent_contacts: RecentContacts<T::Address>,
+    pub(crate) state: watch::Sender<JoinState>,
+    /// True while joining through known nodes fails, which starts the search in the Mainline DHT;
+    /// `None` if the node does not use it.
+    pub(crate) bootstrap_failed: Option<watch::Sender<bool>>,
+}
+
+impl<T: Transport> Joiner<T> {
+    /// Joins, and joins again when necessary, until the node stops. `check` runs once, before the
+    /// first bootstrap query.
+    pub(crate) async fn run(
+        self,
+        mut check: Option<ReachabilityCheck<T::Address>>,
+        mut network_changes: watch::Receiver<()>,
+    ) {
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        loop {
+            let mut was_contacted = false;
+            let relays = self.relays();
+            match self.attempt_reporting(&mut check).await {
+                Ok(()) => {}
+                Err(JoinError::Stopped) => return,
+                Err(JoinError::NoBootstrapNodes) if self.bootstrap_failed.is_none() => {
+                    if !self.wait_to_be_contacted().await {
+                        return;
+                    }
+                    was_contacted = *self.table_state.borrow() == TableState::HasContacts;
+                }
+                // Errors during a shutdown are expected.
+                Err(_) if self.engine.is_stopped() => return,
+                Err(error) => {
+                    let has_dialled = error != JoinError::NoBootstrapNodes;
+                    let delay = backoff.next_delay();
+                    self.report_failure(error, delay);
+                    let is_online = tokio::select! {
+                        // Another node may contact this one before the next attempt.
+                        contacted = timeout(delay, self.wait_for_contact()) => match contacted {
+                            Ok(false) => return,
+                            contacted => contacted.is_ok(),
+                        },
+                        true = self.wait_for_new_relay(&relays) => true,
+                        Ok(()) = network_changes.changed() => {
+                            backoff.reset();
+                            sleep(SETTLE_DELAY).await;
+                            continue;
+                        }
+                    };
+                    // The next attempt uses the new contact, and the bootstrap nodes as well.
+                    if is_online && has_dialled {
+                        sleep(MIN_RETRY_DELAY).await;
+                    }
+                    continue;
+                }
+            }
+            backoff.reset();
+            self.state.send_replace(JoinState::Joined);
+            self.set_bootstrap_failed(false);
+            if was_contacted {
+                // The first contact may belong to a network that already exists. If this lookup
+                // fails, the next bucket refresh replaces it.
+                let target = self.transport.local().id.to_key();
+                let _: Result<outcome::Closest<_>, _> =
+                    self.engine.ask(Command::FindNode { target }).await;
+            }
+            if !self.wait_for_rejoin(&mut network_changes).await {
+                return;
+            }
+        }
+    }
+
+    /// Reports a failed attempt. The search in the Mainline DHT reports the first one, if it fails
+    /// too.
+    fn report_failure(&self, error: JoinError, retry_in: Duration) {
+        self.set_bootstrap_failed(true);
+        if error == JoinError::NoBootstrapNodes {
+            return;
+        }
+        tracing::warn!(
+            %error,
+            ?retry_in,
+            "could not join; check that the bootstrap nodes run, and that this network allows \
+             outgoing UDP"
+        );
+        if self.bootstrap_failed.is_none() || *self.state.borrow() != JoinState::Joining {
+            self.state.send_replace(JoinState::Failed(error));
+        }
+    }
+
+    fn set_bootstrap_failed(&self, failed: bool) {
+        if let Some(sender) = &self.bootstrap_failed {
+            sender.send_if_modified(|before| std::mem::replace(before, failed) != failed);
+        }
+    }
+
+    /// The relays at which this node has a reservation.
+    fn relays(&self) -> Vec<Contact<T::Address>> {
+        match &self.reachability {
+            Some(reachability) => reachability.borrow().peer_record.relays.clone(),
+            None => Vec::new(),
+        }
+    }
+
+    /// Waits for a reservation at another relay, which shows that an outage is over; false if there
+    /// will be none. Without it, a node is unreachable for up to [`MAX_RETRY_DELAY`] after an
+    /// outage, as it publishes its new relays only once it has joined.
+    async fn wait_for_new_relay(&self, old: &[Contact<T::Address>]) -> bool {
+        let Some(reachability) = &self.reachability else {
+            return false;
+        };
+        let is_new = |relay: &Contact<_>| !old.contains(relay);
+        wait_until(reachability, |now| {
+            now.peer_record.relays.iter().any(is_new)
+        })
+        .await
+    }
+
+    /// Waits until all contacts are lost or the network has changed, and checks for partitions
+    /// meanwhile; false if the node has stopped.
+    async fn wait_for_rejoin(&self, network_changes: &mut watch::Receiver<()>) -> bool {
+        loop {
+            tokio::select! {
+                is_running = self.wait_for_table(TableState::Empty) => return is_running,
+                Ok(()) = network_changes.changed() => {
+                    // Joining announces the new address, and removes contacts that are unreachable
+                    // from here.
+                    sleep(SETTLE_DELAY).await;
+                    return true;
+                }
+                () = sleep(PARTITION_CHECK_INTERVAL), if !self.peers.is_empty() => {}
+            }
+            check_for_partition(&*self.transport, &self.engine, &self.peers).await;
+        }
+    }
+
+    /// Waits for the first contact of a node without bootstrap nodes; false if the node has
+    /// stopped.
+    async fn wait_to_be_contacted(&self) -> bool {
+        // A peer that mDNS finds is used to join at once.
+        if self.uses_mdns
+            && let Ok(is_running) =
+                timeout(MDNS_TIMEOUT, self.wait_for_table(TableState::Joined)).await
+        {
+            return is_running;
+        }
+        if *self.table_state.borrow() == TableState::Empty {
+            self.state.send_replace(JoinState::Alone);
+        }
+        self.wait_for_contact().await
+    }
+
+    /// Waits until the routing table has a contact; false if the node has stopped.
+    async fn wait_for_contact(&self) -> bool {
+        wait_until(&self.table_state, |state| *state > TableState::Empty).await
+    }
+
+    async fn wait_for_table(&self, wanted: TableState) -> bool {
+        wait_until(&self.table_state, |state| *state == wanted).await
+    }
+
+    /// Joins, and reports success once the closest nodes know this one. Contacts for the distant
+    /// buckets follow.
+    async fn attempt_reporting(
+        &self,
+        check: &mut Option<ReachabilityCheck<T::Address>>,
+    ) -> Result<(), JoinError> {
+        let mut attempt = pin!(self.attempt(check));
+        tokio::select! {
+            biased;
+            result = &mut attempt => result,
+            true = self.wait_for_table(TableState::Joined) => {
+                self.state.send_replace(JoinState::Joined);
+                attempt.await
+            }
+        }
+    }
+
+    /// Dials only a few nodes before the reachability check, as dialled nodes cannot contribute to
+    /// it.
+    async fn attempt(
+        &self,
+        check: &mut Option<ReachabilityCheck<T::Address>>,
+    ) -> Result<(), JoinError> {
+        let recent = self.recent_contacts.latest_first();
+        let has_recent = !recent.is_empty();
+        if self.peers.is_empty() && !has_recent {
+            return Err(JoinError::NoBootstrapNodes);
+        }
+        let mut errors = Vec::new();
+        let parallel = if check.is_some() {
+            INITIAL_BOOTSTRAP_DIALS
+        } else {
+            self.peers.len()
+        };
+        let (mut contacts, tried) = self
+            .dial(&self.peers, parallel, has_recent, &mut errors)
+            .await;
+        if contacts.is_empty() && !has_recent {
+            return Err(JoinError::Unreachable(errors));
+        }
+        if let Some(check) = check.take() {
+            check.run(&*self.transport, &contacts, &recent).await;
+            let others = &self.peers[tried..];
+            contacts.extend(self.dial(others, others.len(), true, &mut errors).await.0);
+        }
+        // The latest contacts come first.
+        let seeds = contacts
+            .into_iter()
+            .rev()
+            .chain(recent)
+            .take(MAX_SEEDS)
+            .collect();
+        self.engine
+            .bootstrap(seeds)
+            .await
+            .map_err(|error| match error {
+                NodeError::Stopped => JoinError::Stopped,
+                error => {
+                    errors.push(format!("joining through the known nodes failed: {error}"));
+                    JoinError::Unreachable(errors)
+                }
+            })
+    }
+
+    /// Dials `parallel` bootstrap nodes at once, and another one after each failure and each
+    /// [`MAX_GRACE_PERIOD`] without an answer. After the first answer, or with `has_contacts`, the
+    /// others have a grace period. Returns the contacts, and the number of peers tried.
+    async fn dial(
+        &self,
+        peers: &[Peer],
+        parallel: usize,
+        has_contacts: bool,
+        errors: &mut Vec<String>,
+    ) -> (Vec<Contact<T::Address>>, usize) {
+        let identify = |peer| identify(&*self.transport, peer);
+        let mut untried = peers.iter();
+        let mut dials: FuturesUnordered<_> =
+            untried.by_ref().take(parallel).map(identify).collect();
+        let mut contacts = Vec::new();
+        let started = Instant::now();
+        let mut deadline = started + MAX_GRACE_PERIOD;
+        loop {
+            let needs_contact = !has_contacts && contacts.is_empty();
+            tokio::select! {
+                result = dials.next() => match result {
+                    None => break,
+                    Some(Err(error)) => {
+                        errors.push(error);
+                        dials.extend(untried.next().map(identify));
+                    }
+                    Some(Ok(contact)) => {
+                        contacts.push(contact);
+                        if needs_contact {
+                            let grace_period = started.elapsed() * GRACE_FACTOR;
+                            deadline = Instant::now() + grace_period.clamp(MIN_GRACE_PERIOD, MAX_GRACE_PERIOD);
+                        }
+                    }
+                },
+                () = sleep_until(deadline), if !needs_contact || untried.len() > 0 => {
+                    if !needs_contact {
+                        break;
+                    }
+                    dials.extend(untried.next().map(identify));
+                    deadline = Instant::now() + MAX_GRACE_PERIOD;
+                }
+            }
+        }
+        (contacts, peers.len() - untried.len())
+    }
+}

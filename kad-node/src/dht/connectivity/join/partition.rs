@@ -1,0 +1,67 @@
+//! Healing of a partitioned network.
+//!
+//! A bootstrap node that restarts without contacts is alone, and so are all nodes that join through
+//! it later, as the others have already joined. So each node sometimes asks a bootstrap node for
+//! contacts, and joins through it again if it returns unknown nodes near to this one.
+//!
+//! A node does so each minute with a probability of one in the size of its network. So all
+//! bootstrap nodes together get one request a minute, whatever the size of the network.
+
+use std::time::Duration;
+
+use kad_core::raw::Command;
+use kad_core::{Contact, NodeId, outcome};
+use kad_net::{Transport, WireAddress};
+
+use crate::dht::engine::handle::WeakDriverHandle;
+use crate::dht::peer::{Peer, identify};
+
+/// The interval in which a joined node may ask a bootstrap node; the whole network sends one
+/// request in it on average.
+pub(super) const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Asks a random bootstrap node with the probability above, and joins through it if it belongs to
+/// another partition.
+pub(super) async fn check_for_partition<T: Transport>(
+    transport: &T,
+    engine: &WeakDriverHandle<T::Address>,
+    peers: &[Peer],
+) {
+    let size = engine.network_size().await.unwrap_or_default();
+    let (Some(0), Some(index)) = (random_below(size), random_below(peers.len() as u64)) else {
+        return;
+    };
+    match identify(transport, &peers[index as usize]).await {
+        Ok(contact) => merge_partitions(engine, transport.local().id, contact).await,
+        Err(error) => tracing::debug!(error, "a bootstrap node does not answer"),
+    }
+}
+
+/// Joins again through a member if it knows unknown nodes near to this one. The request also makes
+/// the two known to each other.
+pub(crate) async fn merge_partitions<A: WireAddress>(
+    engine: &WeakDriverHandle<A>,
+    own: NodeId,
+    contact: Contact<A>,
+) {
+    let ask = Command::QueryPeer {
+        contact: contact.clone(),
+        target: own.to_key(),
+    };
+    let (Ok(outcome::Contacts { closer, .. }), Some(known)) =
+        (engine.ask(ask).await, engine.contacts().await)
+    else {
+        return;
+    };
+    let is_new = |one: &Contact<A>| one.id != own && known.iter().all(|other| other.id != one.id);
+    if closer.iter().any(is_new) {
+        tracing::debug!(peer = %contact.id, "joining again: a member knows unknown nodes near to this one");
+        // After a failure, a later check tries again.
+        let _ = engine.bootstrap(vec![contact]).await;
+    }
+}
+
+/// A uniform random number below `bound`; `None` if `bound` is 0, or without entropy.
+pub(crate) fn random_below(bound: u64) -> Option<u64> {
+    getrandom::u64().ok()?.checked_rem(bound)
+}

@@ -1,0 +1,164 @@
+//! Server or client mode of this node: chosen by its operator, or by its reachability.
+//!
+//! A server is in the routing tables of others, answers them and stores their records, so they have
+//! to reach it. By default a node is a server while nodes that it has never contacted can reach it,
+//! and a client otherwise. The transport detects that (`kad_net::nat::reachability`), and this
+//! module passes it to the state machine.
+
+use kad_net::WireAddress;
+use kad_net::nat::candidates::CandidateKind;
+use kad_net::nat::reachability::ProbeProgress;
+pub use kad_net::nat::reachability::{Mode, ModePolicy};
+use kad_net::peer_record::PeerRecord;
+use kad_net::quic::{NetworkReport, QuicAddress};
+use tokio::sync::watch;
+
+use crate::dht::engine::driver::DriverCommand;
+use crate::dht::engine::handle::WeakDriverHandle;
+
+/// The reachability of the node, as detected by the transport.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Reachability<A> {
+    pub(crate) mode: Mode,
+    /// The progress of the detection.
+    pub(crate) probe_progress: ProbeProgress,
+    /// The addresses for the node's peer record.
+    pub(crate) peer_record: PeerRecord<A>,
+}
+
+impl Reachability<QuicAddress> {
+    fn of(network_report: &NetworkReport) -> Self {
+        Self {
+            mode: network_report.mode,
+            probe_progress: network_report.probe_progress,
+            peer_record: network_report.peer_record(),
+        }
+    }
+
+    /// Follows the QUIC transport, until it is closed.
+    pub(crate) fn follow(
+        mut network_report: watch::Receiver<NetworkReport>,
+    ) -> watch::Receiver<Self> {
+        let (sender, reachability) = watch::channel(Self::of(&network_report.borrow_and_update()));
+        tokio::spawn(async move {
+            while network_report.changed().await.is_ok() {
+                let current = Self::of(&network_report.borrow_and_update());
+                if *sender.borrow() != current {
+                    sender.send_replace(current);
+                }
+            }
+        });
+        reachability
+    }
+}
+
+/// The initial mode. With a transport without detection, all nodes are reachable.
+pub(crate) fn initial_mode<A>(
+    choice: ModePolicy,
+    reachability: Option<&watch::Receiver<Reachability<A>>>,
+) -> Mode {
+    match (choice, reachability) {
+        (ModePolicy::Client, _) => Mode::Client,
+        (ModePolicy::Server, _) | (ModePolicy::Auto, None) => Mode::Server,
+        (ModePolicy::Auto, Some(reachability)) => reachability.borrow().mode,
+    }
+}
+
+/// Passes changes of mode from the transport to the driver, until one of them stops.
+pub(crate) async fn update_mode<A: WireAddress>(
+    mut reachability: watch::Receiver<Reachability<A>>,
+    engine: WeakDriverHandle<A>,
+    mode: watch::Sender<Mode>,
+) {
+    loop {
+        let current = reachability.borrow_and_update().clone();
+        if current.mode != *mode.borrow() {
+            let client_mode = current.mode == Mode::Client;
+            if engine
+                .send(DriverCommand::Input(kad_core::raw::Input::SetMode {
+                    client_mode,
+                }))
+                .await
+                .is_err()
+            {
+                return;
+            }
+            tracing::info!(mode = ?current.mode, "{}", explain(&current));
+            mode.send_replace(current.mode);
+        }
+        if reachability.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The reason for the current mode, for the log.
+fn explain<A>(reachability: &Reachability<A>) -> String {
+    let candidates = reachability.peer_record.candidates.iter();
+    let verified = candidates.filter(|candidate| candidate.kind == CandidateKind::Verified);
+    let verified: Vec<_> = verified
+        .map(|candidate| candidate.address.to_string())
+        .collect();
+    match (reachability.mode, verified.join(", ").as_str()) {
+        (Mode::Client, _) => {
+            "switched to client mode: it is no longer proven that others can reach it".into()
+        }
+        (Mode::Server, "") => {
+            "switched to server mode: it is presumed reachable, as the first node, in a private \
+             network, or after a firewall test"
+                .into()
+        }
+        (Mode::Server, addresses) => {
+            format!(
+                "switched to server mode: nodes that it had never contacted have reached it at \
+                 {addresses}"
+            )
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use kad_net::nat::candidates::Candidate;
+
+    use super::*;
+
+    #[test]
+    fn the_operators_choice_overrides_the_transport() {
+        let peer_record = PeerRecord::<SocketAddr>::default();
+        let (sender, reachability) = watch::channel(Reachability {
+            mode: Mode::Client,
+            probe_progress: ProbeProgress::NoHelpers,
+            peer_record,
+        });
+        let first = |choice| initial_mode(choice, Some(&reachability));
+        assert_eq!(first(ModePolicy::Auto), Mode::Client);
+        assert_eq!(first(ModePolicy::Server), Mode::Server);
+        sender.send_modify(|reachability| reachability.mode = Mode::Server);
+        assert_eq!(first(ModePolicy::Auto), Mode::Server);
+        assert_eq!(first(ModePolicy::Client), Mode::Client);
+        assert_eq!(
+            initial_mode::<SocketAddr>(ModePolicy::Auto, None),
+            Mode::Server
+        );
+    }
+
+    #[test]
+    fn the_log_gives_the_reason_for_a_mode() {
+        let address = "192.0.2.7:4000".parse().unwrap();
+        let kind = CandidateKind::Verified;
+        let mut reachability = Reachability {
+            mode: Mode::Server,
+            probe_progress: ProbeProgress::Confirmed,
+            peer_record: PeerRecord::<SocketAddr> {
+                candidates: vec![Candidate { address, kind }],
+                ..PeerRecord::default()
+            },
+        };
+        assert!(explain(&reachability).ends_with("have reached it at 192.0.2.7:4000"));
+        reachability.mode = Mode::Client;
+        assert!(explain(&reachability).starts_with("switched to client mode"));
+    }
+}

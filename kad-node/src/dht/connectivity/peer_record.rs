@@ -1,0 +1,249 @@
+//! The peer record of this node: a signed mutable record under its own id, with its current
+//! addresses.
+//!
+//! Clients can be found only by their peer record, as no routing table has them; servers are found
+//! a little sooner with it. The record is written after joining, after changes with a minimum
+//! interval, and before it expires. Its lifetime is short, as a wrong address costs readers a
+//! timeout.
+//!
+//! - It is not pinned: a later run of the node would publish it again, with old addresses.
+//! - A server publishes it only if other nodes have verified an address. Otherwise, as in private
+//!   networks, the routing tables of others already have all of its content. An earlier record
+//!   expires.
+//! - Only a shutdown publishes a record without addresses, so that readers do not wait for the
+//!   node.
+
+mod schedule;
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use kad_core::raw::Command;
+use kad_core::record::next_clock_version;
+use kad_core::{Keypair, MutableVersion, Record, Rules, UnixTime, Verdict, outcome};
+use kad_net::WireAddress;
+use kad_net::nat::candidates::CandidateKind;
+use kad_net::peer_record::PeerRecord;
+use kad_net::wire::EncodeError;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use self::schedule::Schedule;
+use crate::dht::connectivity::mode::Reachability;
+use crate::dht::engine::handle::WeakDriverHandle;
+use crate::dht::engine::join_state::JoinState;
+use crate::dht::error::NodeError;
+
+/// The lifetime of the record. It is renewed after half of it, so a node whose clock is ten minutes
+/// off can still be found, and the addresses of a dead node disappear after this time.
+const LIFETIME: Duration = Duration::from_secs(2 * 3600);
+
+/// The minimum interval between two writes. During a change of network the addresses change several
+/// times within seconds, and each write costs a STORE at every closest node.
+pub(crate) const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a shutdown waits for the withdrawal of the record: some round trips.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The task that keeps the peer record up to date.
+pub(crate) struct PeerRecordPublisher<A> {
+    pub(crate) keypair: Keypair,
+    pub(crate) rules: Rules,
+    pub(crate) reachability: watch::Receiver<Reachability<A>>,
+    pub(crate) join: watch::Receiver<JoinState>,
+    pub(crate) engine: WeakDriverHandle<A>,
+    /// Acknowledgements after which a write succeeds.
+    pub(crate) quorum: usize,
+    /// The minimum interval between two writes; a change is delayed by a fifth of it.
+    /// [`MIN_WRITE_INTERVAL`] except in tests.
+    pub(crate) min_interval: Duration,
+}
+
+/// The handle of a running [`PeerRecordPublisher`].
+#[derive(Debug, Clone)]
+pub(crate) struct PublisherHandle {
+    withdrawals: mpsc::Sender<oneshot::Sender<()>>,
+    /// Whether a record was published; closed when the node stops.
+    pub(crate) published: watch::Receiver<bool>,
+}
+
+impl PublisherHandle {
+    /// Publishes a record without addresses if one with addresses was published. Waits for a second
+    /// at most.
+    pub(crate) async fn withdraw(self) {
+        let (done, withdrawn) = oneshot::channel();
+        if self.withdrawals.try_send(done).is_ok() {
+            // The publisher may have stopped, and a shutdown must not take longer.
+            let _ = timeout(WITHDRAWAL_TIMEOUT, withdrawn).await;
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum PublishError {
+    #[error("most holders have a newer version")]
+    Stale,
+    #[error("no node stored it")]
+    Refused,
+    #[error(transparent)]
+    Encode(#[from] EncodeError),
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
+
+impl<A: WireAddress> PeerRecordPublisher<A> {
+    /// Starts the task, which stops with the node.
+    pub(crate) fn start(self) -> PublisherHandle {
+        let (withdrawals, withdrawal_receiver) = mpsc::channel(1);
+        let (published_sender, published) = watch::channel(false);
+        tokio::spawn(self.run(withdrawal_receiver, published_sender));
+        PublisherHandle {
+            withdrawals,
+            published,
+        }
+    }
+
+    async fn run(
+        mut self,
+        mut withdrawals: mpsc::Receiver<oneshot::Sender<()>>,
+        published: watch::Sender<bool>,
+    ) {
+        let mut last_record = None;
+        let mut last_seq = 0;
+        let mut schedule = Schedule::new(self.min_interval);
+        loop {
+            let wanted = to_publish(&self.reachability.borrow_and_update());
+            // Without addresses to publish, the last record is neither changed nor renewed: its
+            // addresses may be useful until it expires, while an empty record means that the node
+            // has stopped.
+            schedule.set_changed(wanted.is_some() && wanted != last_record, Instant::now());
+            let has_joined = *self.join.borrow_and_update() == JoinState::Joined;
+            let due = schedule.due().filter(|_| has_joined && wanted.is_some());
+            let next_write = async move {
+                sleep_until(due?).await;
+                wanted
+            };
+            tokio::select! {
+                biased;
+                withdrawal = withdrawals.recv() => {
+                    if let Some(done) = withdrawal {
+                        if last_record.is_some() {
+                            let _ = self.publish(&PeerRecord::default(), last_seq).await;
+                        }
+                        // The shutdown may have timed out.
+                        let _ = done.send(());
+                    }
+                    return;
+                }
+                changed = self.reachability.changed() => if changed.is_err() {
+                    return;
+                },
+                changed = self.join.changed() => match changed {
+                    Ok(()) => schedule.reset_failures(),
+                    Err(_) => return,
+                },
+                Some(record) = next_write => match self.publish(&record, last_seq).await {
+                    Ok(seq) => {
+                        last_record = Some(record);
+                        last_seq = seq;
+                        schedule.written(Instant::now());
+                        published.send_replace(true);
+                    }
+                    Err(PublishError::Node(NodeError::Stopped)) => return,
+                    Err(error) => {
+                        tracing::debug!(%error, "the peer record of this node could not be published");
+                        schedule.failed(Instant::now());
+                    }
+                },
+            }
+        }
+    }
+
+    /// Publishes a version that is newer than all known ones, and returns its sequence number.
+    async fn publish(
+        &self,
+        peer_record: &PeerRecord<A>,
+        last_seq: u64,
+    ) -> Result<u64, PublishError> {
+        let mut seq = next_clock_version(last_seq, unix_millis());
+        match self.store(peer_record, seq).await {
+            // The clock was set back, or another node has this key. Reports may be false, so read
+            // the record.
+            Err(PublishError::Stale) => {
+                seq = next_clock_version(self.newest_seq().await.unwrap_or_default(), seq);
+                self.store(peer_record, seq).await?;
+            }
+            stored => stored?,
+        }
+        tracing::debug!(
+            seq,
+            candidates = peer_record.candidates.len(),
+            relays = peer_record.relays.len(),
+            "published the peer record of this node"
+        );
+        Ok(seq)
+    }
+
+    async fn store(&self, peer_record: &PeerRecord<A>, seq: u64) -> Result<(), PublishError> {
+        let value = peer_record.encode()?;
+        let issued = UnixTime::system();
+        let version = MutableVersion {
+            salt: b"",
+            seq,
+            issued,
+            expiry: issued + LIFETIME.min(self.rules.max_lifetime),
+            value: Some(&value),
+        };
+        let command = Command::Store {
+            record: Record::mutable(&self.keypair, &version, &self.rules, issued)
+                .map_err(NodeError::from)?,
+            expected: None,
+            pin: false,
+            quorum: self.quorum,
+        };
+        let outcome::Stored {
+            holders, refused, ..
+        } = self.engine.ask(command).await?;
+        let is_stale =
+            |verdict: &Verdict| matches!(verdict, Verdict::Stale { .. } | Verdict::Conflict { .. });
+        let stale = refused
+            .iter()
+            .filter(|(_, verdict)| is_stale(verdict))
+            .count();
+        match holders.len() {
+            stored if stale > stored => Err(PublishError::Stale),
+            0 => Err(PublishError::Refused),
+            _ => Ok(()),
+        }
+    }
+
+    /// The sequence number of the newest version in the network, if one is found.
+    async fn newest_seq(&self) -> Option<u64> {
+        let id = self.keypair.node_id();
+        let outcome::Located { peer_record, .. } =
+            self.engine.ask(Command::Locate { id }).await.ok()?;
+        Some(peer_record?.seq())
+    }
+}
+
+/// The record to publish, if any.
+fn to_publish<A: WireAddress>(reachability: &Reachability<A>) -> Option<PeerRecord<A>> {
+    let peer_record = &reachability.peer_record;
+    let is_proven = |kind| matches!(kind, CandidateKind::Verified | CandidateKind::Mapped);
+    let mut kinds = peer_record
+        .candidates
+        .iter()
+        .map(|candidate| candidate.kind);
+    let is_redundant = peer_record.is_server && !kinds.any(is_proven);
+    (!peer_record.is_unreachable() && !is_redundant).then(|| peer_record.clone())
+}
+
+/// The wall clock in milliseconds since 1970.
+fn unix_millis() -> u64 {
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests;

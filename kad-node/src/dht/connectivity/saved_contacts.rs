@@ -1,0 +1,169 @@
+//! The saved contacts, which let a node restart without bootstrap nodes, and the saved storing
+//! nodes, which keep unreachable machines counted across a restart.
+
+use std::io;
+use std::net::SocketAddr;
+
+use kad_core::raw::StoringNode;
+use kad_core::{Contact, NetworkId, UnixTime};
+use kad_net::WireAddress;
+use serde::{Deserialize, Serialize};
+
+use crate::dht::storage::Storage;
+use crate::dht::storage::saved_state::{Document, SavedState};
+
+const VERSION: u32 = 1;
+
+/// Saved contacts: more than an ordinary routing table has in a large network, and half a megabyte
+/// at most.
+const MAX_CONTACTS: usize = 1024;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Snapshot {
+    version: u32,
+    network: String,
+    contacts: Vec<SavedContact>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct SavedContact {
+    id: String,
+    addresses: Vec<SocketAddr>,
+    /// When a storing node last answered, in seconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_seen: Option<u64>,
+}
+
+/// Replaces the saved contacts atomically. A failure is only logged.
+pub(crate) fn save<A: WireAddress>(
+    state: &SavedState,
+    storage: &Storage,
+    network: &NetworkId,
+    contacts: &[Contact<A>],
+) {
+    write(
+        state,
+        storage,
+        Document::Contacts,
+        network,
+        contacts.iter().map(|contact| (contact, None)),
+    );
+}
+
+/// Replaces the saved storing nodes atomically. A failure is only logged.
+pub(crate) fn save_storing_nodes<A: WireAddress>(
+    state: &SavedState,
+    storage: &Storage,
+    network: &NetworkId,
+    nodes: &[StoringNode<A>],
+) {
+    let nodes = nodes
+        .iter()
+        .map(|node| (&node.contact, Some(node.last_seen)));
+    write(state, storage, Document::StoringNodes, network, nodes);
+}
+
+fn write<'a, A: WireAddress>(
+    state: &SavedState,
+    storage: &Storage,
+    document: Document,
+    network: &NetworkId,
+    contacts: impl Iterator<Item = (&'a Contact<A>, Option<UnixTime>)>,
+) {
+    let saved = |(contact, last_seen): (&Contact<A>, Option<UnixTime>)| SavedContact {
+        id: contact.id.to_string(),
+        addresses: contact.address.sockets().to_vec(),
+        last_seen: last_seen.map(UnixTime::as_secs),
+    };
+    let snapshot = Snapshot {
+        version: VERSION,
+        network: network.to_string(),
+        contacts: contacts.take(MAX_CONTACTS).map(saved).collect(),
+    };
+    state.write_file(document, &snapshot);
+    state.write_row(storage, document, &snapshot);
+}
+
+/// Reads the contacts. An unreadable file is ignored with a warning: the node then needs a
+/// bootstrap node.
+pub(crate) fn load<A: WireAddress>(state: &SavedState, network: &NetworkId) -> Vec<Contact<A>> {
+    let saved = load_document(state, Document::Contacts, network).into_iter();
+    saved.map(|node| node.contact).collect()
+}
+
+/// Reads the storing nodes. An unreadable file is ignored with a warning: only the nodes that
+/// answer count then.
+pub(crate) fn load_storing_nodes<A: WireAddress>(
+    state: &SavedState,
+    network: &NetworkId,
+) -> Vec<StoringNode<A>> {
+    load_document(state, Document::StoringNodes, network)
+}
+
+fn load_document<A: WireAddress>(
+    state: &SavedState,
+    document: Document,
+    network: &NetworkId,
+) -> Vec<StoringNode<A>> {
+    read(state, document, network).unwrap_or_else(|error| {
+        tracing::warn!(file = document.name(), %error, "the saved contacts cannot be used");
+        Vec::new()
+    })
+}
+
+fn read<A: WireAddress>(
+    state: &SavedState,
+    document: Document,
+    network: &NetworkId,
+) -> io::Result<Vec<StoringNode<A>>> {
+    let Some(snapshot) = state.read::<Snapshot>(document)? else {
+        return Ok(Vec::new());
+    };
+    if snapshot.version != VERSION {
+        return Err(io::Error::other("the file is from another version"));
+    }
+    if snapshot.network != network.to_string() {
+        // The node has moved to another network.
+        return Ok(Vec::new());
+    }
+    let saved = snapshot.contacts.iter().take(MAX_CONTACTS);
+    let parse = |saved: &SavedContact| {
+        Some(StoringNode {
+            contact: Contact::new(saved.id.parse().ok()?, A::from_sockets(&saved.addresses)?),
+            last_seen: UnixTime::from_secs(saved.last_seen.unwrap_or_default()),
+        })
+    };
+    Ok(saved.filter_map(parse).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use kad_core::{NodeId, Parameters};
+
+    use super::*;
+    use crate::dht::storage::data_directory::DataDirectory;
+    use crate::dht::storage::tests::in_memory;
+
+    #[test]
+    fn contacts_are_restored_and_damaged_files_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("contacts.json");
+        let state = SavedState::new(Some(DataDirectory::open(dir.path()).unwrap()));
+        let network = NetworkId::new("test", &Parameters::default());
+        let contacts: Vec<Contact<SocketAddr>> = (1..=3u16)
+            .map(|n| {
+                Contact::new(
+                    NodeId::from_bytes([n as u8; 32]),
+                    SocketAddr::from(([127, 0, 0, 1], n)),
+                )
+            })
+            .collect();
+        assert!(load::<SocketAddr>(&state, &network).is_empty());
+        save(&state, &in_memory(), &network, &contacts);
+        assert_eq!(load::<SocketAddr>(&state, &network), contacts);
+        let other = NetworkId::new("other", &Parameters::default());
+        assert!(load::<SocketAddr>(&state, &other).is_empty());
+        std::fs::write(&path, b"{\"version\":1").unwrap();
+        assert!(load::<SocketAddr>(&state, &network).is_empty());
+    }
+}

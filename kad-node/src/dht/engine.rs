@@ -1,0 +1,10 @@
+//! The engine of a node: the task that drives the state machine of `kad-core`, and the handle for
+//! its other tasks.
+
+pub(crate) mod address_filter;
+pub(crate) mod claims;
+pub(crate) mod driver;
+pub(crate) mod handle;
+pub(crate) mod join_state;
+pub(crate) mod rpc;
+pub(crate) mod watchers;

@@ -1,0 +1,273 @@
+//! The driver: the task that owns the state machine and connects it to clocks, sockets and the
+//! store.
+//!
+//! ```text
+//!   Node ──commands──►┌────────┐──Output::Request──► a task: encode, send, receive, decode, verify ──┐
+//!   transport ───────►│ driver │──Output::Response─► a task: encode, send                            │
+//!     (decoded)       │  task  │──Output::Store────► the store's thread, or a reading task ─────────┤
+//!   timer ───────────►└────────┘◄──────────────────────────── completions ─────────────────────────┘
+//! ```
+//!
+//! Each turn handles a bounded batch of inputs, by priority: completions, the timer, commands, new
+//! requests of peers. So a request whose response has already arrived never times out. The driver
+//! awaits only its channels.
+
+mod effects;
+mod reads;
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kad_core::raw::{
+    Command, Event, Failure, Input, Kademlia, Outbox, ReplyId, Request, RequestId, StoreId,
+};
+use kad_core::{Contact, Keypair, QueryId, Record, UnixTime, Verdict};
+use kad_net::Transport;
+use kad_store::Reader;
+use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep_until};
+
+use self::reads::{MAX_READS, Query, Reading};
+use super::join_state::{RecentContacts, TableState};
+use super::rpc::{Incoming, Rpc, VerifiedResponse, half_of_the_cores};
+use crate::dht::clock::Clock;
+use crate::dht::storage::Storage;
+
+/// Completions that wait for the driver. Further tasks wait until there is space.
+const MAX_COMPLETIONS: usize = 1024;
+/// Requests of peers that wait for the driver. The transport holds back further ones, up to its own
+/// limit.
+const MAX_INBOUND: usize = 256;
+/// Inputs of one kind that are handled in one turn, so that no kind starves the others.
+const BATCH_SIZE: usize = 64;
+
+/// If the timer fires this much too late, the process was suspended or waited for a processor.
+const STALL_THRESHOLD: Duration = Duration::from_millis(50);
+/// After such a delay, timeouts are postponed by this, as answers may have arrived that are still
+/// being decoded.
+const CATCH_UP_DELAY: Duration = Duration::from_millis(50);
+
+/// A closure that reads the state machine in the driver's task.
+pub(crate) type Inspector<A> = Box<dyn FnOnce(&Kademlia<A>) + Send>;
+
+/// Commands of a node to its driver.
+pub(crate) enum DriverCommand<A> {
+    /// Start a query; the answer is the event that ends it.
+    Query {
+        command: Command<A>,
+        answer: oneshot::Sender<Event<A>>,
+    },
+    /// Cancel the queries whose callers have dropped their futures.
+    Cancel,
+    /// Pass an input that has no answer, such as a change of mode.
+    Input(Input<A>),
+    /// Read from the state machine.
+    Inspect(Inspector<A>),
+    /// Pin a record, to be republished at `due`; the answer is the verdict of the store.
+    Pin {
+        record: Record,
+        due: UnixTime,
+        answer: oneshot::Sender<Verdict>,
+    },
+    Shutdown,
+}
+
+/// Results that tasks and the store send to the driver.
+enum Completion<A> {
+    /// A request to a peer has ended.
+    Request(RequestId, Result<VerifiedResponse<A>, Failure>),
+    /// The local read of a query is slow.
+    SlowRead(QueryId, StoreId, Reading),
+    /// Any other result, which the state machine gets unchanged.
+    Input(Input<A>),
+}
+
+/// The parts of a driver that the builder provides.
+pub(crate) struct DriverParts<T: Transport> {
+    pub(crate) machine: Kademlia<T::Address>,
+    pub(crate) clock: Clock,
+    pub(crate) rpc: Arc<Rpc<T>>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) reader: Reader,
+    pub(crate) commands: mpsc::Receiver<DriverCommand<T::Address>>,
+    pub(crate) events: broadcast::Sender<Event<T::Address>>,
+    pub(crate) table_state: watch::Sender<TableState>,
+    pub(crate) recent_contacts: RecentContacts<T::Address>,
+    /// Signs renewals of the node's own records.
+    pub(crate) keypair: Keypair,
+}
+
+/// The driver. [`Driver::run`] ends on [`DriverCommand::Shutdown`], or when the last
+/// [`Node`](crate::Node) is dropped.
+pub(crate) struct Driver<T: Transport> {
+    parts: DriverParts<T>,
+    outbox: Outbox<T::Address>,
+    /// When the next [`Input::Timeout`] is due.
+    deadline: Instant,
+    completions: mpsc::Sender<Completion<T::Address>>,
+    queries: HashMap<QueryId, Query<T::Address>>,
+    /// The tasks of requests in flight; the state machine limits their number.
+    requests: HashMap<RequestId, AbortHandle>,
+    /// Requests that wait for their response; the transport limits those of peers.
+    replies: HashMap<ReplyId, T::Reply>,
+    next_reply: u64,
+    /// Limits the reads of provider pages, each of which verifies up to 64 signatures. Without it,
+    /// one host that asks for pages delays other requests by up to 360 ms.
+    page_reads: Arc<Semaphore>,
+    /// Limits all other reads.
+    reads: Arc<Semaphore>,
+    /// When this node last dialled an address that a peer has for this node's id.
+    own_id_dialled: Option<Instant>,
+}
+
+impl<T: Transport> Driver<T> {
+    /// Runs until shutdown, and returns the state machine for its contacts.
+    pub(crate) async fn run(parts: DriverParts<T>) -> Kademlia<T::Address> {
+        let (completions, mut completed) = mpsc::channel(MAX_COMPLETIONS);
+        let (inbound, mut incoming) = mpsc::channel(MAX_INBOUND);
+        let accepting = tokio::spawn(parts.rpc.clone().accept(inbound));
+        let mut driver = Self {
+            parts,
+            outbox: Outbox::new(),
+            deadline: Instant::now(),
+            completions,
+            queries: HashMap::new(),
+            requests: HashMap::new(),
+            replies: HashMap::new(),
+            next_reply: 0,
+            page_reads: half_of_the_cores(),
+            reads: Arc::new(Semaphore::new(MAX_READS)),
+            own_id_dialled: None,
+        };
+        let mut commands = Vec::with_capacity(BATCH_SIZE);
+        let mut results = Vec::with_capacity(BATCH_SIZE);
+        let mut requests = Vec::with_capacity(BATCH_SIZE);
+        let mut timer = pin!(sleep_until(driver.deadline));
+        let mut running = true;
+        let mut catching_up = None;
+        while running {
+            tokio::select! {
+                biased;
+                _ = completed.recv_many(&mut results, BATCH_SIZE) => {
+                    for completion in results.drain(..) {
+                        driver.complete(completion);
+                    }
+                }
+                () = &mut timer => {
+                    // Postpone each timeout only once, or a busy machine would have no timeouts.
+                    if catching_up.is_none() && timer.deadline().elapsed() > STALL_THRESHOLD {
+                        catching_up = Some(Instant::now() + CATCH_UP_DELAY);
+                    } else {
+                        catching_up = None;
+                        driver.feed(Input::Timeout);
+                    }
+                }
+                count = driver.parts.commands.recv_many(&mut commands, BATCH_SIZE) => {
+                    running = count > 0;
+                    for command in commands.drain(..) {
+                        running &= driver.execute(command);
+                    }
+                }
+                count = incoming.recv_many(&mut requests, BATCH_SIZE) => {
+                    running = count > 0;
+                    for Incoming { from, client_mode, request, reply } in requests.drain(..) {
+                        driver.serve(from, client_mode, request, reply);
+                    }
+                }
+            }
+            let deadline = catching_up.map_or(driver.deadline, |until| driver.deadline.max(until));
+            if timer.deadline() != deadline {
+                timer.as_mut().reset(deadline);
+            }
+        }
+        accepting.abort();
+        driver.stop()
+    }
+
+    fn feed(&mut self, input: Input<T::Address>) {
+        let now = self.parts.clock.now();
+        self.parts.machine.handle(now, input, &mut self.outbox);
+        self.drain(now, None);
+    }
+
+    fn complete(&mut self, completion: Completion<T::Address>) {
+        let (id, result) = match completion {
+            Completion::Request(id, result) => (id, result),
+            Completion::SlowRead(query, id, reading) => {
+                return self.on_slow_read(query, id, reading);
+            }
+            Completion::Input(input) => return self.feed(input),
+        };
+        self.requests.remove(&id);
+        match result {
+            Ok(verified) => {
+                if let Some(address) = verified.confirmed_address {
+                    self.feed(Input::AddressVerified { id, address });
+                }
+                let VerifiedResponse { response, rtt, .. } = verified;
+                self.feed(Input::Response { id, response, rtt });
+            }
+            Err(failure) => self.feed(Input::Failure { id, failure }),
+        }
+    }
+
+    /// Executes a command; returns false for a shutdown.
+    fn execute(&mut self, command: DriverCommand<T::Address>) -> bool {
+        match command {
+            DriverCommand::Query { command, answer } => self.start_query(command, answer),
+            DriverCommand::Cancel => {
+                let dropped: Vec<_> = self
+                    .queries
+                    .extract_if(|_, query| query.answer.is_closed())
+                    .collect();
+                for (query, _) in dropped {
+                    self.feed(Input::Cancel { query });
+                }
+            }
+            DriverCommand::Input(input) => self.feed(input),
+            DriverCommand::Inspect(inspect) => inspect(&self.parts.machine),
+            DriverCommand::Pin {
+                record,
+                due,
+                answer,
+            } => self.pin(record, due, answer),
+            DriverCommand::Shutdown => return false,
+        }
+        true
+    }
+
+    fn serve(
+        &mut self,
+        from: Contact<T::Address>,
+        client_mode: bool,
+        request: Request,
+        reply: T::Reply,
+    ) {
+        // Two nodes must not answer under one id.
+        if self.parts.storage.may_be_taken_over() {
+            return;
+        }
+        let reply_to = ReplyId(self.next_reply);
+        self.next_reply += 1;
+        self.replies.insert(reply_to, reply);
+        self.feed(Input::Request {
+            from,
+            client_mode,
+            reply_to,
+            request,
+        });
+    }
+
+    /// Cancels queries and requests in flight.
+    fn stop(mut self) -> Kademlia<T::Address> {
+        for (_, request) in self.requests.drain() {
+            request.abort();
+        }
+        // Dropping the senders notifies the callers.
+        self.queries.clear();
+        self.parts.machine
+    }
+}

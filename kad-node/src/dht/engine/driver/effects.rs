@@ -1,0 +1,229 @@
+//! Executes the outputs of the state machine.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use kad_core::raw::{
+    Event, Input, Origin, Output, ReplyId, Request, RequestId, Response, StoreId, StoreOp,
+    StoreReply,
+};
+use kad_core::{Contact, Now, QueryId, Record, UnixTime, Verdict};
+use kad_net::{Reply as _, Transport};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout};
+
+use super::{Completion, Driver};
+use crate::dht::engine::join_state::TableState;
+use crate::dht::peer::identify_at;
+
+/// The minimum interval between dials to addresses that peers have for this node's id.
+const OWN_ID_DIAL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The time limit for a PING outside of the state machine.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl<T: Transport> Driver<T> {
+    /// `started` is the query whose start has caused the outputs.
+    pub(super) fn drain(&mut self, now: Now, started: Option<QueryId>) {
+        while let Some(output) = self.outbox.pop() {
+            match output {
+                Output::Request { id, to, request } => self.request(id, to, request),
+                Output::Cancel { id } => {
+                    if let Some(request) = self.requests.remove(&id) {
+                        request.abort();
+                    }
+                }
+                Output::Response { reply_to, response } => self.respond(reply_to, response),
+                Output::Store { id, op } => self.store(now, id, op, started),
+                Output::Event(event) => self.emit(event),
+                Output::Deadline(at) => self.deadline = self.parts.clock.at(at),
+            }
+        }
+    }
+
+    fn request(&mut self, id: RequestId, to: Contact<T::Address>, request: Request) {
+        let rpc = self.parts.rpc.clone();
+        let completions = self.completions.clone();
+        let client_mode = self.parts.machine.is_client();
+        let task = tokio::spawn(async move {
+            let (reporter, mut progress) = watch::channel(false);
+            let report = |sent| {
+                reporter.send_replace(sent);
+            };
+            let mut response = pin!(rpc.request(&to, client_mode, &request, &report));
+            let result = loop {
+                tokio::select! {
+                    biased;
+                    result = &mut response => break result,
+                    Ok(()) = progress.changed() => {
+                        let sent = *progress.borrow_and_update();
+                        let _ = completions.send(Completion::Input(Input::Progress { id, sent })).await;
+                    }
+                }
+            };
+            // The driver may have stopped.
+            let _ = completions.send(Completion::Request(id, result)).await;
+        });
+        self.requests.insert(id, task.abort_handle());
+    }
+
+    fn respond(&mut self, reply_to: ReplyId, mut response: Response<T::Address>) {
+        for contact in response.contacts_mut().into_iter().flatten() {
+            self.parts.rpc.transport.add_confirmed_addresses(contact);
+        }
+        if let Some(reply) = self.replies.remove(&reply_to) {
+            let codec = self.parts.rpc.codec.clone();
+            tokio::spawn(async move {
+                match codec.encode_response(UnixTime::system(), &response) {
+                    Ok(frame) => reply.send(frame).await,
+                    Err(error) => tracing::error!(%error, "a response could not be encoded"),
+                }
+            });
+        }
+    }
+
+    fn store(&mut self, now: Now, id: StoreId, op: StoreOp, started: Option<QueryId>) {
+        let reader = &self.parts.reader;
+        let storage = &self.parts.storage;
+        // Set for a key without records, and if the store's queue is full.
+        let immediate_reply = match op {
+            StoreOp::Get { query }
+                if !reader.may_hold(query.key) || self.parts.rpc.policy.denies_key(query.key) =>
+            {
+                let found = Vec::new();
+                let next = None;
+                Some(StoreReply::Found { found, next })
+            }
+            StoreOp::Put { entries, origin } => {
+                let is_queued = storage.put(entries, origin, self.on_written(id));
+                (!is_queued).then_some(StoreReply::Failed)
+            }
+            StoreOp::Renew { values, source } => {
+                let is_queued = storage.renew(values, source, self.on_written(id));
+                (!is_queued).then_some(StoreReply::Failed)
+            }
+            StoreOp::Reschedule { values, due } => {
+                let is_queued = storage.reschedule(values, due, self.on_written(id));
+                (!is_queued).then_some(StoreReply::Failed)
+            }
+            StoreOp::Space { source } => {
+                let is_queued = storage.space(source, self.on_written(id));
+                (!is_queued).then_some(StoreReply::Failed)
+            }
+            StoreOp::Expire { now, limit } => {
+                let is_queued = storage.expire(now, limit, self.on_written(id));
+                (!is_queued).then_some(StoreReply::Failed)
+            }
+            op => {
+                self.read(id, op, now.unix, started);
+                None
+            }
+        };
+        if let Some(reply) = immediate_reply {
+            let input = Input::Store { id, reply };
+            self.parts.machine.handle(now, input, &mut self.outbox);
+        }
+    }
+
+    /// Pins a record without publishing it.
+    pub(super) fn pin(&mut self, record: Record, due: UnixTime, answer: oneshot::Sender<Verdict>) {
+        let on_written = move |reply| {
+            let verdict = match reply {
+                StoreReply::Put(verdicts) => verdicts.first().copied(),
+                _ => None,
+            };
+            // The caller may have dropped the future.
+            let _ = answer.send(verdict.unwrap_or(Verdict::Failed));
+        };
+        let entries = vec![record.into()];
+        let origin = Origin::Pin { due };
+        // If the store's queue is full, `answer` is dropped, which the caller treats as a failure.
+        let _ = self.parts.storage.put(entries, origin, on_written);
+    }
+
+    /// Returns the callback with which the store's thread answers the state machine.
+    fn on_written(&self, id: StoreId) -> impl FnOnce(StoreReply) + Send + use<T> {
+        let completions = self.completions.clone();
+        move |reply| {
+            // The driver may have stopped.
+            let _ = completions.blocking_send(Completion::Input(Input::Store { id, reply }));
+        }
+    }
+
+    fn emit(&mut self, event: Event<T::Address>) {
+        if let Some(ended) = event.ended() {
+            return self.end_query(ended.query, event);
+        }
+        match event {
+            Event::Joined { contacts } => {
+                // A node joins again after a change of network, and to heal a partition.
+                match self.parts.table_state.send_replace(TableState::Joined) {
+                    TableState::Joined => tracing::debug!(contacts, "joined the network again"),
+                    TableState::Empty | TableState::HasContacts => {
+                        tracing::info!(contacts, "joined the network");
+                    }
+                }
+            }
+            Event::Isolated => {
+                tracing::warn!("lost all contacts; trying to join again");
+                self.parts.table_state.send_replace(TableState::Empty);
+            }
+            Event::ContactAdded(ref contact) => {
+                tracing::debug!(id = %contact.id, address = %contact.address, "contact added");
+                self.parts.recent_contacts.push(contact.clone());
+                if *self.parts.table_state.borrow() == TableState::Empty {
+                    self.parts.table_state.send_replace(TableState::HasContacts);
+                }
+            }
+            Event::ClockSkewed { offset } => {
+                let seconds = offset.unsigned_abs();
+                let side = if offset > 0 { "ahead" } else { "behind" };
+                tracing::warn!(
+                    "this machine's clock is wrong: its contacts' clocks are {seconds} seconds \
+                     {side}; set it, or records are refused, and expire too early or too late"
+                );
+            }
+            Event::ClockRecovered => {
+                tracing::info!("this machine's clock agrees with its contacts' clocks again");
+            }
+            Event::ContactRemoved(id) => tracing::debug!(%id, "contact removed"),
+            Event::StoringNodeReplaced(ref old) => self.greet_successor(old.clone()),
+            Event::OwnIdSeen(ref seen) => self.dial_own_id(seen.address.clone()),
+            _ => {}
+        }
+        // There may be no receivers.
+        let _ = self.parts.events.send(event);
+    }
+
+    /// Pings the node that answers at the address of a former storing node, so that the two nodes
+    /// learn of each other.
+    fn greet_successor(&self, old: Contact<T::Address>) {
+        tracing::info!(id = %old.id, address = %old.address, "another node answers in place of a storing node");
+        let rpc = self.parts.rpc.clone();
+        let client_mode = self.parts.machine.is_client();
+        tokio::spawn(async move {
+            if let Ok(successor) = identify_at(&*rpc.transport, &old.address).await {
+                // A successor that does not answer has to join by itself.
+                let _ = timeout(
+                    GREETING_TIMEOUT,
+                    rpc.request(&successor, client_mode, &Request::Ping, &|_| ()),
+                )
+                .await;
+            }
+        });
+    }
+
+    /// Dials an address that a peer has for this node's id. The transport detects whether another
+    /// node uses the same key, and warns at both ends.
+    fn dial_own_id(&mut self, address: T::Address) {
+        if self
+            .own_id_dialled
+            .is_some_and(|last| last.elapsed() < OWN_ID_DIAL_INTERVAL)
+        {
+            return;
+        }
+        self.own_id_dialled = Some(Instant::now());
+        let transport = self.parts.rpc.transport.clone();
+        tokio::spawn(async move { identify_at(&*transport, &address).await });
+    }
+}

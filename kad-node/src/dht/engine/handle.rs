@@ -1,0 +1,292 @@
+//! Handles through which the application and the tasks of a node send commands to the driver.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use kad_core::raw::{Command, Event, Input, Kademlia, Outcome, QueryStats};
+use kad_core::{Contact, QueryError, QueryId, outcome};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
+
+use crate::dht::engine::driver::DriverCommand;
+use crate::dht::engine::join_state::{JoinState, TableState};
+use crate::dht::error::NodeError;
+
+/// How long a query waits for the first contact after the node has started: longer than the timeout
+/// of a bootstrap node.
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The first and the longest pause of a query that waits because the node runs too many.
+const MIN_BUSY_DELAY: Duration = Duration::from_millis(10);
+const MAX_BUSY_DELAY: Duration = Duration::from_millis(500);
+
+/// Sends commands to the driver and waits for their outcome.
+#[derive(Clone)]
+pub(crate) struct DriverHandle<A> {
+    commands: mpsc::Sender<DriverCommand<A>>,
+    /// If set, queries of a starting node wait for the first contact.
+    startup: Option<Startup>,
+    pub(crate) observer: Arc<OnceLock<Observer>>,
+}
+
+/// Gets the kind and the cost of each query that has ended.
+type Observer = Box<dyn Fn(&'static str, QueryStats) + Send + Sync>;
+
+/// The progress of a starting node.
+#[derive(Clone)]
+pub(crate) struct Startup {
+    pub(crate) table_state: watch::Receiver<TableState>,
+    pub(crate) join: watch::Receiver<JoinState>,
+}
+
+impl Startup {
+    fn is_over(&self) -> bool {
+        *self.table_state.borrow() > TableState::Empty || *self.join.borrow() != JoinState::Joining
+    }
+
+    /// Waits for the first contact while the node joins; returns whether there is one.
+    async fn first_contact(mut self) -> bool {
+        tokio::select! {
+            result = self.table_state.wait_for(|state| *state > TableState::Empty) => result.is_ok(),
+            _ = self.join.wait_for(|state| *state != JoinState::Joining) => false,
+        }
+    }
+}
+
+/// Cancels a query whose future is dropped.
+struct CancelOnDrop<'a, A> {
+    commands: &'a mpsc::Sender<DriverCommand<A>>,
+    is_running: bool,
+}
+
+impl<A> Drop for CancelOnDrop<'_, A> {
+    fn drop(&mut self) {
+        if self.is_running {
+            // If the channel is full, the query runs until it ends or another caller cancels.
+            let _ = self.commands.try_send(DriverCommand::Cancel);
+        }
+    }
+}
+
+impl<A: Clone> DriverHandle<A> {
+    pub(crate) fn new(commands: mpsc::Sender<DriverCommand<A>>, startup: Option<Startup>) -> Self {
+        Self {
+            commands,
+            startup,
+            observer: Arc::default(),
+        }
+    }
+
+    /// Like [`query`](Self::query), without the id.
+    pub(crate) async fn ask<T: Outcome<A>>(
+        &self,
+        command: Command<A>,
+    ) -> Result<(T, QueryStats), NodeError> {
+        let (_, outcome, stats) = self.query(command).await?;
+        Ok((outcome, stats))
+    }
+
+    /// Runs a command, and returns its outcome and its id in events. While the node starts, a
+    /// command that fails for lack of contacts is repeated once there is one.
+    pub(crate) async fn query<T: Outcome<A>>(
+        &self,
+        command: Command<A>,
+    ) -> Result<(QueryId, T, QueryStats), NodeError> {
+        let Some(startup) = self.startup.as_ref().filter(|startup| !startup.is_over()) else {
+            return self.query_in_turn(command).await;
+        };
+        match self.query_in_turn(command.clone()).await {
+            Err(NodeError::Query(QueryError::NoContacts)) => {}
+            ended => return ended,
+        }
+        match timeout(FIRST_CONTACT_TIMEOUT, startup.clone().first_contact()).await {
+            Ok(true) => self.query_in_turn(command).await,
+            Ok(false) | Err(_) => Err(QueryError::NoContacts.into()),
+        }
+    }
+
+    /// Waits while the node runs too many queries. Each of these ends within its own timeout.
+    async fn query_in_turn<T: Outcome<A>>(
+        &self,
+        command: Command<A>,
+    ) -> Result<(QueryId, T, QueryStats), NodeError> {
+        let mut delay = MIN_BUSY_DELAY;
+        loop {
+            match self.query_once(command.clone()).await {
+                Err(NodeError::Query(QueryError::TooMany)) => {}
+                ended => return ended,
+            }
+            tokio::time::sleep(delay).await;
+            delay = MAX_BUSY_DELAY.min(delay * 2);
+        }
+    }
+
+    async fn query_once<T: Outcome<A>>(
+        &self,
+        command: Command<A>,
+    ) -> Result<(QueryId, T, QueryStats), NodeError> {
+        let (answer, outcome) = oneshot::channel();
+        self.send(DriverCommand::Query { command, answer }).await?;
+        let mut guard = CancelOnDrop {
+            commands: &self.commands,
+            is_running: true,
+        };
+        let outcome = outcome.await;
+        guard.is_running = false;
+        if let (Some(observer), Ok(event)) = (self.observer.get(), &outcome) {
+            match event {
+                Event::Closest(ended) => observer("lookup", ended.stats),
+                Event::Located(ended) => observer("lookup", ended.stats),
+                Event::Found(ended) => observer("read", ended.stats),
+                Event::Stored(ended) => observer("write", ended.stats),
+                _ => {}
+            }
+        }
+        outcome_of(outcome.ok())
+    }
+
+    pub(crate) async fn bootstrap(&self, contacts: Vec<Contact<A>>) -> Result<usize, NodeError> {
+        let (outcome::Bootstrapped { contacts }, _) =
+            self.ask(Command::Bootstrap { contacts }).await?;
+        Ok(contacts)
+    }
+
+    /// Reads from the state machine, on the driver's task.
+    pub(crate) async fn inspect<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
+    ) -> Result<T, NodeError> {
+        let (command, result) = inspection(read);
+        self.send(command).await?;
+        result.await.map_err(|_| NodeError::Stopped)
+    }
+
+    /// Passes an input to the state machine.
+    pub(crate) async fn feed(&self, input: Input<A>) -> Result<(), NodeError> {
+        self.send(DriverCommand::Input(input)).await
+    }
+
+    /// Like [`feed`](Self::feed), for destructors: if the channel is full, a task waits for it.
+    pub(crate) fn feed_soon(&self, input: Input<A>)
+    where
+        A: Send + 'static,
+    {
+        if let Err(TrySendError::Full(command)) =
+            self.commands.try_send(DriverCommand::Input(input))
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let commands = self.commands.clone();
+            // The driver may stop first.
+            runtime.spawn(async move { commands.send(command).await.is_ok() });
+        }
+    }
+
+    /// Waits until the driver has stopped, for whatever reason.
+    pub(crate) async fn stopped(&self) {
+        self.commands.closed().await;
+    }
+
+    /// Returns a handle that does not keep the node alive.
+    pub(crate) fn downgrade(&self) -> WeakDriverHandle<A> {
+        WeakDriverHandle {
+            commands: self.commands.downgrade(),
+        }
+    }
+
+    pub(crate) async fn send(&self, command: DriverCommand<A>) -> Result<(), NodeError> {
+        self.commands
+            .send(command)
+            .await
+            .map_err(|_| NodeError::Stopped)
+    }
+}
+
+/// The command that runs `read` on the driver's task, and the receiver of its result.
+fn inspection<A, T: Send + 'static>(
+    read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
+) -> (DriverCommand<A>, oneshot::Receiver<T>) {
+    let (answer, result) = oneshot::channel();
+    // The caller may have dropped the future.
+    let read = move |machine: &Kademlia<A>| drop(answer.send(read(machine)));
+    (DriverCommand::Inspect(Box::new(read)), result)
+}
+
+/// The outcome in the event that ended a query; a driver that has stopped sends none.
+fn outcome_of<A, T: Outcome<A>>(
+    event: Option<Event<A>>,
+) -> Result<(QueryId, T, QueryStats), NodeError> {
+    let finished = event.and_then(Event::finished).ok_or(NodeError::Stopped)?;
+    Ok((finished.query, finished.result?, finished.stats))
+}
+
+/// A [`DriverHandle`] for tasks of the node, which must not keep the node alive.
+pub(crate) struct WeakDriverHandle<A> {
+    commands: mpsc::WeakSender<DriverCommand<A>>,
+}
+
+impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
+    /// Keeps the node alive only until the command is queued.
+    pub(crate) async fn send(&self, command: DriverCommand<A>) -> Result<(), NodeError> {
+        let commands = self.commands.upgrade().ok_or(NodeError::Stopped)?;
+        commands.send(command).await.map_err(|_| NodeError::Stopped)
+    }
+
+    /// Whether the node has stopped, or is about to.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.commands
+            .upgrade()
+            .is_none_or(|sender| sender.is_closed())
+    }
+
+    /// Runs a command, and returns its outcome. Dropping the future does not cancel the query at
+    /// once: callers stop with the node.
+    pub(crate) async fn ask<T: Outcome<A>>(&self, command: Command<A>) -> Result<T, NodeError> {
+        let (answer, outcome) = oneshot::channel();
+        self.send(DriverCommand::Query { command, answer }).await?;
+        Ok(outcome_of(outcome.await.ok())?.1)
+    }
+
+    pub(crate) async fn bootstrap(&self, contacts: Vec<Contact<A>>) -> Result<(), NodeError> {
+        let outcome::Bootstrapped { .. } = self.ask(Command::Bootstrap { contacts }).await?;
+        Ok(())
+    }
+
+    /// Whether a peer answers a PING. It then becomes a contact, if the routing table has space.
+    pub(crate) async fn ping(&self, contact: Contact<A>) -> bool {
+        let pong: Result<outcome::Pong<A>, _> = self.ask(Command::Ping { contact }).await;
+        pong.is_ok()
+    }
+
+    /// The contacts of the routing table; `None` if the node has stopped.
+    pub(crate) async fn contacts(&self) -> Option<Vec<Contact<A>>> {
+        self.inspect(contacts_of).await
+    }
+
+    /// The estimated number of nodes, this one included; `None` if the node has stopped.
+    pub(crate) async fn network_size(&self) -> Option<u64> {
+        let estimate = |machine: &Kademlia<A>| {
+            let known = machine.table().len() as u64 + 1;
+            machine
+                .network_size()
+                .map_or(known, |size| size.nodes.max(known))
+        };
+        self.inspect(estimate).await
+    }
+
+    /// Reads from the state machine; `None` if the node has stopped.
+    pub(crate) async fn inspect<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (command, result) = inspection(read);
+        self.send(command).await.ok()?;
+        result.await.ok()
+    }
+}
+
+/// The contacts in the routing table of a state machine.
+pub(crate) fn contacts_of<A: kad_net::WireAddress>(machine: &Kademlia<A>) -> Vec<Contact<A>> {
+    let entries = machine.table().contacts();
+    entries.map(|entry| entry.contact.clone()).collect()
+}

@@ -1,0 +1,228 @@
+//! Requests and responses on their way between the driver and the transport: encoding, decoding and
+//! verification.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use kad_core::raw::{Failure, Request, Response};
+use kad_core::{Contact, Record, UnixTime};
+use kad_net::membership::Membership;
+use kad_net::wire::Codec;
+use kad_net::wire::watch::Watch;
+use kad_net::{Inbound, Reply as _, Transport, TransportError as _, WireAddress as _};
+use tokio::sync::{Semaphore, mpsc};
+
+use super::address_filter::AddressFilter;
+use super::claims::Claims;
+use crate::dht::storage::policy::Policy;
+use crate::members::shared_set::rows::revocation_of;
+
+/// A transport that carries messages instead of frames. The policy filters the records in them.
+pub(crate) struct Rpc<T: Transport> {
+    pub(crate) transport: Arc<T>,
+    /// Decodes all addresses; `addresses` filters them.
+    pub(crate) codec: Codec,
+    pub(crate) addresses: Arc<AddressFilter>,
+    pub(crate) claims: Claims,
+    pub(crate) policy: Arc<Policy>,
+    pub(crate) membership: Option<Membership>,
+    /// Counts the bytes of comparisons and of the resulting fetches.
+    pub(crate) repair_bytes: Arc<AtomicU64>,
+    /// Takes the WATCH requests, which the state machine does not see.
+    pub(crate) watchers: mpsc::Sender<Inbound<T::Address, T::Reply>>,
+}
+
+/// A decoded request of a peer.
+pub(super) struct Incoming<T: Transport> {
+    pub(super) from: Contact<T::Address>,
+    pub(super) client_mode: bool,
+    pub(super) request: Request,
+    pub(super) reply: T::Reply,
+}
+
+impl<T: Transport> Incoming<T> {
+    fn set_address(&mut self, socket: SocketAddr) {
+        if let Some(address) = T::Address::from_sockets(&[socket]) {
+            self.from.address = address;
+        }
+    }
+}
+
+/// A decoded response of a peer.
+pub(super) struct VerifiedResponse<A> {
+    pub(super) response: Response<A>,
+    pub(super) rtt: Option<Duration>,
+    /// The verified address of the peer, if it differs from the one that was asked.
+    pub(super) confirmed_address: Option<A>,
+}
+
+impl<T: Transport> Rpc<T> {
+    /// Sends a request, and decodes and verifies the response.
+    pub(super) async fn request(
+        &self,
+        to: &Contact<T::Address>,
+        client_mode: bool,
+        request: &Request,
+        progress: &(dyn Fn(bool) + Sync),
+    ) -> Result<VerifiedResponse<T::Address>, Failure> {
+        let frame = self
+            .codec
+            .encode_request(UnixTime::system(), client_mode, request);
+        let frame = frame.map_err(|error| {
+            tracing::debug!(%error, "a request could not be encoded");
+            Failure::Local
+        })?;
+        let sent_bytes = frame.len();
+        let answer = self
+            .transport
+            .request_with_progress(to, frame, progress)
+            .await;
+        let answer = answer.map_err(|error| {
+            tracing::debug!(peer = %to.id, address = %to.address, %error, "a request failed");
+            error.failure()
+        })?;
+        if matches!(request, Request::Compare { .. } | Request::Fetch { .. }) {
+            let bytes = (sent_bytes + answer.frame.len()) as u64;
+            self.repair_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+        let response = self
+            .codec
+            .decode_response(UnixTime::system(), answer.frame, request);
+        let mut response = response.map_err(|error| {
+            tracing::debug!(peer = %to.id, %error, "a response could not be decoded");
+            Failure::Malformed
+        })?;
+        self.addresses.filter(&to.address, response.contacts_mut());
+        if let Response::Fetched { records } = &response {
+            self.apply_revocations(records.iter());
+        }
+        // Only requests that are answered from memory measure the round-trip time.
+        let measures_rtt = match request {
+            Request::Ping => true,
+            Request::FindNode { peer_record, .. } => !peer_record,
+            _ => false,
+        };
+        Ok(VerifiedResponse {
+            confirmed_address: self.transport.confirmed_address(to),
+            response: self.policy.filter_response(response),
+            rtt: measures_rtt.then_some(answer.rtt),
+        })
+    }
+
+    /// A revocation takes effect before it is stored, as a member whose store fails still provides
+    /// its services.
+    fn apply_revocations<'a>(&self, records: impl Iterator<Item = &'a Record>) {
+        if let Some(membership) = &self.membership {
+            for revocation in records.filter_map(revocation_of) {
+                membership.revoke(revocation);
+            }
+        }
+    }
+
+    /// Decodes requests from the transport, and passes them to the driver. A STORE is decoded in a
+    /// task of its own, as hashes and signatures take long to verify: 4 ms for 64 signed records.
+    /// At most half of the processor cores do so, so that a flood of them delays no other request.
+    pub(super) async fn accept(self: Arc<Self>, driver: mpsc::Sender<Incoming<T>>) {
+        let verifications = half_of_the_cores();
+        while let Some(inbound) = self.transport.accept().await {
+            if Codec::is_store(&inbound.frame) {
+                let rpc = self.clone();
+                let driver = driver.clone();
+                let verifications = verifications.clone();
+                tokio::spawn(async move {
+                    // The semaphore is never closed.
+                    let _permit = verifications.acquire().await;
+                    rpc.decode(inbound, &driver).await;
+                });
+            } else if Watch::is_kind_of(&inbound.frame) {
+                // If the node has stopped, the reply is dropped, which notifies the peer.
+                let _ = self.watchers.send(inbound).await;
+            } else {
+                self.decode(inbound, &driver).await;
+            }
+        }
+    }
+
+    /// Passes a valid request to the driver, and rejects an invalid one.
+    async fn decode(
+        self: &Arc<Self>,
+        inbound: Inbound<T::Address, T::Reply>,
+        driver: &mpsc::Sender<Incoming<T>>,
+    ) {
+        let Inbound { from, frame, reply } = inbound;
+        match self.codec.decode_request(UnixTime::system(), frame) {
+            Ok(decoded) => {
+                if let Request::Store { entries } = &decoded.request {
+                    self.apply_revocations(entries.iter().flat_map(|entry| &entry.record));
+                }
+                let incoming = Incoming {
+                    from,
+                    client_mode: decoded.client_mode,
+                    request: self.policy.filter_request(decoded.request),
+                    reply,
+                };
+                self.deliver(incoming, decoded.external_address, driver)
+                    .await;
+            }
+            Err(error) => {
+                tracing::debug!(peer = %from.id, %error, "a request could not be decoded");
+                let rejection: Response<T::Address> = Response::Rejected(error.rejection());
+                if let Ok(frame) = self.codec.encode_response(UnixTime::system(), &rejection) {
+                    // A peer that does not read the rejection must not delay others. The transport
+                    // limits the number of these tasks.
+                    tokio::spawn(reply.send(frame));
+                }
+            }
+        }
+    }
+
+    /// Passes a request to the driver, as one from the external address of its sender if that
+    /// address is credible. If the driver has stopped, the reply is dropped, which notifies the
+    /// peer.
+    async fn deliver(
+        self: &Arc<Self>,
+        mut incoming: Incoming<T>,
+        claimed: Option<SocketAddr>,
+        driver: &mpsc::Sender<Incoming<T>>,
+    ) {
+        let source = &incoming.from.address;
+        let scope = self.addresses.on_message(source);
+        let is_same_host = |claimed: SocketAddr| {
+            source
+                .sockets()
+                .iter()
+                .any(|socket| socket.ip() == claimed.ip())
+        };
+        match claimed.filter(|claimed| !source.sockets().contains(claimed)) {
+            None => {}
+            Some(claimed) if !scope.admits(claimed) => self.addresses.report(claimed, source),
+            Some(claimed) if is_same_host(claimed) => incoming.set_address(claimed),
+            Some(claimed) => {
+                let rpc = self.clone();
+                let driver = driver.clone();
+                // The handshake must not delay other peers. The transport limits the number of
+                // these tasks.
+                tokio::spawn(async move {
+                    if rpc
+                        .claims
+                        .confirm(&*rpc.transport, incoming.from.id, claimed)
+                        .await
+                    {
+                        incoming.set_address(claimed);
+                    }
+                    let _ = driver.send(incoming).await;
+                });
+                return;
+            }
+        }
+        let _ = driver.send(incoming).await;
+    }
+}
+
+/// A limit for CPU-bound work that peers can cause.
+pub(super) fn half_of_the_cores() -> Arc<Semaphore> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    Arc::new(Semaphore::new(cores.div_ceil(2)))
+}

@@ -1,0 +1,602 @@
+//! The [`Node`] handle, through which an application uses a running node.
+
+mod announcer;
+mod connect;
+mod copies;
+mod dyn_transport;
+mod external_address;
+mod health;
+mod leave;
+mod locate;
+mod many;
+mod mutable;
+mod records;
+mod renew;
+mod results;
+mod survey;
+mod version_cache;
+mod watch;
+mod write;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kad_core::raw::{Command, Config, Event, Kademlia, NetworkKind, QueryStats, Stats};
+use kad_core::{Contact, Key, Keypair, NetworkId, NodeId, Parameters, Rules, outcome};
+use kad_net::membership::Membership;
+use kad_net::nat::reachability::Mode;
+use kad_net::peer_record::PeerRecord;
+use kad_net::quic::{QuicAddress, QuicTransport};
+use kad_net::wire::Scope;
+use kad_net::{BoxFuture, TransportStats};
+use kad_store::{Meta, Reader, StoreError};
+use tokio::sync::broadcast;
+use tokio::sync::watch::Receiver;
+use tokio::task::JoinSet;
+
+pub(crate) use self::connect::PeerConnector;
+pub use self::connect::{ConnectError, Destination};
+pub use self::copies::CopyCount;
+use self::dyn_transport::DynTransport;
+pub use self::health::{Health, HealthState, Problem};
+pub use self::leave::{ForgetError, LeaveError, LeaveProgress};
+pub use self::locate::NodeAddresses;
+pub use self::many::{BatchReport, KeyOutcome};
+pub use self::mutable::MutableOptions;
+pub use self::records::topic_key;
+pub(crate) use self::renew::Renewed;
+pub use self::results::{
+    Closest, MutableValue, PeerContacts, PeerInfo, Pong, Provider, Stored, Value,
+};
+pub(crate) use self::version_cache::VersionCache;
+pub(crate) use self::watch::Subscriptions;
+pub use self::watch::{Change, Watch, WatchOptions};
+pub use self::write::PutOptions;
+use crate::dht::connectivity::duplicate::Conflict;
+use crate::dht::connectivity::mode::Reachability;
+use crate::dht::engine::address_filter::{AddressFilter, IgnoredAddress};
+use crate::dht::engine::driver::DriverCommand;
+use crate::dht::engine::handle::DriverHandle;
+use crate::dht::engine::join_state::JoinState;
+use crate::dht::error::{JoinError, NodeError};
+use crate::dht::peer::Peer;
+use crate::dht::storage::deny::DenyList;
+use crate::dht::storage::policy::Policy;
+use crate::dht::storage::{self, Storage, StorageStats};
+use crate::files::code::Parity;
+use crate::files::purge::purge;
+use crate::files::state::Transfers;
+use crate::members::join_file::JoinFile;
+
+/// A handle to a running node. Clones share the node, which stops with [`shutdown`](Self::shutdown)
+/// or when the last clone is dropped.
+///
+/// # Cancel safety
+/// All methods are cancel-safe: dropping the future cancels the query and its requests in flight. A
+/// cancelled put may have stored some replicas.
+pub struct Node<A = QuicAddress> {
+    pub(crate) inner: Arc<Inner<A>>,
+    /// The task that works with a handle of its own. It ends with the application's last handle.
+    task: Option<Arc<JoinSet<()>>>,
+}
+
+impl<A> Clone for Node<A> {
+    fn clone(&self) -> Self {
+        Self {
+            inner: self.inner.clone(),
+            task: self.task.clone(),
+        }
+    }
+}
+
+pub(crate) struct Inner<A> {
+    pub(crate) engine: DriverHandle<A>,
+    pub(crate) keypair: Keypair,
+    pub(crate) network: NetworkId,
+    pub(crate) rules: Rules,
+    /// The configuration of the state machine.
+    pub(crate) config: Config,
+    /// The parity of files that are stored without one of their own.
+    pub(crate) parity: Parity,
+    pub(crate) mode: Receiver<Mode>,
+    /// `None` if the transport does not detect how the node can be reached.
+    pub(crate) reachability: Option<Receiver<Reachability<A>>>,
+    /// Whether the peer record was published. This and `withdraw_record` are `None` if the node
+    /// publishes none.
+    pub(crate) published: Option<Receiver<bool>>,
+    pub(crate) withdraw_record: Option<WithdrawRecord>,
+    /// The newest versions of mutable records that this node has read or written.
+    pub(crate) version_cache: Mutex<VersionCache>,
+    pub(crate) subscriptions: Subscriptions,
+    pub(crate) transfers: Transfers,
+    pub(crate) policy: Arc<Policy>,
+    pub(crate) addresses: Arc<AddressFilter>,
+    /// The external address that the user has given.
+    pub(crate) external_address: Option<SocketAddr>,
+    pub(crate) network_kind: NetworkKind,
+    pub(crate) is_standalone: bool,
+    /// `None` outside a network of members.
+    pub(crate) membership: Option<Membership>,
+    pub(crate) join_file: Option<JoinFile>,
+    /// Held while a member is added, so that two concurrent calls cannot give one name.
+    pub(crate) adding_member: tokio::sync::Mutex<()>,
+    pub(crate) parameters: Parameters,
+    /// The requested listening addresses, which may be wildcards.
+    pub(crate) listen: Vec<SocketAddr>,
+    pub(crate) local: Contact<A>,
+    pub(crate) events: broadcast::Sender<Event<A>>,
+    pub(crate) join: Receiver<JoinState>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) reader: Reader,
+    pub(crate) repair_bytes: Arc<AtomicU64>,
+    pub(crate) transport: Arc<dyn DynTransport<A>>,
+    /// `transport` with its concrete type, if it is QUIC.
+    pub(crate) quic: Option<Arc<QuicTransport>>,
+    /// Connections of applications; only QUIC has them.
+    pub(crate) connector: Option<PeerConnector>,
+    pub(crate) services: crate::services::State,
+    pub(crate) key_conflict: Receiver<Conflict>,
+    pub(crate) running: Mutex<Option<ShutdownFn>>,
+}
+
+/// Withdraws the peer record of this node, within a second.
+pub(crate) type WithdrawRecord = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// Shuts the node down in order. The first caller takes it.
+pub(crate) type ShutdownFn = Box<dyn FnOnce() -> BoxFuture<'static, ShutdownReport> + Send>;
+
+/// The state of a node after its shutdown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShutdownReport {
+    /// Contacts in the routing table, which are saved if the node has a data directory or its own
+    /// backend.
+    pub contacts: usize,
+    /// Records in the store.
+    pub records: u64,
+}
+
+/// Counters of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeStats {
+    /// Counters of the state machine; [`Stats::isolated`] says whether the node has lost all
+    /// contacts.
+    pub core: Stats,
+    /// Counters of the transport.
+    pub transport: TransportStats,
+    /// Counters of the store.
+    pub storage: StorageStats,
+    /// Bytes sent and received to compare records with other nodes and to fetch missing ones.
+    pub repair_bytes: u64,
+}
+
+impl<A: kad_net::WireAddress> Node<A> {
+    /// Starts `background` with a handle that does not keep the node running.
+    pub(crate) fn new<F: Future<Output = ()> + Send + 'static>(
+        inner: Inner<A>,
+        background: impl FnOnce(Self) -> F,
+    ) -> Self {
+        let inner = Arc::new(inner);
+        let mut task = JoinSet::new();
+        task.spawn(background(Self {
+            inner: inner.clone(),
+            task: None,
+        }));
+        Self {
+            inner,
+            task: Some(Arc::new(task)),
+        }
+    }
+
+    /// A handle for a task that ends with the background task, and so must not keep that task
+    /// running.
+    pub(crate) fn for_background(&self) -> Self {
+        Self {
+            inner: self.inner.clone(),
+            task: None,
+        }
+    }
+
+    /// Reads the tables of pins, as of the last flush.
+    pub(crate) async fn read_meta<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Meta<'_>) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, NodeError> {
+        let reader = self.inner.reader.clone();
+        let read: Box<dyn FnOnce() -> _ + Send> = Box::new(move || reader.read_meta(read));
+        storage::blocking(read).await
+    }
+
+    /// The id of this node.
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.inner.local.id
+    }
+
+    /// The id and the listening address of this node. Of a wildcard address such as `0.0.0.0`, only
+    /// the port is useful.
+    #[must_use]
+    pub fn local(&self) -> &Contact<A> {
+        &self.inner.local
+    }
+
+    /// Whether the node is in client mode: other nodes do not route through it, and it stores
+    /// nothing for them.
+    #[must_use]
+    pub fn is_client(&self) -> bool {
+        *self.inner.mode.borrow() == Mode::Client
+    }
+
+    /// Server or client mode, now and after each change. The mode changes only with
+    /// [`ModePolicy::Auto`](crate::ModePolicy); the log gives the reason.
+    #[must_use]
+    pub fn mode(&self) -> Receiver<Mode> {
+        self.inner.mode.clone()
+    }
+
+    /// The addresses at which peers reach this node, its relays and the class of its NAT, as
+    /// detected so far. `None` with a transport that does not detect them.
+    #[must_use]
+    pub fn reachability(&self) -> Option<PeerRecord<A>> {
+        let reachability = self.inner.reachability.as_ref()?;
+        Some(reachability.borrow().peer_record.clone())
+    }
+
+    /// Whether the node stores records for others now.
+    #[must_use]
+    pub fn is_storing(&self) -> bool {
+        self.inner.config.stores && !self.is_client()
+    }
+
+    /// Replaces the deny list, and returns the number of stored records that were removed because
+    /// of it.
+    ///
+    /// The chunks of a denied file are removed too, unless another file in this store has them.
+    /// They are not refused, so they return from nodes that do not deny the file.
+    ///
+    /// The new list applies at once. Removing records reads the whole store; it continues if this
+    /// future is dropped.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`] if the store could not be read or written: the list applies, but some
+    /// records were not removed.
+    pub async fn set_deny_list(&self, list: DenyList) -> Result<u64, NodeError> {
+        self.inner.policy.set_deny_list(list);
+        let node = &self.inner;
+        let reader = node.reader.clone();
+        let storage = node.storage.clone();
+        let policy = node.policy.clone();
+        let rules = node.rules;
+        storage::blocking(move || purge(&reader, &storage, &policy, &rules)).await
+    }
+
+    /// The network of this node.
+    #[must_use]
+    pub fn network(&self) -> NetworkId {
+        self.inner.network
+    }
+
+    /// Whether the peers are one's own machines or strangers; see
+    /// [`Builder::network_kind`](crate::Builder::network_kind).
+    #[must_use]
+    pub fn network_kind(&self) -> NetworkKind {
+        self.inner.network_kind
+    }
+
+    /// Whether the node belongs to no network; see
+    /// [`Builder::standalone_by_default`](crate::Builder::standalone_by_default).
+    #[must_use]
+    pub fn is_standalone(&self) -> bool {
+        self.inner.is_standalone
+    }
+
+    /// The addresses that this node accepts in peer records and provider records: the scope that
+    /// was [chosen](crate::Builder::scope), or else [`Scope::Global`] from the first message of a
+    /// peer at a public address on.
+    #[must_use]
+    pub fn scope(&self) -> Scope {
+        self.inner.addresses.record_scope()
+    }
+
+    /// The latest addresses that peers have returned and this node does not use: at most 8, of the
+    /// last two hours.
+    #[must_use]
+    pub fn ignored_addresses(&self) -> Vec<IgnoredAddress> {
+        self.inner.addresses.ignored()
+    }
+
+    /// The key pair of this node, for [`put_mutable`](Self::put_mutable) under its own key.
+    #[must_use]
+    pub fn keypair(&self) -> &Keypair {
+        &self.inner.keypair
+    }
+
+    /// The rules of the network for records.
+    #[must_use]
+    pub fn rules(&self) -> &Rules {
+        &self.inner.rules
+    }
+
+    /// The progress of joining the network.
+    #[must_use]
+    pub fn join_state(&self) -> JoinState {
+        self.inner.join.borrow().clone()
+    }
+
+    /// Waits until the node has joined.
+    ///
+    /// # Errors
+    /// If an attempt failed, with the error of each bootstrap node, or if no node is known. The
+    /// node retries by itself, so a caller can wait again.
+    pub async fn joined(&self) -> Result<(), JoinError> {
+        let mut join = self.inner.join.clone();
+        match join
+            .wait_for(|state| *state != JoinState::Joining)
+            .await
+            .as_deref()
+        {
+            Ok(JoinState::Joined) => Ok(()),
+            Ok(JoinState::Alone) => Err(JoinError::NoBootstrapNodes),
+            Ok(JoinState::Failed(error)) => Err(error.clone()),
+            Ok(JoinState::Joining) | Err(_) => Err(JoinError::Stopped),
+        }
+    }
+
+    /// Waits until this node's peer record was published for the first time: from then on, peers
+    /// find a client by its id. Use a timeout, as a server that is in the routing tables of others
+    /// may publish none. Returns at once with [`Builder::peer_record`](crate::Builder::peer_record)
+    /// off.
+    pub async fn published(&self) {
+        if let Some(published) = &self.inner.published {
+            let _ = published.clone().wait_for(|published| *published).await;
+        }
+    }
+
+    /// Waits until the node has stopped: by [`shutdown`](Self::shutdown), after an internal
+    /// failure, which the log explains, or because another node has taken over its
+    /// [store](crate::Builder::store), which [`store_error`](Self::store_error) then reports. A
+    /// long-running program should then start another node, or exit.
+    pub async fn stopped(&self) {
+        self.inner.engine.stopped().await;
+    }
+
+    /// Waits until this node is refused, within 30 s of its start, because another running process
+    /// has its key. The program should then [shut it down](Self::shutdown). In an open network,
+    /// only the refusals of bootstrap nodes count.
+    pub async fn refused_as_duplicate(&self) {
+        let mut conflict = self.inner.key_conflict.clone();
+        if conflict
+            .wait_for(|conflict| *conflict == Conflict::AtStart)
+            .await
+            .is_err()
+        {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Whether this node has met another process with its key, or was refused for that reason,
+    /// since its start.
+    #[must_use]
+    pub fn has_duplicate_key(&self) -> bool {
+        *self.inner.key_conflict.borrow() != Conflict::None
+            || self.inner.transport.transport_stats().has_duplicate_key
+    }
+
+    /// The reason why the store accepts no records now, for instance a full disk or a hanging
+    /// database; `None` while it works.
+    #[must_use]
+    pub fn store_error(&self) -> Option<String> {
+        self.inner.storage.error()
+    }
+
+    /// Joins again through the known contacts and these peers: looks up the node's own id, and one
+    /// contact for each empty bucket. Returns the number of contacts. The buckets are then filled
+    /// in the background.
+    ///
+    /// # Errors
+    /// [`NodeError::Peer`] if a peer cannot be used, [`NodeError::Query`] if no peer answers.
+    pub async fn bootstrap(&self, peers: &[Peer]) -> Result<usize, NodeError> {
+        let found =
+            futures::future::try_join_all(peers.iter().map(|peer| self.identify(peer))).await?;
+        self.inner.engine.bootstrap(found).await
+    }
+
+    /// Finds the contact at an address.
+    ///
+    /// # Errors
+    /// [`NodeError::Peer`] if no node answers there, or if it has another id than `peer` names, or
+    /// belongs to another network.
+    pub async fn identify(&self, peer: &Peer) -> Result<Contact<A>, NodeError> {
+        self.inner
+            .transport
+            .identify_peer(peer)
+            .await
+            .map_err(NodeError::Peer)
+    }
+
+    /// The k nodes closest to `target`, closest first, without this one.
+    ///
+    /// # Errors
+    /// [`NodeError::Query`] if no node is known or none answered.
+    pub async fn closest(&self, target: Key) -> Result<Closest<A>, NodeError> {
+        let (outcome::Closest(contacts), stats) =
+            self.inner.engine.ask(Command::FindNode { target }).await?;
+        Ok(Closest { contacts, stats })
+    }
+
+    /// Like [`closest`](Self::closest), with each request of the lookup. If no node answers, the
+    /// trace shows why.
+    ///
+    /// # Errors
+    /// [`NodeError::Query`] if no node is known.
+    pub async fn trace(&self, target: Key) -> Result<(outcome::Traced<A>, QueryStats), NodeError> {
+        self.inner.engine.ask(Command::Trace { target }).await
+    }
+
+    /// Pings a node. The answer has its clock and the address from which it sees this node.
+    ///
+    /// # Errors
+    /// [`NodeError::Query`] if it does not answer.
+    pub async fn ping(&self, contact: Contact<A>) -> Result<Pong<A>, NodeError> {
+        Ok(self.inner.engine.ask(Command::Ping { contact }).await?.0)
+    }
+
+    /// Asks one node for the contacts that it knows closest to `target`. The answer is not verified
+    /// and may name dead nodes.
+    ///
+    /// # Errors
+    /// [`NodeError::Query`]: with [`QueryError::Unanswered`](kad_core::QueryError) if it does not answer, with
+    /// `Refused` if it refuses, with `NotAsked` if the dial limit of its address group prevented
+    /// the request.
+    pub async fn ask_closest(
+        &self,
+        contact: Contact<A>,
+        target: Key,
+    ) -> Result<PeerContacts<A>, NodeError> {
+        let (answer, _) = self
+            .inner
+            .engine
+            .ask(Command::QueryPeer { contact, target })
+            .await?;
+        Ok(PeerContacts::of(answer))
+    }
+
+    /// Calls `observer` with the kind (`lookup`, `read` or `write`) and the cost of each such query
+    /// of the application, for example for a histogram. It must not block. A node has one observer;
+    /// later calls have no effect.
+    pub fn observe_queries(
+        &self,
+        observer: impl Fn(&'static str, QueryStats) + Send + Sync + 'static,
+    ) {
+        self.inner
+            .engine
+            .observer
+            .get_or_init(|| Box::new(observer));
+    }
+
+    /// Events from now on. A receiver that falls more than 1024 events behind misses the oldest
+    /// ones, and gets their number.
+    #[must_use]
+    pub fn events(&self) -> broadcast::Receiver<Event<A>> {
+        self.inner.events.subscribe()
+    }
+
+    /// The contacts of the routing table, each with its bucket: the length in bits of the prefix
+    /// shared with this node's id.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`].
+    pub async fn contacts(&self) -> Result<Vec<(u32, Contact<A>)>, NodeError> {
+        self.inner
+            .engine
+            .inspect(|machine| {
+                let local = machine.local_id().to_key();
+                let contacts = machine
+                    .table()
+                    .contacts()
+                    .map(|entry| entry.contact.clone());
+                let with_bucket =
+                    |contact: Contact<A>| (contact.id.distance(local).leading_zeros(), contact);
+                contacts.map(with_bucket).collect()
+            })
+            .await
+    }
+
+    /// The contacts of the routing table with their measurements.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`].
+    pub async fn peers(&self) -> Result<Vec<PeerInfo<A>>, NodeError> {
+        self.inner
+            .engine
+            .inspect(|machine| {
+                let entries = machine.table().contacts();
+                entries
+                    .map(|entry| PeerInfo {
+                        contact: entry.contact.clone(),
+                        rtt: entry.rtt,
+                        failures: entry.failures,
+                    })
+                    .collect()
+            })
+            .await
+    }
+
+    /// Counters of the node, its transport and its store.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`].
+    pub async fn stats(&self) -> Result<NodeStats, NodeError> {
+        let core = self.inner.engine.inspect(Kademlia::stats).await?;
+        Ok(NodeStats {
+            core,
+            transport: self.inner.transport.transport_stats(),
+            storage: self.inner.storage.stats(),
+            repair_bytes: self.inner.repair_bytes.load(Ordering::Relaxed),
+        })
+    }
+
+    /// Stops the node: withdraws its peer record, which takes a second at most, refuses new work,
+    /// cancels queries, flushes the store, saves the contacts, and closes the connections. It hands
+    /// no records over; a node that will not return should [`leave`](Self::leave) first. It waits
+    /// at most 5 s for the store.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`] if it was called before.
+    pub async fn shutdown(&self) -> Result<ShutdownReport, NodeError> {
+        // Another process with this key still needs the record.
+        if let Some(withdraw) = &self.inner.withdraw_record
+            && !self.has_duplicate_key()
+        {
+            withdraw().await;
+        }
+        // A shutdown that is cancelled before the driver gets the command can be repeated. A driver
+        // that has already stopped is no error.
+        let _ = self.inner.engine.send(DriverCommand::Shutdown).await;
+        let stop = self
+            .inner
+            .running
+            .lock()
+            .ok()
+            .and_then(|mut stop| stop.take());
+        Ok(stop.ok_or(NodeError::Stopped)?().await)
+    }
+
+    /// Drops all packets from now on, in both directions, as if the machine had been unplugged.
+    /// Returns false if the transport cannot do that. For tests.
+    #[must_use]
+    pub fn blackhole(&self) -> bool {
+        self.inner
+            .quic
+            .as_ref()
+            .inspect(|quic| quic.blackhole())
+            .is_some()
+    }
+
+    /// For tasks that a test runs besides those of the node.
+    #[cfg(test)]
+    pub(crate) fn for_tasks(
+        &self,
+    ) -> (
+        crate::dht::engine::handle::WeakDriverHandle<A>,
+        Receiver<JoinState>,
+    ) {
+        (self.inner.engine.downgrade(), self.inner.join.clone())
+    }
+}
+
+impl<A: kad_net::WireAddress> fmt::Debug for Node<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node")
+            .field("id", &self.id())
+            .field("address", &self.inner.local.address)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The default lifetime of records, 24 hours (Kademlia paper, section 2.5).
+pub const DEFAULT_LIFETIME: Duration = Duration::from_secs(24 * 3600);

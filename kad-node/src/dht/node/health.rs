@@ -1,0 +1,356 @@
+//! The health of a node's data: whether any one machine may now be lost.
+
+use std::fmt;
+use std::pin::pin;
+use std::time::Duration;
+
+use kad_core::outcome::{Copies, Repaired};
+use kad_core::raw::{Command, Event, Input, MAX_RECORD, NetworkKind, StoringNode};
+use kad_core::{Key, QueryError};
+use kad_net::WireAddress;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::Node;
+use crate::files::tables as pins;
+use crate::{JoinError, JoinState, NodeError};
+
+/// A repair that takes longer is probably transferring records, and the check reports its progress.
+const QUICK_REPAIR: Duration = Duration::from_secs(3);
+
+/// The longest wait for a member to check the files of new pins.
+const QUICK_PINS: Duration = Duration::from_secs(1);
+
+/// The longest wait for a node to join, and for a comparison that has found no difference yet.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The result of [`Node::health`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Health<A> {
+    /// What is wrong, the gravest first; empty if the node is healthy.
+    pub problems: Vec<Problem<A>>,
+    /// The records that lack replicas: all records of this node among one's own machines, and a
+    /// sample of its pins in an open network.
+    pub copies: Copies,
+    /// An estimate of the records that this node has yet to fetch.
+    pub left_to_fetch: u64,
+}
+
+/// The verdict of a health check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HealthState {
+    /// Any one machine may now be lost.
+    Healthy,
+    /// The node works, but data lacks copies, or that is not known yet.
+    Degraded,
+    /// The node cannot store records, or has not reached its network.
+    Unhealthy,
+}
+
+/// A reason why a node is not healthy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Problem<A> {
+    /// The store fails with this error.
+    StoreFails(String),
+    /// The authority has revoked this member.
+    Revoked,
+    /// The node has no peers, because joining failed.
+    NotJoined(JoinError),
+    /// The node is [leaving](Node::leave).
+    Leaving,
+    /// This number of records is at no other node.
+    OneCopy(u64),
+    /// This number of further records has fewer replicas than it should.
+    UnderReplicated(u64),
+    /// This node lacks records of pinned files.
+    IncompletePins {
+        /// The number of these files.
+        files: u64,
+        /// Why the download of one of them has failed; `None` if no download has.
+        error: Option<String>,
+    },
+    /// No other member is known to have this node's latest pins, services and revocations.
+    NotShared,
+    /// A sampled chunk of this pinned file is on one member at most, and not on this member.
+    FileAtRisk(Key),
+    /// About this number of records is left to fetch.
+    Fetching(u64),
+    /// One of the operator's machines does not answer, and no other one can replace it.
+    Unreachable(StoringNode<A>),
+    /// The node has no records and no peers. It may be a first node that was set up again, and that
+    /// its network has not contacted yet.
+    Alone,
+    /// The comparison with the other nodes has not ended, or a node failed during it.
+    Incomplete,
+}
+
+impl<A> Health<A> {
+    /// The verdict.
+    #[must_use]
+    pub fn state(&self) -> HealthState {
+        match self.problems.first() {
+            None => HealthState::Healthy,
+            Some(Problem::StoreFails(_) | Problem::Revoked | Problem::NotJoined(_)) => {
+                HealthState::Unhealthy
+            }
+            Some(_) => HealthState::Degraded,
+        }
+    }
+}
+
+impl fmt::Display for HealthState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::Unhealthy => "unhealthy",
+        })
+    }
+}
+
+impl<A: fmt::Display> fmt::Display for Problem<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::StoreFails(error) => write!(f, "the store fails: {error}"),
+            Self::NotJoined(error) => write!(f, "the node has no peers: {error}"),
+            Self::Revoked => {
+                f.write_str("this member was revoked, and the other members refuse it")
+            }
+            Self::Leaving => f.write_str("the node is leaving"),
+            Self::OneCopy(1) => f.write_str("1 chunk has no copy on another node"),
+            Self::OneCopy(chunks) => write!(f, "{chunks} chunks have no copy on another node"),
+            Self::UnderReplicated(1) => f.write_str("1 chunk has too few copies"),
+            Self::UnderReplicated(chunks) => write!(f, "{chunks} chunks have too few copies"),
+            Self::IncompletePins { files, error } => {
+                let noun = if *files == 1 { "file is" } else { "files are" };
+                write!(f, "{files} pinned {noun} incomplete")?;
+                error
+                    .as_ref()
+                    .map_or(Ok(()), |error| write!(f, " ({error})"))
+            }
+            Self::NotShared => {
+                f.write_str("no other member has confirmed the list of pins and members")
+            }
+            Self::FileAtRisk(file) => {
+                write!(
+                    f,
+                    "a chunk of the pinned file {file} has fewer than two copies"
+                )
+            }
+            Self::Fetching(1) => f.write_str("1 chunk is left to fetch"),
+            Self::Fetching(chunks) => write!(f, "{chunks} chunks are left to fetch"),
+            Self::Unreachable(StoringNode { contact, .. }) => {
+                write!(
+                    f,
+                    "node {} at {} does not answer",
+                    contact.id, contact.address
+                )
+            }
+            Self::Alone => f.write_str("the node has no peers"),
+            Self::Incomplete => f.write_str("the comparison with the other nodes is not complete"),
+        }
+    }
+}
+
+impl<A: WireAddress> Node<A> {
+    /// Compares the records of this node with those of the other holders now, and starts to repair
+    /// what is missing.
+    ///
+    /// The node is healthy if its records have their wanted replicas on nodes that answer, two at
+    /// least, and nothing is left to fetch. A full node is replaced by the next one, and an
+    /// unreachable one counts until it is [forgotten](Self::forget). In an open network the verdict
+    /// covers what is left to fetch and the node's pins, in up to 16 regions of the key space. A
+    /// member also checks a sample of the pinned chunks that it does not hold.
+    ///
+    /// If nothing is missing, this takes a few round trips, whatever the number of records. While a
+    /// repair transfers records, it returns after about 3 s with the progress.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`]; [`NodeError::Query`] if too many queries are running.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the repair.
+    pub async fn health(&self) -> Result<Health<A>, NodeError> {
+        // The other checks would wait for the store.
+        if let (true, Some(error)) = (self.inner.storage.is_unresponsive(), self.store_error()) {
+            return Ok(Health {
+                problems: vec![Problem::StoreFails(error)],
+                copies: Copies::default(),
+                left_to_fetch: 0,
+            });
+        }
+        let has_joined = timeout(CHECK_TIMEOUT, self.joined()).await.is_ok();
+        if self.members().is_revoked(self.id()) {
+            return Ok(Health {
+                problems: vec![Problem::Revoked],
+                copies: Copies::default(),
+                left_to_fetch: 0,
+            });
+        }
+        let of_member = if self.is_member() {
+            self.check_shared_pins().await
+        } else {
+            Ok(None)
+        };
+        let (copies, is_complete) = self.compare().await?;
+        let (stats, unreachable, is_leaving) = self
+            .inner
+            .engine
+            .inspect(|machine| {
+                let unreachable: Vec<_> = machine.unreachable_nodes().cloned().collect();
+                (machine.stats(), unreachable, machine.is_leaving())
+            })
+            .await?;
+        let storage = self.inner.storage.stats();
+        // The next nodes replace a full one. None replaces a node that refuses records because of a
+        // peer's share.
+        let is_full = is_complete && storage.free_bytes < MAX_RECORD as u64;
+        let left_to_fetch = if is_full { 0 } else { stats.left_to_fetch };
+
+        let mut problems = Vec::from_iter(self.store_error().map(Problem::StoreFails));
+        // A server whose other machines are down or have left still serves its data.
+        let had_peers = !unreachable.is_empty() || stats.contacts_added > 0 || storage.records > 0;
+        let is_cut_off = stats.contacts == 0 && (self.is_client() || !had_peers);
+        if let (true, JoinState::Failed(error)) = (is_cut_off, self.join_state()) {
+            problems.push(Problem::NotJoined(error));
+        }
+        problems.extend(is_leaving.then_some(Problem::Leaving));
+        let unless_zero =
+            |count: u64, problem: fn(u64) -> Problem<A>| (count > 0).then(|| problem(count));
+        problems.extend(unless_zero(copies.only_here, Problem::OneCopy));
+        problems.extend(unless_zero(
+            copies.under_replicated - copies.only_here,
+            Problem::UnderReplicated,
+        ));
+        match self.read_meta(pins::count_incomplete).await {
+            Ok((0, _)) => {}
+            Ok((files, error)) => problems.push(Problem::IncompletePins { files, error }),
+            Err(NodeError::Store(error)) => problems.insert(0, Problem::StoreFails(error)),
+            Err(error) => return Err(error),
+        }
+        problems.extend(unless_zero(left_to_fetch, Problem::Fetching));
+        problems.extend(unreachable.into_iter().map(Problem::Unreachable));
+        if problems.is_empty() && stats.contacts == 0 && !self.is_standalone() {
+            problems.push(Problem::Alone);
+        }
+        if problems.is_empty() {
+            problems.extend(of_member?);
+        }
+        if problems.is_empty() && self.is_member() {
+            problems.extend(
+                self.pins()
+                    .find_file_at_risk()
+                    .await?
+                    .map(Problem::FileAtRisk),
+            );
+        }
+        if problems.is_empty() && !(is_complete && has_joined) {
+            problems.push(Problem::Incomplete);
+        }
+        Ok(Health {
+            problems,
+            copies,
+            left_to_fetch,
+        })
+    }
+
+    /// Fetches the pins of the network, and gives the node a moment to check new and failed files.
+    async fn check_shared_pins(&self) -> Result<Option<Problem<A>>, NodeError> {
+        let mut changes = self.inner.transfers.changed_pins.subscribe();
+        self.inner.transfers.retry_pins();
+        let is_shared = self.shared().synchronize().await?
+            && self.pins().is_imported().await?
+            && self.shared().is_replicated().await?;
+        let deadline = Instant::now() + QUICK_PINS;
+        while !self
+            .read_meta(|meta| pins::INCOMPLETE.list(meta, &[], None, 1))
+            .await?
+            .is_empty()
+            && Instant::now() < deadline
+            && timeout_at(deadline, changes.recv()).await.is_ok()
+        {}
+        Ok((!is_shared).then_some(Problem::NotShared))
+    }
+
+    /// Counts the records of this node that lack replicas at other nodes, and transfers none.
+    ///
+    /// # Errors
+    /// [`NodeError::Query`] with [`QueryError::Incomplete`] if the store fails;
+    /// [`NodeError::Stopped`].
+    pub async fn copies(&self) -> Result<Copies, NodeError> {
+        self.count(false).await
+    }
+
+    pub(crate) async fn count(&self, pins_only: bool) -> Result<Copies, NodeError> {
+        Ok(self
+            .inner
+            .engine
+            .ask(Command::CountCopies { pins_only })
+            .await?
+            .0)
+    }
+
+    /// Runs a repair. Returns what is missing, and whether the repair has ended without a failure.
+    /// The counts of a repair are exact, because it knows which peers refuse a record.
+    async fn compare(&self) -> Result<(Copies, bool), NodeError> {
+        // Without peers, every record has one copy, in any kind of network.
+        let is_open =
+            self.network_kind() == NetworkKind::Open && self.stats().await?.core.contacts > 0;
+        let mut repair = pin!(self.repair());
+        let mut repaired = timeout(QUICK_REPAIR, &mut repair).await.ok().transpose()?;
+        let counted = match repaired
+            .and_then(|repaired| repaired.copies)
+            .filter(|_| !is_open)
+        {
+            Some(copies) => copies,
+            None => match self.count(is_open).await {
+                Err(NodeError::Query(QueryError::Incomplete)) => {
+                    return Ok((Copies::default(), false));
+                }
+                counted => counted?,
+            },
+        };
+        if repaired.is_none() {
+            let is_fetching = self.stats().await?.core.left_to_fetch > 0;
+            let has_problem = is_fetching || counted.under_replicated > 0;
+            let patience = if has_problem {
+                Duration::ZERO
+            } else {
+                CHECK_TIMEOUT
+            };
+            repaired = timeout(patience, repair).await.ok().transpose()?;
+        }
+        let copies = repaired
+            .and_then(|repaired| repaired.copies)
+            .filter(|_| !is_open);
+        Ok((
+            copies.unwrap_or(counted),
+            repaired.is_some_and(|repaired| repaired.is_complete),
+        ))
+    }
+
+    /// Waits for the end of a repair that begins after this call.
+    pub(super) async fn repair(&self) -> Result<Repaired, NodeError> {
+        let mut events = self.events();
+        let before = self
+            .inner
+            .engine
+            .inspect(|machine| machine.stats().repairs)
+            .await?;
+        self.inner.engine.feed(Input::Repair).await?;
+        loop {
+            let event = tokio::select! {
+                event = events.recv() => event,
+                () = self.stopped() => Err(RecvError::Closed),
+            };
+            match event {
+                Ok(Event::Repaired(repaired)) if repaired.number > before => return Ok(repaired),
+                Ok(_) => {}
+                Err(RecvError::Lagged(_)) => self.inner.engine.feed(Input::Repair).await?,
+                Err(RecvError::Closed) => return Err(NodeError::Stopped),
+            }
+        }
+    }
+}

@@ -1,0 +1,321 @@
+//! Takes a machine out of its network: [`Node::leave`] on a machine that works, [`Node::forget`]
+//! for one that is gone.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::future::join_all;
+use kad_core::outcome::Copies;
+use kad_core::raw::{Command, Input, ReplicaClass, Space, StoringNode};
+use kad_core::summary::EXPIRING_LIFETIME;
+use kad_core::{Contact, Key, Kind, NodeId, QueryError, UnixTime};
+use kad_net::WireAddress;
+use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
+
+use super::{Node, PutOptions};
+use crate::NodeError;
+use crate::dht::storage::blocking;
+
+/// The interval at which the progress of leaving is reported.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Repairs in a row that may send nothing before leaving fails: a peer may be busy, or restarting.
+const IDLE_ATTEMPTS: u32 = 3;
+
+/// The delay after such a repair.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Keys that are in memory while their lifetimes are handed over: 8 MiB.
+const MAX_RENEWED_KEYS: usize = 1 << 18;
+
+/// Expiries are rounded up to 10 min, so that the chunks of a file are renewed together.
+const EXPIRY_STEP_SECS: u64 = 600;
+
+/// The progress of [`Node::leave`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LeaveProgress {
+    /// Replicas that were sent so far. A record may need more than one.
+    pub sent: u64,
+    /// Records that lacked a replica at the start.
+    pub total: u64,
+}
+
+/// Why a node could not leave. It stores records again, and has lost none.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum LeaveError {
+    /// Records are only here, and no other storing node answers.
+    #[error("no other storing node answers, so no other copy of {records} chunk{} was found", if *.records == 1 { "" } else { "s" })]
+    NoOtherNode {
+        /// The number of records that no other node holds.
+        records: u64,
+    },
+    /// The other nodes have too little space for the records that are only here.
+    #[error("the other nodes have too little space for {records} chunk{} that only this node \
+             holds", if *.records == 1 { "" } else { "s" })]
+    NoSpace {
+        /// The number of records that no other node holds.
+        records: u64,
+        /// An estimate of their bytes.
+        needed: u64,
+        /// The bytes that the other nodes would accept.
+        free: u64,
+    },
+    /// The other nodes refused records, or failed.
+    #[error("the other nodes did not take all chunks: copies of {} are still missing", .0.under_replicated)]
+    NotTaken(Copies),
+    /// The node has stopped, or its store fails.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
+
+/// Why a node could not be forgotten.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum ForgetError {
+    /// The id is not one of the [`storing_nodes`](Node::storing_nodes).
+    #[error("{0} is not one of the storing nodes that this node counts")]
+    Unknown(NodeId),
+    /// The node answers, and would count again at once.
+    #[error("node {0} still answers")]
+    Answers(NodeId),
+    /// This node has stopped.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
+
+/// Makes a leaving node store records again, unless it has left.
+struct ResumeOnDrop<'a, A: WireAddress>(Option<&'a Node<A>>);
+
+impl<A: WireAddress> Drop for ResumeOnDrop<'_, A> {
+    fn drop(&mut self) {
+        if let Some(node) = self.0 {
+            node.inner
+                .engine
+                .feed_soon(Input::SetLeaving { is_leaving: false });
+        }
+    }
+}
+
+impl<A: WireAddress> Node<A> {
+    /// Hands all records over to the other nodes, which then no longer count this one. Call
+    /// [`shutdown`](Self::shutdown) next; until then the node serves reads, takes no records, and
+    /// counts as no holder.
+    ///
+    /// It succeeds once each record is at all nodes that should hold it and have space, and at one
+    /// at least, with the lifetime that it has here. Pins are handed over as ordinary records,
+    /// which expire unless another node pins them; the pins of a network of members stay.
+    /// `progress` must not block.
+    ///
+    /// # Errors
+    /// [`LeaveError::NoOtherNode`] and [`LeaveError::NoSpace`] before anything is sent;
+    /// [`LeaveError::NotTaken`]. The node then stores records again.
+    ///
+    /// # Cancel safety
+    /// Dropping the future makes the node store records again. Replicas that were sent stay.
+    pub async fn leave(
+        &self,
+        mut progress: impl FnMut(LeaveProgress) + Send,
+    ) -> Result<Copies, LeaveError> {
+        // A node that is still joining does not know its peers yet. Without peers, the count below
+        // decides.
+        let _ = self.joined().await;
+        let pushed_before = self.stats().await?.core.records_pushed;
+        let mut resume = ResumeOnDrop(Some(self));
+        self.inner
+            .engine
+            .feed(Input::SetLeaving { is_leaving: true })
+            .await?;
+        let before = self.copies().await?;
+        self.check_space_for(before.only_here).await?;
+
+        let total = before.under_replicated;
+        let mut idle_attempts = 0;
+        let mut copies = loop {
+            let mut repair = pin!(self.repair());
+            let repaired = loop {
+                let sent = self.stats().await?.core.records_pushed - pushed_before;
+                progress(LeaveProgress { sent, total });
+                if let Ok(repaired) = tokio::time::timeout(PROGRESS_INTERVAL, &mut repair).await {
+                    break repaired?;
+                }
+            };
+            match repaired.copies {
+                Some(copies) if repaired.is_complete && copies.under_replicated == 0 => {
+                    break copies;
+                }
+                Some(copies) if copies.sent > 0 => idle_attempts = 0,
+                _ if idle_attempts < IDLE_ATTEMPTS => {
+                    idle_attempts += 1;
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Some(copies) => return Err(LeaveError::NotTaken(copies)),
+                None => return Err(NodeError::from(QueryError::Incomplete).into()),
+            }
+        };
+        self.hand_over_lifetimes(copies).await?;
+        if self.is_member() && !self.shared().is_replicated().await? {
+            return Err(NodeError::from(QueryError::Unanswered).into());
+        }
+        copies.sent = self.stats().await?.core.records_pushed - pushed_before;
+        self.notify_gone(self.id()).await?;
+        resume.0 = None;
+        Ok(copies)
+    }
+
+    /// Renews each value at its holders until its expiry here. A holder that has missed a renewal
+    /// lists the same mark until shortly before its replica expires, so the census has not found
+    /// it.
+    async fn hand_over_lifetimes(&self, mut copies: Copies) -> Result<(), LeaveError> {
+        let options = PutOptions {
+            min_copies: Some(1),
+            ..PutOptions::default()
+        };
+        let mut scan = Some(Scan::all(MAX_PAGE_RECORDS));
+        while let Some(from) = scan {
+            let reader = self.inner.reader.clone();
+            let (groups, next) = blocking(move || values_by_expiry(&reader, from)).await?;
+            for ((replicas, expiry), keys) in groups {
+                let outcomes = self.renew(keys, replicas, expiry, options).await?.outcomes;
+                copies.under_replicated += outcomes
+                    .iter()
+                    .filter(|(_, outcome)| outcome.is_err())
+                    .count() as u64;
+            }
+            scan = next;
+        }
+        match copies.under_replicated {
+            0 => Ok(()),
+            _ => Err(LeaveError::NotTaken(copies)),
+        }
+    }
+
+    /// Fails if the other nodes cannot take this number of records of average size.
+    async fn check_space_for(&self, records: u64) -> Result<(), LeaveError> {
+        if records == 0 {
+            return Ok(());
+        }
+        let closest = match self.closest(self.id().to_key()).await {
+            Ok(closest) => closest.contacts,
+            Err(NodeError::Query(QueryError::NoContacts | QueryError::Unanswered)) => Vec::new(),
+            Err(error) => return Err(error.into()),
+        };
+        let spaces = join_all(closest.into_iter().map(|contact| self.space(contact))).await;
+        let free = spaces
+            .iter()
+            .flatten()
+            .map(|space| space.free)
+            .reduce(u64::saturating_add);
+        let storage = self.stats().await?.storage;
+        let needed = records.saturating_mul(storage.bytes / storage.records.max(1));
+        match free {
+            None => Err(LeaveError::NoOtherNode { records }),
+            Some(free) if free < needed => Err(LeaveError::NoSpace {
+                records,
+                needed,
+                free,
+            }),
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Stops counting a machine that is gone for good, here and on the other machines that answer.
+    /// Returns the number of these. Puts then want one replica fewer, and the
+    /// [`health`](Self::health) no longer waits for the machine. If it returns, it counts again.
+    ///
+    /// # Errors
+    /// [`ForgetError::Unknown`], [`ForgetError::Answers`], or [`NodeError::Stopped`].
+    ///
+    /// # Cancel safety
+    /// Some machines may not have been notified; call it on these.
+    pub async fn forget(&self, id: NodeId) -> Result<usize, ForgetError> {
+        let mut nodes = self.storing_nodes().await?.into_iter();
+        let node = nodes
+            .find(|node| node.contact.id == id)
+            .ok_or(ForgetError::Unknown(id))?;
+        if self.ping(node.contact).await.is_ok() {
+            return Err(ForgetError::Answers(id));
+        }
+        self.inner.engine.feed(Input::Forget { id }).await?;
+        Ok(self.notify_gone(id).await?)
+    }
+
+    /// Notifies the other storing nodes that a node is gone, and returns the number that answered.
+    async fn notify_gone(&self, id: NodeId) -> Result<usize, NodeError> {
+        let notify = |StoringNode { contact, .. }| {
+            self.inner
+                .engine
+                .ask::<Space>(Command::Forget { contact, id })
+        };
+        let answers = join_all(self.storing_nodes().await?.into_iter().map(notify)).await;
+        Ok(answers.iter().flatten().count())
+    }
+
+    /// The other machines that count as storing nodes, whether they answer or not; empty in an open
+    /// network. A machine counts until it has [left](Self::leave) or is [forgotten](Self::forget),
+    /// another node answers at its address, or it has not answered for a week.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`].
+    pub async fn storing_nodes(&self) -> Result<Vec<StoringNode<A>>, NodeError> {
+        self.inner
+            .engine
+            .inspect(|machine| machine.storing_nodes().to_vec())
+            .await
+    }
+
+    /// Asks a node how much it would accept from this one, and how many storing nodes it counts. A
+    /// client uses that number for the wanted replicas of its later writes.
+    ///
+    /// # Errors
+    /// [`NodeError::Query`]: with [`QueryError::Refused`] if the node stores nothing for others or its store fails,
+    /// with `Unanswered` if it does not answer.
+    pub async fn space(&self, contact: Contact<A>) -> Result<Space, NodeError> {
+        Ok(self
+            .inner
+            .engine
+            .ask(Command::QuerySpace { contact })
+            .await?
+            .0)
+    }
+}
+
+/// Keys of values by their replica class and their expiry.
+type ExpiryGroups = BTreeMap<(ReplicaClass, UnixTime), Vec<Key>>;
+
+/// Reads about [`MAX_RENEWED_KEYS`] values that are not about to expire, and returns the scan of
+/// the rest.
+fn values_by_expiry(
+    reader: &Reader,
+    mut scan: Scan,
+) -> Result<(ExpiryGroups, Option<Scan>), StoreError> {
+    let mut groups = ExpiryGroups::new();
+    let mut keys = 0;
+    let soon = UnixTime::system() + EXPIRING_LIFETIME;
+    while keys < MAX_RENEWED_KEYS {
+        let (entries, next) = reader.entries(&scan)?;
+        for (slot, entry) in entries {
+            if slot.kind == Kind::Immutable && entry.expiry > soon {
+                let expiry = UnixTime::from_secs(
+                    entry
+                        .expiry
+                        .as_secs()
+                        .div_ceil(EXPIRY_STEP_SECS)
+                        .saturating_mul(EXPIRY_STEP_SECS),
+                );
+                groups
+                    .entry((entry.replicas, expiry))
+                    .or_default()
+                    .push(slot.key);
+                keys += 1;
+            }
+        }
+        match next {
+            Some(slot) => scan = scan.after(slot),
+            None => return Ok((groups, None)),
+        }
+    }
+    Ok((groups, Some(scan)))
+}

@@ -1,0 +1,239 @@
+//! The task of one watch. It looks up the holders of the key, subscribes at some of them, and then
+//! reads the records, so that no change falls between the read and the subscriptions. It repeats
+//! this *refresh* when a subscription ends.
+
+use std::convert::Infallible;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use kad_core::raw::{Event, QueryStats, Read, sort_holders};
+use kad_core::{Contact, Key, Kind, NodeId, QueryError, UnixTime};
+use kad_net::WireAddress;
+use tokio::sync::{broadcast, mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::subscriptions::Subscription;
+use super::view::View;
+use crate::dht::connectivity::backoff::Backoff;
+use crate::{JoinState, Node, NodeError};
+
+/// Holders at which a watch waits, including this node if it is known to be one. Two of them may be
+/// dead or withhold changes.
+const HOLDERS: usize = 3;
+
+/// The interval between refreshes begins with the minimum, and doubles while holders keep failing.
+const MIN_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The longest interval after a failed read, and after the loss of the last holder.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A watch without failures is refreshed after this time for each node that its lookup has found,
+/// in case all its holders withhold changes. A refresh takes a handshake with each node, so it
+/// costs about 20 kB an hour.
+const IDLE_INTERVAL_PER_NODE: Duration = Duration::from_secs(20 * 60);
+
+/// The shortest interval between two warnings of a node about watches that poll.
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+
+pub(super) struct Refresher<A> {
+    node: Node<A>,
+    key: Key,
+    view: watch::Sender<View>,
+    local: Option<Subscription>,
+    remote: Vec<Subscription>,
+    /// The number of nodes that the latest lookup has found.
+    nodes: usize,
+    /// The holder whose subscription has ended last.
+    failed: Option<NodeId>,
+}
+
+impl<A: WireAddress> Refresher<A> {
+    pub(super) fn new(node: Node<A>, view: watch::Sender<View>) -> Self {
+        let key = view.borrow().key;
+        Self {
+            node,
+            key,
+            view,
+            local: None,
+            remote: Vec::new(),
+            nodes: 0,
+            failed: None,
+        }
+    }
+
+    pub(super) async fn run(mut self, errors: mpsc::Sender<NodeError>) -> Infallible {
+        let mut backoff = Backoff::new(MIN_INTERVAL, MAX_INTERVAL);
+        let mut most_holders = 0;
+        let mut complete_at = Instant::now();
+        loop {
+            let events = self.node.events();
+            let result = self.refresh().await;
+            let refreshed = Instant::now();
+            let mut pause = backoff.next_delay();
+            let mut interval = IDLE_INTERVAL_PER_NODE * self.nodes.max(1) as u32;
+            most_holders = most_holders
+                .min(self.wanted_remote())
+                .max(self.remote.len());
+            if let Err(error) = result {
+                // The consumer may not have taken the previous error.
+                let _ = errors.try_send(error);
+                pause = pause.min(RETRY_INTERVAL);
+                interval = pause;
+            } else if self.remote.is_empty() && !self.is_holder() {
+                self.warn();
+                interval = pause;
+            } else if self.remote.len() < most_holders {
+                // A holder that restarts causes no event. It is looked for at doubling intervals.
+                interval = interval.min(complete_at.elapsed());
+            }
+            tokio::select! {
+                () = sleep(interval) => {}
+                () = self.holders_changed(events) => {}
+            }
+            if self.remote.len() == most_holders {
+                complete_at = Instant::now();
+            }
+            if refreshed.elapsed() > 2 * MAX_INTERVAL {
+                backoff.reset();
+            }
+            // A faulty holder must not cause one refresh after another, so the whole pause applies
+            // while any holder is left.
+            sleep_until(refreshed + pause.min(RETRY_INTERVAL)).await;
+            let _ = timeout_at(
+                refreshed + pause,
+                join_all(self.remote.iter_mut().map(Subscription::ended)),
+            )
+            .await;
+        }
+    }
+
+    async fn refresh(&mut self) -> Result<(), NodeError> {
+        let node = self.node.clone();
+        let _turn = node.inner.subscriptions.refreshes.acquire().await;
+        let (local, closest) = tokio::join!(
+            Subscription::start(&node, node.local(), &self.view),
+            node.closest(self.key)
+        );
+        self.local = local;
+        // If the lookup has failed, so does the read, unless this node has the records.
+        let closest = closest.map(|closest| closest.contacts).unwrap_or_default();
+        self.nodes = closest.len();
+        let candidates = self.by_preference(closest);
+        let mut remote = Vec::new();
+        let mut candidates = candidates.iter();
+        let wanted = self.wanted_remote();
+        while remote.len() < wanted && candidates.len() > 0 {
+            let next = candidates.by_ref().take(wanted - remote.len());
+            let started =
+                join_all(next.map(|holder| Subscription::start(&node, holder, &self.view)));
+            remote.extend(started.await.into_iter().flatten());
+        }
+        self.remote = remote;
+        self.read().await
+    }
+
+    /// The first half of the holders stay holders when some nodes join. The choice among them is
+    /// random, which spreads the watchers of a key, and gives the closest ids no power over all of
+    /// them.
+    fn by_preference(&self, mut holders: Vec<Contact<A>>) -> Vec<Contact<A>> {
+        let node = &self.node.inner;
+        let random = RandomState::new();
+        sort_holders(&mut holders, self.key, node.network_kind);
+        let first = node.config.k.div_ceil(2).min(holders.len());
+        holders[..first].sort_by_cached_key(|holder| {
+            (
+                !node.subscriptions.has_session(holder.id),
+                random.hash_one(holder.id),
+            )
+        });
+        holders.sort_by_key(|holder| Some(holder.id) == self.failed);
+        holders
+    }
+
+    /// Asks all holders, as a write in progress may have reached only those with the subscriptions.
+    async fn read(&self) -> Result<(), NodeError> {
+        let kind = self.view.borrow().kind;
+        let read = if kind == Kind::Provider {
+            Read::Providers(usize::MAX)
+        } else {
+            Read::Quorum(usize::MAX)
+        };
+        let (records, read) = match self.node.find(self.key, kind, read).await {
+            Ok((found, stats)) => (
+                [found.records, found.withdrawals].concat(),
+                (found.holders.len(), stats),
+            ),
+            Err(NodeError::Query(QueryError::NoContacts))
+                if self.node.join_state() == JoinState::Alone =>
+            {
+                (Vec::new(), (0, QueryStats::default()))
+            }
+            Err(error) => return Err(error),
+        };
+        self.view.send_modify(|view| {
+            view.read = Some(read);
+            for record in &records {
+                view.merge(record, None, UnixTime::system());
+            }
+        });
+        Ok(())
+    }
+
+    /// Whether each storing node holds each signed record.
+    fn is_network_small(&self) -> bool {
+        self.nodes < self.node.inner.config.k
+    }
+
+    fn is_holder(&self) -> bool {
+        self.is_network_small()
+            && self.local.is_some()
+            && self.node.is_storing()
+            && self.node.inner.subscriptions.feed.is_writable()
+    }
+
+    fn wanted_remote(&self) -> usize {
+        HOLDERS - usize::from(self.is_holder())
+    }
+
+    fn warn(&self) {
+        let mut next = self
+            .node
+            .inner
+            .subscriptions
+            .next_warning
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if *next <= Instant::now() {
+            *next = Instant::now() + WARNING_INTERVAL;
+            tracing::warn!(key = %self.key,
+                "a watch reports changes up to a minute late: its holders are busy or unreachable, \
+                 or this node watches too many keys");
+        }
+    }
+
+    /// Waits until a subscription ends, the node joins again, or a missing holder may have
+    /// appeared.
+    async fn holders_changed(&mut self, mut events: broadcast::Receiver<Event<A>>) {
+        let lacks_holders = self.remote.len() < self.wanted_remote() && self.is_network_small();
+        let subscriptions = self.remote.iter_mut().chain(&mut self.local);
+        let mut ended: FuturesUnordered<_> = subscriptions.map(Subscription::ended).collect();
+        loop {
+            tokio::select! {
+                Some(holder) = ended.next() => {
+                    self.failed = Some(holder);
+                    return;
+                }
+                event = events.recv() => match event {
+                    Ok(Event::Joined { .. }) => return,
+                    Ok(Event::ContactAdded(_)) | Err(_) if lacks_holders => return,
+                    // The channel stays open while this task has the node.
+                    _ => {}
+                },
+            }
+        }
+    }
+}

@@ -1,0 +1,451 @@
+//! Tests of the store's thread.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kad_core::raw::Content;
+use kad_core::{
+    Duration, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime,
+    Verdict,
+};
+use kad_store::{Limits, MemoryBackend, Reader};
+
+use super::*;
+use crate::dht::storage::policy::OptionalValidator;
+use crate::observed::{Call, Observed};
+use crate::{DenyList, Validator};
+
+fn rules() -> Rules {
+    let parameters = Parameters::default();
+    Rules::new(NetworkId::new("storage", &parameters), &parameters)
+}
+
+fn version(owner: u8, seq: u64, value: &[u8]) -> Record {
+    let now = UnixTime::system();
+    let version = MutableVersion {
+        salt: b"salt",
+        seq,
+        issued: now,
+        expiry: now + Duration::from_secs(3600),
+        value: Some(value),
+    };
+    Record::mutable(&Keypair::from_secret(&[owner; 32]), &version, &rules(), now).unwrap()
+}
+
+/// Never replaces a record with the value "final".
+struct Final;
+
+impl Validator for Final {
+    fn may_replace(&self, held: &Record, _: &Record) -> bool {
+        held.value() != "final"
+    }
+}
+
+fn storage(validator: OptionalValidator) -> (Storage, Reader, Arc<Policy>) {
+    let store = Store::in_memory(Limits::default());
+    let reader = store.reader();
+    let policy = Policy::new(rules(), validator, DenyList::default());
+    let policy = Arc::new(policy);
+    (
+        Storage::start(store, CallMonitor::default(), None, policy.clone()).unwrap(),
+        reader,
+        policy,
+    )
+}
+
+pub(crate) fn in_memory() -> Storage {
+    storage(OptionalValidator::default()).0
+}
+
+/// The verdicts on records of one write.
+fn put(storage: &Storage, records: &[Record], own: bool) -> Vec<Verdict> {
+    let (done, replies) = sync_channel(1);
+    let entries = records.iter().cloned().map(StoreEntry::from).collect();
+    let due = UnixTime::system();
+    let origin = if own { Origin::Pin { due } } else { UNPINNED };
+    assert!(storage.put(entries, origin, move |reply| {
+        done.send(reply).unwrap();
+    }));
+    match replies.recv().unwrap() {
+        StoreReply::Put(verdicts) => verdicts,
+        other => panic!("{other:?}"),
+    }
+}
+
+const UNPINNED: Origin = Origin::Peer(Source::UNKNOWN);
+const DENIED: Verdict = Verdict::Refused(RecordError::Denied);
+
+#[test]
+fn a_validator_chooses_between_versions_in_the_same_write() {
+    let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
+    let versions = [
+        version(1, 1, b"draft"),
+        version(1, 2, b"final"),
+        version(1, 3, b"more"),
+    ];
+    assert_eq!(
+        put(&storage, &versions, false),
+        [Verdict::Stored, Verdict::Stored, DENIED]
+    );
+    assert_eq!(put(&storage, &[version(1, 4, b"more")], false), [DENIED]);
+    assert_eq!(
+        put(&storage, &versions[..2], false),
+        [Verdict::Stale { current: 2 }, Verdict::Unchanged]
+    );
+    // The validator does not apply to own records.
+    assert_eq!(
+        put(&storage, &[version(1, 5, b"own")], true),
+        [Verdict::Stored]
+    );
+    storage.close();
+}
+
+#[test]
+fn versions_in_the_same_write_share_one_flush_also_with_a_validator() {
+    let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
+    let mut versions: Vec<Record> = (1..=60).map(|seq| version(1, seq, b"draft")).collect();
+    versions.push(version(1, 61, b"final"));
+    versions.push(version(1, 62, b"more"));
+    let verdicts = put(&storage, &versions, false);
+    assert_eq!(
+        (&verdicts[..61], verdicts[61]),
+        (&[Verdict::Stored; 61][..], DENIED)
+    );
+    assert_eq!(storage.stats().flushes, 1);
+    storage.close();
+}
+
+#[test]
+fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
+    let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
+    let held = version(1, 1, b"final");
+    let newer = version(1, 2, b"more");
+    assert_eq!(
+        put(&storage, std::slice::from_ref(&held), false),
+        [Verdict::Stored]
+    );
+    // The callback blocks the store's thread, so the following writes are in one batch.
+    let (answering, is_answering) = sync_channel(0);
+    let (open, opened) = sync_channel(0);
+    let wait = move |_| {
+        answering.send(()).unwrap();
+        opened.recv().unwrap();
+    };
+    let entries = vec![version(2, 1, b"other").into()];
+    assert!(storage.put(entries, UNPINNED, wait));
+    is_answering.recv().unwrap();
+    let slots = vec![held.slot()];
+    assert!(storage.send(Write::removal(move |writer| writer.remove(&slots), |_| ())));
+    let (done, replies) = sync_channel(1);
+    let sent = storage.put(vec![newer.into()], UNPINNED, move |reply| {
+        done.send(reply).unwrap();
+    });
+    assert!(sent);
+    open.send(()).unwrap();
+    let reply = replies.recv().unwrap();
+    assert!(
+        matches!(&reply, StoreReply::Put(verdicts) if verdicts[..] == [Verdict::Stored]),
+        "{reply:?}"
+    );
+    assert_eq!(storage.stats().flushes, 3);
+    storage.close();
+}
+
+#[test]
+fn a_version_that_the_validator_refused_is_not_fetched_again_until_the_current_one_expires() {
+    let (storage, _, policy) = storage(OptionalValidator(Some(Arc::new(Final))));
+    let held = version(1, 1, b"final");
+    let newer = version(1, 2, b"more");
+    let other = version(2, 1, b"x");
+    assert_eq!(
+        put(&storage, std::slice::from_ref(&held), false),
+        [Verdict::Stored]
+    );
+    assert_eq!(put(&storage, std::slice::from_ref(&newer), false), [DENIED]);
+    let wanted = |now| {
+        let marks = [&newer, &other].map(|record| record.as_raw().mark());
+        match policy.filter_reply(StoreReply::Missing(marks.to_vec()), now) {
+            StoreReply::Missing(wanted) => marks.map(|mark| wanted.contains(&mark)),
+            reply => panic!("{reply:?}"),
+        }
+    };
+    assert_eq!(wanted(UnixTime::system()), [false, true]);
+    assert_eq!(wanted(held.expiry()), [true, true]);
+    storage.close();
+}
+
+/// A validator that panics.
+struct Panicking;
+
+impl Validator for Panicking {
+    fn may_replace(&self, _: &Record, _: &Record) -> bool {
+        panic!("it cannot choose")
+    }
+}
+
+#[test]
+fn a_panic_of_the_validator_refuses_one_record_and_the_thread_continues() {
+    let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Panicking))));
+    let versions = [
+        version(1, 1, b"draft"),
+        version(1, 2, b"final"),
+        version(2, 1, b"x"),
+    ];
+    assert_eq!(
+        put(&storage, &versions, false),
+        [Verdict::Stored, DENIED, Verdict::Stored]
+    );
+    assert_eq!(
+        put(&storage, &[version(3, 1, b"y")], false),
+        [Verdict::Stored]
+    );
+    storage.close();
+}
+
+#[test]
+fn without_a_validator_the_highest_sequence_number_wins() {
+    let (storage, ..) = storage(OptionalValidator::default());
+    let versions = [version(1, 2, b"final"), version(1, 3, b"more")];
+    assert_eq!(put(&storage, &versions, false), [Verdict::Stored; 2]);
+    storage.close();
+}
+
+#[test]
+fn purge_removes_exactly_the_records_on_the_new_deny_list_and_they_are_refused_from_then_on() {
+    let (storage, reader, policy) = storage(OptionalValidator::default());
+    // More records than a page.
+    let records: Vec<Record> = (0..2_500u32)
+        .map(|n| {
+            Record::immutable(
+                &n.to_be_bytes(),
+                UnixTime::system() + Duration::from_secs(60),
+                &rules(),
+                UnixTime::system(),
+            )
+        })
+        .map(Result::unwrap)
+        .collect();
+    for some in records.chunks(100) {
+        assert!(
+            put(&storage, some, true)
+                .iter()
+                .all(Verdict::is_acknowledgement)
+        );
+    }
+    let signed = [version(1, 1, b"one"), version(2, 1, b"two")];
+    assert_eq!(put(&storage, &signed, false), [Verdict::Stored; 2]);
+    assert_eq!(purge(&reader, &storage, &policy).unwrap(), 0);
+
+    let mut list = DenyList::default();
+    let denied: Vec<&Record> = records.iter().step_by(7).collect();
+    denied.iter().for_each(|record| list.deny_key(record.key()));
+    list.deny_publisher(Keypair::from_secret(&[2; 32]).node_id());
+    policy.set_deny_list(list);
+    assert_eq!(
+        purge(&reader, &storage, &policy).unwrap(),
+        denied.len() as u64 + 1
+    );
+    assert_eq!(
+        storage.stats().records,
+        (records.len() + 2 - denied.len() - 1) as u64
+    );
+    let is_held = |record: &Record| reader.get(&record.slot()).unwrap().is_some();
+    assert!(
+        records
+            .iter()
+            .enumerate()
+            .all(|(n, record)| is_held(record) == (n % 7 != 0))
+    );
+    assert!(is_held(&signed[0]) && !is_held(&signed[1]));
+    assert_eq!(
+        put(&storage, &[denied[0].clone(), signed[1].clone()], true),
+        [DENIED; 2]
+    );
+    storage.close();
+    assert!(matches!(
+        purge(&reader, &storage, &policy),
+        Err(StoreError::Closed)
+    ));
+}
+
+fn space(storage: &Storage) -> u64 {
+    let (done, replies) = sync_channel(1);
+    assert!(storage.space(Source::UNKNOWN, move |reply| done.send(reply).unwrap()));
+    match replies.recv().unwrap() {
+        StoreReply::Space(bytes) => bytes,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_space_accounts_for_writes_that_are_still_queued() {
+    let (storage, ..) = storage(OptionalValidator::default());
+    assert_eq!(space(&storage), 990_000_000);
+    assert!(storage.put(vec![version(1, 1, b"x").into()], UNPINNED, drop));
+    assert_eq!(space(&storage), 990_000_000 - 2048);
+    storage.close();
+}
+
+#[test]
+fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_there_is_space() {
+    let is_full = Arc::new(AtomicBool::new(false));
+    let before = {
+        let is_full = is_full.clone();
+        move |_: &MemoryBackend, call: Call<'_>| match call {
+            Call::Commit(commit)
+                if is_full.load(Ordering::SeqCst)
+                    && commit.changes.iter().any(|change| change.value.is_some()) =>
+            {
+                Err(io::Error::from(io::ErrorKind::StorageFull).into())
+            }
+            _ => Ok(()),
+        }
+    };
+    let backend = Arc::default();
+    let store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
+    let policy = Arc::new(Policy::new(
+        rules(),
+        OptionalValidator(None),
+        DenyList::default(),
+    ));
+    let storage = Storage::start(store, CallMonitor::default(), None, policy).unwrap();
+    let takes = |number: u8| {
+        let (done, replies) = sync_channel(1);
+        let entries = vec![version(number, 1, b"value").into()];
+        assert!(storage.put(entries, UNPINNED, move |reply| {
+            done.send(reply).unwrap();
+        }));
+        matches!(replies.recv().unwrap(), StoreReply::Put(verdicts) if verdicts == [Verdict::Stored])
+    };
+    assert!(takes(1) && storage.error().is_none());
+    is_full.store(true, Ordering::SeqCst);
+    assert!(!takes(2) && !takes(3));
+    assert!(storage.stats().is_failing);
+    assert_eq!(space(&storage), 0);
+    assert!(
+        storage
+            .error()
+            .is_some_and(|error| error.contains("cannot access the disk"))
+    );
+    storage
+        .remove(vec![version(1, 1, b"value").slot()])
+        .unwrap();
+    assert_eq!(storage.stats().records, 0);
+    is_full.store(false, Ordering::SeqCst);
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    while !takes(4) {
+        assert!(
+            std::time::Instant::now() < deadline,
+            "the store does not accept records again"
+        );
+    }
+    assert!(storage.error().is_none());
+    storage.close();
+}
+
+#[test]
+fn the_queue_is_bounded_in_bytes() {
+    let (storage, ..) = storage(OptionalValidator::default());
+    let (open, opened) = sync_channel::<()>(0);
+    assert!(storage.space(Source::UNKNOWN, move |_| opened.recv().unwrap()));
+    let record = version(1, 1, &[0; 60_000]);
+    let write = || vec![StoreEntry::from(record.clone()); 10];
+    let queued = (0..MAX_WAITING).take_while(|_| storage.put(write(), UNPINNED, drop));
+    assert_eq!(
+        queued.count(),
+        MAX_WAITING_BYTES / (10 * record.as_bytes().len())
+    );
+    open.send(()).unwrap();
+    storage.remove(Vec::new()).unwrap();
+    assert!(
+        storage.put(write(), UNPINNED, drop),
+        "flushed records leave the queue"
+    );
+    storage.close();
+}
+
+fn value(content: Content, value: &[u8]) -> Record {
+    let now = UnixTime::system();
+    Record::with_content(
+        content,
+        value,
+        now + Duration::from_secs(3600),
+        &rules(),
+        now,
+    )
+    .unwrap()
+}
+
+fn storage_of_member(limits: Limits) -> (Storage, Reader) {
+    let store = Store::in_memory(limits).with_shared_set();
+    let reader = store.reader();
+    let policy = Policy::new(rules(), OptionalValidator::default(), DenyList::default());
+    (
+        Storage::start(store, CallMonitor::default(), None, policy.into()).unwrap(),
+        reader,
+    )
+}
+
+#[test]
+fn only_a_member_takes_shared_entries_and_also_when_it_is_full() {
+    let records = [
+        value(Content::SHARED, b"\x03not JSON"),
+        value(Content::PLAIN, b"data"),
+    ];
+    assert_eq!(
+        put(&in_memory(), &records, false),
+        [DENIED, Verdict::Stored]
+    );
+    let (full, _) = storage_of_member(Limits {
+        max_bytes: 1,
+        ..Limits::default()
+    });
+    assert_eq!(
+        put(&full, &records, false),
+        [Verdict::Stored, Verdict::Full]
+    );
+}
+
+#[tokio::test]
+async fn a_member_deletes_nothing_before_it_has_compared_the_set_and_retained_its_pins() {
+    let (storage, reader) = storage_of_member(Limits::default());
+    let pinned = value(Content::PLAIN, b"pinned");
+    let other = value(Content::PLAIN, b"other");
+    let file = pinned.key();
+    let edit = format!(
+        r#"{{"add":{{"nonce":"{file}","file":"{file}","reason":{{"label":""}},"since":0}},"remove":[]}}"#
+    );
+    let records = [
+        pinned,
+        other,
+        value(
+            Content::SHARED,
+            &shared::Collection::Pins.entry(edit.as_bytes()),
+        ),
+    ];
+    let left_in_a_year = || {
+        let (done, replies) = sync_channel(1);
+        let later = UnixTime::system() + Duration::from_secs(365 * 86_400);
+        assert!(storage.expire(later, 10, move |reply| done.send(reply).unwrap()));
+        replies.recv().unwrap();
+        records
+            .each_ref()
+            .map(|record| reader.may_hold(record.key()))
+    };
+
+    put(&storage, &records[..2], false);
+    assert_eq!(left_in_a_year(), [true, true, false]);
+
+    put(&storage, &records[2..], false);
+    storage.shared.is_current.store(true, Ordering::Release);
+    assert_eq!(left_in_a_year(), [true, true, true]);
+
+    let retained = storage.enqueue(move |store| {
+        store.retain(file)?;
+        store.update_meta(|meta| {
+            pins::UNRETAINED.remove(meta, [file]);
+            Ok(())
+        })
+    });
+    retained.await.await.unwrap();
+    assert_eq!(left_in_a_year(), [true, false, true]);
+}

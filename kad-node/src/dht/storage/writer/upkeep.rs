@@ -1,0 +1,101 @@
+//! The work of the store's thread between writes: heartbeats, the scrub, and checks of a failed
+//! store.
+
+use std::time::{Duration, Instant};
+
+use kad_store::StoreError;
+
+use super::Writer;
+use crate::dht::storage::health::is_lasting;
+
+/// The delay until a failed store is checked; it doubles up to [`LONGEST_RETRY_DELAY`]. Writes are
+/// refused until then.
+pub(super) const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The longest delay, and so the longest time until a repaired or emptied disk is used again.
+const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The interval of the scrub and of the maintenance of the backend, and the pause after either has
+/// failed.
+pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+const MAINTENANCE_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The interval at which the claim of the store is renewed. An exclusive backend has no claim.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Writer {
+    /// Renews the claim, also while the store fails: a full database still belongs to this node.
+    pub(super) fn heartbeat(&mut self) {
+        if Instant::now() < self.next_heartbeat {
+            return;
+        }
+        if let Err(error) = self.store.heartbeat() {
+            self.health.on_error(&error);
+            // The check follows the first heartbeat that succeeds, without a longer delay.
+            self.retry = Some((Instant::now() + FIRST_RETRY_DELAY, FIRST_RETRY_DELAY));
+        }
+        self.next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
+    }
+
+    /// Does the background work of the store, if its time has come.
+    pub(super) fn maintain(&mut self) {
+        if self.retry.is_some() || Instant::now() < self.next_maintenance {
+            return;
+        }
+        let mut delay = MAINTENANCE_INTERVAL;
+        if let Err(error) = self.scrub().and_then(|()| self.store.maintain()) {
+            tracing::warn!(%error, "the background work of the store failed; trying again in a minute");
+            delay = MAINTENANCE_RETRY_DELAY;
+            if matches!(
+                error,
+                StoreError::Conflict | StoreError::Fenced | StoreError::Timeout
+            ) {
+                self.on_error(&error);
+            }
+        }
+        self.next_maintenance = Instant::now() + delay;
+    }
+
+    fn scrub(&mut self) -> Result<(), StoreError> {
+        let scrubbed = self.store.scrub()?;
+        self.health
+            .count(|stats| stats.scrubbed_bytes += scrubbed.bytes);
+        for slot in scrubbed.damaged {
+            if !self.undeletable.contains(&slot) {
+                tracing::error!(key = %slot.key, "the scrub found a damaged record, which is fetched again; check the disk");
+                self.discard(slot);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the store works. A failed store is checked again once its delay is over.
+    pub(super) fn works(&mut self) -> bool {
+        if self.retry.is_some_and(|(at, _)| Instant::now() >= at) {
+            match self.store.check() {
+                Ok(()) => {
+                    self.retry = None;
+                    self.update_stats();
+                    self.health.on_success();
+                }
+                Err(error) => self.on_error(&error),
+            }
+        }
+        self.retry.is_none()
+    }
+
+    pub(super) fn on_error(&mut self, error: &StoreError) {
+        self.health.on_error(error);
+        let now = Instant::now();
+        let delay = match self.retry {
+            _ if !is_lasting(error) => return,
+            // Several writes of one batch may fail; they count as one failure.
+            Some((at, _)) if now < at => return,
+            // A timeout has taken its time already.
+            Some(_) if matches!(error, StoreError::Timeout) => FIRST_RETRY_DELAY,
+            Some((_, delay)) => (delay * 2).min(LONGEST_RETRY_DELAY),
+            None => FIRST_RETRY_DELAY,
+        };
+        self.retry = Some((now + delay, delay));
+    }
+}

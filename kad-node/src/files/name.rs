@@ -1,0 +1,118 @@
+//! The text by which users refer to a signed record.
+
+use std::fmt;
+use std::str::FromStr;
+
+use kad_core::record::mutable_key;
+use kad_core::{Key, NodeId};
+
+/// The longest name without its owner. A key has 64 digits, so no key is a name.
+const MAX_LENGTH: usize = 63;
+
+/// The name of a signed record: `docs` for a record of this node, `docs@OWNER_ID` for a record of
+/// any node.
+///
+/// The part before the `@` is the salt of the record. It has 1 to 63 ASCII letters, digits, `.`,
+/// `_` and `-`, and begins with a letter or a digit.
+///
+/// ```
+/// let name: kad_node::files::Name = format!("docs@{}", "0a".repeat(32)).parse()?;
+/// assert_eq!((name.salt(), name.owner().is_some()), ("docs", true));
+/// assert!("docs/index.html".parse::<kad_node::files::Name>().is_err());
+/// # Ok::<(), kad_node::files::ParseNameError>(())
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Name {
+    salt: String,
+    owner: Option<NodeId>,
+}
+
+/// Why a text is not a [`Name`]. Messages do not repeat the text, which may contain a secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ParseNameError {
+    /// The part before the `@` is malformed.
+    #[error(
+        "a name has 1 to {MAX_LENGTH} letters, digits, '.', '_' or '-', and begins with a letter \
+         or a digit"
+    )]
+    Salt,
+    /// The part after the `@` is malformed.
+    #[error(
+        "the owner after the @ is a node id of 64 hexadecimal digits; among members, a stored name \
+         needs no @"
+    )]
+    Owner,
+}
+
+impl Name {
+    /// The part before the `@`.
+    #[must_use]
+    pub fn salt(&self) -> &str {
+        &self.salt
+    }
+
+    /// The part after the `@`.
+    #[must_use]
+    pub const fn owner(&self) -> Option<NodeId> {
+        self.owner
+    }
+
+    /// The name as other nodes write it: with the owner `local`, unless it has an owner.
+    #[must_use]
+    pub fn qualified(&self, local: NodeId) -> Self {
+        let salt = self.salt.clone();
+        let owner = self.owner.or(Some(local));
+        Self { salt, owner }
+    }
+
+    /// The name in a network of members, where names have no owner.
+    pub(crate) fn without_owner(&self) -> Self {
+        Self {
+            salt: self.salt.clone(),
+            owner: None,
+        }
+    }
+
+    /// The key of the record. A name without an owner belongs to `local`.
+    #[must_use]
+    pub fn key(&self, local: NodeId) -> Key {
+        mutable_key(self.owner.unwrap_or(local), self.salt.as_bytes())
+    }
+
+    /// Whether the name has the owner `local`, or no owner.
+    #[must_use]
+    pub fn belongs_to(&self, local: NodeId) -> bool {
+        self.owner.is_none_or(|owner| owner == local)
+    }
+}
+
+impl FromStr for Name {
+    type Err = ParseNameError;
+
+    fn from_str(text: &str) -> Result<Self, ParseNameError> {
+        let (salt, owner) = match text.split_once('@') {
+            Some((salt, owner)) => (
+                salt,
+                Some(owner.parse().map_err(|_| ParseNameError::Owner)?),
+            ),
+            None => (text, None),
+        };
+        let is_valid = salt.len() <= MAX_LENGTH
+            && salt.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && salt
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+        let salt = is_valid
+            .then(|| salt.to_owned())
+            .ok_or(ParseNameError::Salt)?;
+        Ok(Self { salt, owner })
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.salt)?;
+        self.owner.map_or(Ok(()), |owner| write!(f, "@{owner}"))
+    }
+}

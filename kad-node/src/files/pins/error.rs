@@ -1,0 +1,100 @@
+//! Errors of pins and names.
+
+use kad_core::Key;
+
+use super::{MAX_KEEP, MAX_LABEL};
+use crate::NodeError;
+use crate::files::{GetFileError, Name, PutFileError, Reference};
+
+/// Why an operation on pins or names failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PinError {
+    /// The label has more than [`MAX_LABEL`] characters.
+    #[error("a label has at most {MAX_LABEL} characters")]
+    LabelTooLong,
+    /// The number of versions to keep is not between 1 and [`MAX_KEEP`].
+    #[error("a name keeps 1 to {MAX_KEEP} versions")]
+    Keep,
+    /// The pin does not exist, or was removed during the operation.
+    #[error("this node has no such pin")]
+    NotPinned,
+    /// A name points to the file, so its pins were not removed.
+    #[error("the file is the latest version of {0}")]
+    CurrentVersion(Name),
+    /// The closest nodes have no record with this name.
+    #[error("the name {0} was not found: it was never published, was removed, or has expired")]
+    UnknownName(Name),
+    /// The network of members has no such name.
+    #[error("the network has no name {0}")]
+    UnknownSharedName(Name),
+    /// The signed record with this name has another content than the key of a file.
+    #[error("{0} is a signed record that does not point to a file")]
+    NotAName(Name),
+    /// The current version of the name is encrypted, and the new version has another secret or
+    /// none. Nothing was pinned.
+    #[error("{} is encrypted, and its next version needs the same secret", .0.salt())]
+    OtherSecret(Name),
+    /// The root of the current version is unavailable, so its secret cannot be compared. Nothing
+    /// was pinned.
+    #[error("the current version of {} may be encrypted, and cannot be checked: {source}", .name.salt())]
+    UnknownSecret {
+        /// The name.
+        name: Name,
+        /// Why the root could not be read.
+        source: Box<GetFileError>,
+    },
+    /// The name belongs to another node.
+    #[error("only the owner of {0} can change it")]
+    NotOwner(Name),
+    /// The file is stored and pinned, but the write of the name has failed. It may still take
+    /// effect; otherwise the node unpins the file.
+    #[error("the name may or may not point to the new version {}: {source}", .file.key)]
+    Unconfirmed {
+        /// The file, with its secret.
+        file: Box<Reference>,
+        /// Why the write has failed.
+        source: NodeError,
+    },
+    /// The file is stored, but too few members have acknowledged its pin. This node has the pin,
+    /// and keeps passing it on.
+    #[error("the file {} is stored, but too few members have its pin: {source}", .file.key)]
+    NotShared {
+        /// The file, with its secret.
+        file: Box<Reference>,
+        /// Why the write has failed.
+        source: NodeError,
+    },
+    /// The file could not be stored.
+    #[error(transparent)]
+    Put(#[from] PutFileError),
+    /// The file was not found, is malformed, or does not fit.
+    #[error(transparent)]
+    Get(GetFileError),
+    /// Parts of the file are unavailable. The pin stays, and the node keeps trying.
+    #[error(transparent)]
+    Incomplete(GetFileError),
+    /// The store has failed, or the record of a name could not be read or written.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
+
+impl PinError {
+    pub(super) fn of_download(root: Key, error: GetFileError) -> Self {
+        match error {
+            GetFileError::Lookup { key, .. } if key == root => Self::Get(error),
+            GetFileError::Lookup { .. }
+            | GetFileError::MissingChunk { .. }
+            | GetFileError::NoHolder { .. }
+            | GetFileError::MissingIndex { .. }
+            | GetFileError::LostStripe { .. }
+            | GetFileError::NotPinned { .. } => Self::Incomplete(error),
+            _ => Self::Get(error),
+        }
+    }
+
+    /// Whether a download has failed, and has left nothing that is worth keeping.
+    pub(super) const fn is_final(&self) -> bool {
+        matches!(self, Self::Get(_))
+    }
+}

@@ -1,0 +1,45 @@
+//! The rule that one secret reads all versions of an encrypted name.
+
+use kad_core::QueryError;
+use kad_net::WireAddress;
+
+use super::PinError;
+use crate::files::{GetFileError, Name, Reference, Secret};
+use crate::{Node, NodeError};
+
+/// Refuses a new version without the secret of the current version. Otherwise a nightly backup
+/// could replace all versions that the saved secret reads, or publish their content.
+pub(super) async fn check_secret<A: WireAddress>(
+    node: &Node<A>,
+    name: &Name,
+    secret: Option<&Secret>,
+) -> Result<(), PinError> {
+    let key = match node.names().resolve(name).await {
+        Ok(current) => current.key,
+        Err(
+            PinError::UnknownName(_)
+            | PinError::UnknownSharedName(_)
+            | PinError::Node(NodeError::Query(QueryError::NoContacts)),
+        ) => {
+            return Ok(());
+        }
+        Err(error) => return Err(error),
+    };
+    match node
+        .files()
+        .check_secret(&Reference {
+            key,
+            secret: secret.cloned(),
+        })
+        .await
+    {
+        Ok(()) | Err(GetFileError::NotEncrypted) => Ok(()),
+        Err(GetFileError::Encrypted | GetFileError::WrongSecret) => {
+            Err(PinError::OtherSecret(name.clone()))
+        }
+        Err(source) => Err(PinError::UnknownSecret {
+            name: name.clone(),
+            source: Box::new(source),
+        }),
+    }
+}

@@ -1,0 +1,248 @@
+//! The shared set: the certificates, revocations, services and pins of a network of members.
+//!
+//! It is a grow-only set (Shapiro et al. 2011, section 3.3.1) of immutable entries that never
+//! expire, and each member has all of them. A write goes to the storing members like any value.
+//! Anti-entropy takes it to the remaining members (`gossip.rs`).
+
+pub(crate) mod gossip;
+pub(crate) mod rows;
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use kad_core::outcome::Synchronized;
+use kad_core::raw::{Command, Content, ReplicaClass};
+use kad_core::{Contact, QueryError, Record, UnixTime};
+use kad_net::WireAddress;
+use kad_store::RETAINED_LIFETIME;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::members::shared_set::rows as shared;
+pub(crate) use crate::members::shared_set::rows::Collection;
+use crate::{JoinState, Node, NodeError, PutOptions};
+
+/// The longest wait for a member if this node has compared the set before, so that a failed member
+/// delays little.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The longest wait for joining and for the first comparison, which may fetch the whole set.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The longest wait for a member to fetch the entries that it lacks, and the interval at which that
+/// is checked.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+const AGREEMENT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The shared set of a member.
+#[derive(Clone)]
+pub(crate) struct SharedSet<'a, A> {
+    node: &'a Node<A>,
+}
+
+impl<A: Clone> Copy for SharedSet<'_, A> {}
+
+impl<A: WireAddress> Node<A> {
+    pub(crate) fn shared(&self) -> SharedSet<'_, A> {
+        SharedSet { node: self }
+    }
+}
+
+impl<A: WireAddress> SharedSet<'_, A> {
+    /// Adds an entry, also while no other member answers. Returns the number of members that are
+    /// known to have it, with this node.
+    pub(crate) async fn insert(
+        self,
+        collection: Collection,
+        payload: &[u8],
+    ) -> Result<usize, NodeError> {
+        self.offer(self.insert_locally(collection, payload).await?)
+            .await
+    }
+
+    /// Like [`send`](Self::send), but needs no acknowledgement, and counts this node.
+    pub(crate) async fn offer(self, entry: Record) -> Result<usize, NodeError> {
+        match self.send(entry, Some(0)).await {
+            Ok(others) => Ok(others + 1),
+            Err(
+                NodeError::Query(QueryError::NoContacts | QueryError::Unanswered)
+                | NodeError::StoreFull,
+            ) => Ok(1),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Adds an entry, and returns once it is durable on this node. The other members fetch it in
+    /// the background.
+    pub(crate) async fn insert_locally(
+        self,
+        collection: Collection,
+        payload: &[u8],
+    ) -> Result<Record, NodeError> {
+        let now = UnixTime::system();
+        let value = collection.entry(payload);
+        let entry = Record::with_content(
+            Content::SHARED,
+            &value,
+            now + self.lifetime(),
+            self.node.rules(),
+            now,
+        )?;
+        self.node.inner.storage.insert_shared(entry.clone()).await?;
+        Ok(entry)
+    }
+
+    /// Sends an entry to the storing members, and returns the number of other members that have
+    /// acknowledged it. It succeeds by the same rule as the write of a chunk.
+    pub(crate) async fn send(
+        self,
+        entry: Record,
+        min_copies: Option<usize>,
+    ) -> Result<usize, NodeError> {
+        let options = PutOptions::default()
+            .wanted(ReplicaClass::Chunk)
+            .min_copies(min_copies)
+            .wait_for_all(true);
+        Ok(self.node.store(entry, options).await?.holders.len())
+    }
+
+    /// The lifetime with which retained values are sent, and which they get when their retention
+    /// ends.
+    pub(crate) fn lifetime(self) -> Duration {
+        RETAINED_LIFETIME.min(self.node.rules().max_lifetime)
+    }
+
+    /// The payloads of a collection other than [`Collection::Pins`]. Any member may have written
+    /// them.
+    pub(crate) async fn list(self, collection: Collection) -> Result<Vec<Bytes>, NodeError> {
+        self.node
+            .read_meta(move |meta| shared::list(meta, collection))
+            .await
+    }
+
+    /// Changes when the collection has a new entry.
+    pub(crate) fn changes(self, collection: Collection) -> watch::Receiver<()> {
+        self.node.inner.storage.shared.changes[collection as usize].subscribe()
+    }
+
+    /// Whether the node has compared the set with another member since it last had no contact, or
+    /// is the only member.
+    pub(crate) fn is_current(self) -> bool {
+        self.node
+            .inner
+            .storage
+            .shared
+            .is_current
+            .load(Ordering::Acquire)
+            || self.is_only_member()
+    }
+
+    /// Whether the join file shows that the network has other members.
+    fn expects_members(self) -> bool {
+        let file = self.node.inner.join_file.as_ref();
+        file.is_some_and(|file| file.has_other_members || !file.bootstrap.is_empty())
+    }
+
+    /// A member with an empty store knows no other certificate either.
+    fn is_only_member(self) -> bool {
+        let Some(membership) = &self.node.inner.membership else {
+            return false;
+        };
+        let mut others = membership.certificates();
+        others.retain(|other| other.id() != self.node.id());
+        others
+            .iter()
+            .all(|other| membership.revocation(other.id()).is_some())
+            && (!others.is_empty()
+                || self.node.join_state() == JoinState::Alone && !self.expects_members())
+    }
+
+    /// Fetches the new entries of the members that answer, which takes one round trip if there are
+    /// none. Returns whether any comparison was completed.
+    pub(crate) async fn synchronize(self) -> Result<bool, NodeError> {
+        let deadline = Instant::now()
+            + if self.is_current() {
+                REFRESH_TIMEOUT
+            } else {
+                FIRST_TIMEOUT
+            };
+        // A node that cannot join works with the entries that it has.
+        let _ = timeout_at(deadline, self.node.joined()).await;
+        let compare = |contact| timeout_at(deadline, self.compare(contact));
+        let results = join_all(self.answering().await?.into_iter().map(compare)).await;
+        let has_compared = results.iter().any(|result| matches!(result, Ok(Ok(_))));
+        self.set_current(has_compared || self.is_only_member());
+        Ok(has_compared)
+    }
+
+    /// Fails if the network has other members, and this node has reached none since its store was
+    /// empty. It would take itself for the only storing node.
+    pub(crate) async fn check_has_met_members(self) -> Result<(), NodeError> {
+        let inner = &self.node.inner;
+        let is_new = || {
+            self.expects_members()
+                && inner
+                    .membership
+                    .as_ref()
+                    .is_some_and(|membership| membership.certificates().len() == 1)
+        };
+        if !self.is_current() && is_new() && self.node.joined().await.is_err() {
+            Err(QueryError::NoContacts.into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether another member has the same entries as this node, or gets them within
+    /// [`AGREEMENT_TIMEOUT`].
+    pub(crate) async fn is_replicated(self) -> Result<bool, NodeError> {
+        let agree = |contact: Contact<A>| {
+            Box::pin(async move {
+                while !self.compare(contact.clone()).await?.was_same {
+                    sleep(AGREEMENT_INTERVAL).await;
+                }
+                Ok::<_, NodeError>(())
+            })
+        };
+        let contacts = self.answering().await?;
+        if contacts.is_empty() {
+            return Ok(false);
+        }
+        let first = futures::future::select_ok(contacts.into_iter().map(agree));
+        Ok(matches!(timeout(AGREEMENT_TIMEOUT, first).await, Ok(Ok(_))))
+    }
+
+    async fn compare(self, contact: Contact<A>) -> Result<Synchronized, NodeError> {
+        let (outcome, _) = self
+            .node
+            .inner
+            .engine
+            .ask(Command::Synchronize { contact })
+            .await?;
+        self.set_current(true);
+        Ok(outcome)
+    }
+
+    fn set_current(self, is_current: bool) {
+        self.node
+            .inner
+            .storage
+            .shared
+            .is_current
+            .store(is_current, Ordering::Release);
+    }
+
+    /// Up to k contacts whose last request did not fail, the closest first.
+    async fn answering(self) -> Result<Vec<Contact<A>>, NodeError> {
+        let mut peers = self.node.peers().await?;
+        peers.retain(|peer| peer.failures == 0);
+        peers.sort_unstable_by_key(|peer| peer.contact.id.distance(self.node.id().to_key()));
+        Ok(peers
+            .into_iter()
+            .take(self.node.inner.config.k)
+            .map(|peer| peer.contact)
+            .collect())
+    }
+}
