@@ -520,3 +520,12 @@ async fn a_joining_node_is_healthy_only_once_another_member_has_its_names() {
     assert!(b.blackhole());
     assert_eq!(pinned(&a).await, [version].into());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_counts_the_copies_of_a_pin_that_it_has_not_fetched_yet() {
+    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let a = machines.start(["a"], &[]).await;
+    let file = put(&a[0], "new", &content(0)).await;
+    let laptop = machines.builder("laptop", &a).spawn().await.unwrap();
+    assert_eq!(laptop.pins().copies(file).await.unwrap().fewest, 1);
+}

@@ -151,7 +151,8 @@ impl<A: WireAddress> Pins<'_, A> {
         page.await
     }
 
-    /// Whether a file has a pin.
+    /// Whether a file has a pin. Asks no peer, so a member may not know the newest pins of other
+    /// members.
     ///
     /// # Errors
     /// [`NodeError::Store`].
@@ -165,6 +166,10 @@ impl<A: WireAddress> Pins<'_, A> {
     /// # Errors
     /// [`PinError::NotPinned`] or [`PinError::Node`].
     pub async fn copies(self, key: Key) -> Result<PinCopies, PinError> {
+        // Another member may have just added the pin, and sends it only to the storing members.
+        if !self.contains(key).await? {
+            self.refresh().await?;
+        }
         let counts = self.count_holders(self.sample(key).await?).await?;
         Ok(PinCopies {
             sampled: counts.len(),
