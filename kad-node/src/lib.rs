@@ -66,6 +66,7 @@
 //! | `connectivity` | joining, server or client mode, the peer record, port mapping, mDNS, saved contacts |
 //! | `engine` | the driver of the state machine in `kad-core`, and its handle |
 //! | [`atomic_file`] | replaces files atomically and durably |
+//! | [`secrets`] | the format of files that contain a secret |
 //! | `storage` | the thread that writes records, the [`Validator`], the [`DenyList`], the data directory |
 //!
 //! `docs/architecture.md` describes the design, and `docs/bounds.md` lists the limits that users
@@ -91,6 +92,7 @@ pub mod members;
 #[path = "../../kad-store/tests/backends/observed.rs"]
 mod observed;
 mod private;
+pub mod secrets;
 pub mod services;
 
 pub use self::crawl::{CrawlOptions, CrawlReport};

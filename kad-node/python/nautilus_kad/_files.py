@@ -103,7 +103,8 @@ class Files:
         """Stores a file or a directory of any size, with the options of `put`. The default label is its name.
 
         The program packs a directory, which so gets the same key as with `kad-node put`. A node that is attached by
-        URL takes a directory only as a ZIP file.
+        URL takes a directory only as a ZIP file. Without encryption, the program's key files, secret files, tokens and
+        join files are refused, or skipped in a directory.
         """
         if path == "":
             raise invalid("the path is empty", 'write "." to store the current directory')

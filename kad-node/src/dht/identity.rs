@@ -1,14 +1,14 @@
-//! The key file: 64 hexadecimal digits, readable by its owner only.
+//! The key file: a [secret](crate::secrets) that only its owner can read.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kad_core::{Key, Keypair};
+use kad_core::Keypair;
 use zeroize::Zeroizing;
 
 use crate::atomic_file::{self, Existing};
-use crate::private;
+use crate::{private, secrets};
 
 /// Why a key file could not be read or written. Nothing was overwritten.
 #[derive(Debug, thiserror::Error)]
@@ -83,7 +83,7 @@ pub fn exposure(path: &Path) -> Option<String> {
 /// # Errors
 /// [`KeyFileError::Unreadable`], [`KeyFileError::Empty`] or [`KeyFileError::Malformed`].
 pub fn read(path: &Path) -> Result<Keypair, KeyFileError> {
-    /// 64 digits, and a byte order mark and white space from an editor.
+    /// The secret, and a byte order mark and white space from an editor.
     const MAX_BYTES: u64 = 128;
     let unreadable = |source| KeyFileError::Unreadable {
         path: path.to_owned(),
@@ -105,9 +105,8 @@ pub fn read(path: &Path) -> Result<Keypair, KeyFileError> {
         tracing::warn!("{warning}");
     }
     let text = std::str::from_utf8(&bytes).map_err(|_| malformed())?;
-    let digits = text.trim_start_matches('\u{feff}').trim();
-    let secret: Key = digits.parse().map_err(|_| malformed())?;
-    Ok(Keypair::from_secret(&Zeroizing::new(secret.to_bytes())))
+    let secret = secrets::decode(text).ok_or_else(malformed)?;
+    Ok(Keypair::from_secret(&secret))
 }
 
 /// Writes a new key file with mode 0600, atomically. An existing file is never changed.
@@ -124,7 +123,7 @@ pub fn write_new(path: &Path, keypair: &Keypair) -> Result<(), KeyFileError> {
             source,
         },
     };
-    let text = Zeroizing::new(format!("{}\n", Key::from_bytes(keypair.secret())));
+    let text = Zeroizing::new([&secrets::encode(&keypair.secret()), "\n"].concat());
     atomic_file::write(path, text.as_bytes(), Existing::Keep).map_err(failed)
 }
 

@@ -6,6 +6,7 @@ use kad_core::Key;
 use zeroize::Zeroizing;
 
 use super::encryption::Secret;
+use crate::secrets;
 
 /// Separates key and secret. Browsers do not send what follows it, and shells do not interpret it
 /// within a word.
@@ -71,12 +72,13 @@ impl Secret {
     }
 }
 
+/// Accepts 64 hexadecimal digits, and the text of a [secret file](crate::secrets).
 impl FromStr for Secret {
     type Err = ReferenceError;
 
-    fn from_str(digits: &str) -> Result<Self, ReferenceError> {
-        let secret: Key = digits.parse().map_err(|_| ReferenceError::Secret)?;
-        Ok(Self::from_bytes(Zeroizing::new(secret.to_bytes())))
+    fn from_str(text: &str) -> Result<Self, ReferenceError> {
+        let secret = secrets::decode(text).ok_or(ReferenceError::Secret)?;
+        Ok(Self::from_bytes(secret))
     }
 }
 

@@ -33,7 +33,7 @@ fn a_key_file_is_never_overwritten_and_its_secret_never_printed() {
     assert_eq!(run(&["key", "show", "--json", path(&file)]).json(), made);
     let shown = run(&["key", "show", path(&file)]).text();
     assert!(shown.contains(&text(&made["id"])) && shown.contains(&text(&made["public_key"])));
-    assert!(!shown.contains(secret.trim()));
+    assert!(!shown.contains(secret.trim().trim_start_matches(kad_node::secrets::PREFIX)));
 
     let sentence = run(&["key", "new", "--json", "--out", path(&file)]).failure(2);
     assert!(sentence.contains("never overwritten"), "{sentence}");

@@ -8,9 +8,10 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use kad_node::secrets::PREFIX;
 use nix::sys::signal::Signal;
 
-use crate::command::process::{Daemon, finish, noise, path, run, text, until};
+use crate::command::process::{Daemon, finish, kad_node, noise, path, run, text, until};
 
 /// The mode, the time, and the content or link target of each entry.
 fn snapshot(root: &Path) -> BTreeMap<PathBuf, (u32, i64, Vec<u8>)> {
@@ -265,6 +266,72 @@ fn the_data_directory_of_a_node_is_not_published_with_its_parent() {
 }
 
 #[test]
+fn only_an_encrypted_put_stores_a_file_with_a_secret() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    let home = root.join("home");
+    fs::create_dir(&home).unwrap();
+    fs::write(home.join("hash"), "5e".repeat(32)).unwrap();
+
+    // A node is standalone only without `--listen`.
+    let data = format!("--data={}", path(&root.join("standalone")));
+    let standalone = Daemon::spawn(kad_node().args(["run", &data, "--api=127.0.0.1:0"]));
+    let server = Daemon::first_member(root, "server");
+    let written = [
+        "standalone/key",
+        "standalone/network.json",
+        "standalone/token",
+        "standalone/token.read",
+        "server/authority.key",
+        "server/member.json",
+        "new.key",
+        "photos.secret",
+        "laptop.join",
+        "phone.join",
+    ]
+    .map(|name| root.join(name));
+    let [.., key, secret, laptop, phone] = &written;
+    run(&["key", "new", "--out", path(key)]).text();
+    standalone
+        .run(&["put", "--json", path(&home), "--secret-file", path(secret)])
+        .last_json();
+    server
+        .run(&["member", "add", "--quiet", "laptop", "--out", path(laptop)])
+        .text();
+    let printed = server.run(&["member", "add", "--quiet", "--json", "phone"]);
+    fs::write(phone, printed.bytes()).unwrap();
+    for (number, file) in written.iter().enumerate() {
+        fs::copy(file, home.join(number.to_string())).unwrap();
+    }
+
+    let plain = standalone.run(&["put", path(&home), "--name=plain"]);
+    assert!(plain.status.success(), "{plain:?}");
+    assert_eq!(
+        standalone.run(&["get", "plain/hash"]).text(),
+        "5e".repeat(32)
+    );
+    let with_secret = format!("--secret-file={}", path(secret));
+    standalone
+        .run(&["put", path(&home), "--name=encrypted", &with_secret])
+        .text();
+    for (number, file) in written.iter().enumerate() {
+        let skipped = format!("home/{number} is skipped: it is a file with a secret");
+        assert!(plain.stderr.contains(&skipped), "{file:?}: {plain:?}");
+        let absent = standalone.run(&["get", &format!("plain/{number}")]);
+        assert!(
+            absent.stderr.contains("is not in the directory"),
+            "{file:?}"
+        );
+        let stored = standalone.run(&["get", &format!("encrypted/{number}"), &with_secret]);
+        assert_eq!(stored.bytes(), fs::read(file).unwrap());
+
+        let refused = standalone.run(&["put", path(file)]).failure(2);
+        assert!(refused.contains("--encrypt"), "{file:?}: {refused}");
+    }
+    standalone.run(&["put", path(key), "--encrypt"]).text();
+}
+
+#[test]
 fn one_secret_file_reads_all_versions_of_a_name_and_no_version_is_stored_without_it() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(&dir.path().join("node"), None);
@@ -283,7 +350,11 @@ fn one_secret_file_reads_all_versions_of_a_name_and_no_version_is_stored_without
     );
     let secret = std::fs::read_to_string(&saved).unwrap();
     for version in versions {
-        assert!(!version.to_string().contains(secret.trim()));
+        assert!(
+            !version
+                .to_string()
+                .contains(secret.trim().trim_start_matches(PREFIX))
+        );
         assert_eq!(
             daemon
                 .run(&[

@@ -16,7 +16,6 @@ use percent_encoding::percent_decode_str;
 use tokio_util::io::StreamReader;
 
 use super::ATTACHMENT;
-use crate::DEFAULT_LIFETIME;
 use crate::api::Api;
 use crate::api::content::{Location, encode, find};
 use crate::api::extract::{self, Query, header, parse};
@@ -27,6 +26,7 @@ use crate::api::types::{
 };
 use crate::files::directory::{Directory, Entry, EntryKind};
 use crate::files::{DEFAULT_PARALLEL, Name, PutFileOptions};
+use crate::{DEFAULT_LIFETIME, secrets};
 
 /// An upload asks for its turn after this many bytes. So small files do not wait for large files,
 /// and a client that sends next to nothing holds no turn.
@@ -65,6 +65,9 @@ pub(super) async fn put(
     let mut body = body.into_data_stream();
     let queues = &api.shared.queues;
     let head = read_head(&mut body, &connection).await?;
+    if !query.encrypt && secret.is_none() {
+        check_not_secret(&head)?;
+    }
     let rest = (head.len() > SMALL_UPLOAD).then_some(body);
     let queue = if rest.is_some() {
         &queues.uploads
@@ -145,6 +148,15 @@ fn check_combination(query: &PutFileQuery) -> Result<(), Problem> {
         _ => return Ok(()),
     };
     Err(Problem::new(Code::Conflict, conflict))
+}
+
+fn check_not_secret(head: &[u8]) -> Result<(), Problem> {
+    const { assert!(SMALL_UPLOAD >= secrets::HEAD_BYTES) };
+    if secrets::is_secret(head) {
+        let problem = Problem::invalid("the file contains a secret, which any node could read");
+        return Err(problem.with_hint("store it with --encrypt, or with the parameter encrypt"));
+    }
+    Ok(())
 }
 
 /// Reads the whole body, or more than [`SMALL_UPLOAD`] bytes of it.

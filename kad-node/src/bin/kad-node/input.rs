@@ -72,6 +72,8 @@ impl Input {
         for path in archive.skipped() {
             let what = if path.is_dir() {
                 "the data directory of a node, with its private key"
+            } else if path.is_file() {
+                "a file with a secret, which only an encrypted put stores"
             } else {
                 "a socket, a pipe or a device"
             };

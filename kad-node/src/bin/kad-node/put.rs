@@ -42,7 +42,9 @@ is interrupted gives its space back after about an hour.
 
 With --encrypt, the printed key is KEY#SECRET. With --secret-file, one saved secret serves any number of files; all \
 versions of an encrypted name need the same secret. Any user with the secret can read a file; without it, the file is lost. \
-Nodes that store the file can see its approximate size.")]
+Nodes that store the file can see its approximate size.
+
+Without encryption, the key files, secret files, tokens and join files of kad-node are refused, or skipped in a directory.")]
 pub(crate) struct Args {
     /// File or directory to store; - is standard input
     #[arg(value_name = "FILE|DIR|-")]
@@ -93,6 +95,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             PackOptions {
                 align: !args.is_encrypted(),
                 skip: is_data_directory,
+                skip_secrets: !args.is_encrypted(),
             },
         )
         .await?

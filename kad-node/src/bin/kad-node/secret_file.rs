@@ -1,4 +1,4 @@
-//! `--secret-file`: the secret of encrypted files, in 64 hexadecimal digits.
+//! `--secret-file`: the secret of encrypted files.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read as _};
@@ -6,11 +6,12 @@ use std::path::Path;
 
 use kad_node::atomic_file::{self, Existing};
 use kad_node::files::Secret;
+use kad_node::secrets;
 use zeroize::Zeroizing;
 
 use crate::failure::Failure;
 
-/// The digits, and a byte order mark and white space from an editor.
+/// The secret, and a byte order mark and white space from an editor.
 const MAX_BYTES: usize = 128;
 
 /// The file may be a pipe from a password manager.
@@ -22,13 +23,10 @@ pub(crate) fn read(path: &Path) -> Result<Secret, Failure> {
         Failure::unreadable(format_args!("the secret file {}", path.display()), error)
     })?;
     let text = str::from_utf8(&bytes).unwrap_or_default();
-    text.trim_start_matches('\u{feff}')
-        .trim()
-        .parse()
-        .map_err(|error| {
-            Failure::usage(format!("{} is not a secret file: {error}", path.display()))
-                .with_hint("give the file that 'kad-node put --secret-file' has created")
-        })
+    text.parse().map_err(|error| {
+        Failure::usage(format!("{} is not a secret file: {error}", path.display()))
+            .with_hint("give the file that 'kad-node put --secret-file' has created")
+    })
 }
 
 /// Creates the file durably with a new secret, unless it exists. Returns whether it was created.
@@ -36,7 +34,8 @@ pub(crate) fn create_if_missing(path: &Path) -> Result<bool, Failure> {
     if path.symlink_metadata().is_ok() {
         return Ok(false);
     }
-    let text = Secret::generate().map(|secret| Zeroizing::new([&secret.reveal(), "\n"].concat()));
+    let text = Secret::generate()
+        .map(|secret| Zeroizing::new([secrets::PREFIX, &secret.reveal(), "\n"].concat()));
     match text.and_then(|text| atomic_file::write(path, text.as_bytes(), Existing::Keep)) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),

@@ -4,8 +4,8 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
-use kad_core::Key;
 use kad_node::api::types::Code;
+use kad_node::secrets;
 use serde_json::json;
 
 use crate::arguments::NodeArgs;
@@ -65,20 +65,22 @@ impl Token {
             return Ok(token);
         }
         let path = self.path(data);
-        let token = Key::from_bytes(random_secret()?).to_string();
+        let token = secrets::encode(&random_secret()?).to_string();
         data.write_for_commands(&path, &format!("{token}\n"))
             .map_err(|error| Failure::unwritable(path.display(), error))?;
         Ok(token)
     }
 
-    /// A token has the form of a key, so a truncated file never becomes a weak token.
+    /// A token has the form of a secret, so a truncated file never becomes a weak token.
     fn read(self, data: &DataDirectory) -> Result<Option<String>, Failure> {
         let path = self.path(data);
-        let damaged =
-            |error| io::Error::other(format!("{error}; delete the file, and restart the node"));
-        match fs::read_to_string(&path).and_then(|text| text.trim().parse::<Key>().map_err(damaged))
-        {
-            Ok(token) => Ok(Some(token.to_string())),
+        match fs::read_to_string(&path) {
+            Ok(text) if secrets::decode(&text).is_some() => Ok(Some(text.trim().to_owned())),
+            Ok(_) => {
+                let error =
+                    io::Error::other("it is not a token; delete the file, and restart the node");
+                Err(data.unreadable(&path, error))
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(data.unreadable(&path, error)),
         }

@@ -21,6 +21,7 @@ use super::alignment::{self, Extent};
 use super::listing::{Listing, Row};
 use super::source::MAX_PIECE;
 use super::{EntryKind, PackError, Totals, headers, spawn_blocking};
+use crate::secrets;
 
 /// Pieces that wait for the reader of an archive, 1 MiB in all. Packing pauses while the queue is
 /// full.
@@ -34,6 +35,9 @@ pub struct PackOptions {
     pub align: bool,
     /// Selects subdirectories to omit. Default: none.
     pub skip: fn(&Path) -> bool,
+    /// Whether to omit [files that contain a secret](crate::secrets), such as keys and join files.
+    /// Default: `true`. Disable it only for an archive that is stored encrypted.
+    pub skip_secrets: bool,
 }
 
 impl Default for PackOptions {
@@ -41,6 +45,7 @@ impl Default for PackOptions {
         Self {
             align: true,
             skip: |_| false,
+            skip_secrets: true,
         }
     }
 }
@@ -57,6 +62,26 @@ impl PackOptions {
     pub fn skip(self, skip: fn(&Path) -> bool) -> Self {
         Self { skip, ..self }
     }
+
+    /// Sets `skip_secrets`.
+    #[must_use]
+    pub fn skip_secrets(self, skip_secrets: bool) -> Self {
+        Self {
+            skip_secrets,
+            ..self
+        }
+    }
+
+    /// Whether an archive omits this entry.
+    fn omits(self, path: &Path, kind: EntryKind) -> Result<bool, PackError> {
+        match kind {
+            EntryKind::Directory => Ok((self.skip)(path)),
+            EntryKind::File if self.skip_secrets => {
+                secrets::is_secret_file(path).map_err(unreadable(path))
+            }
+            EntryKind::File | EntryKind::Link => Ok(false),
+        }
+    }
 }
 
 /// A scanned tree that can be written as a ZIP file. The same tree and options always give the same
@@ -70,11 +95,11 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Lists the tree at `path`, without reading its files. Only `path` itself is followed if it is
-    /// a link. Blocks.
+    /// Lists the tree at `path`, and reads the beginning of each file if secrets are skipped. Only
+    /// `path` itself is followed if it is a link. Blocks.
     ///
     /// # Errors
-    /// If `path` is not a directory, a directory is unreadable, or the tree exceeds
+    /// If `path` is not a directory, an entry is unreadable, or the tree exceeds
     /// [`MAX_LISTING`](super::MAX_LISTING).
     pub fn scan(path: &Path, options: PackOptions) -> Result<Self, PackError> {
         let mut archive = Self {
@@ -110,7 +135,7 @@ impl Archive {
             let child = child.map_err(unreadable(&directory))?;
             let path = relative.join(child.file_name());
             match row_of(&child.metadata().map_err(unreadable(&child.path()))?) {
-                Some(row) if row.kind != EntryKind::Directory || !(options.skip)(&child.path()) => {
+                Some(row) if !options.omits(&child.path(), row.kind)? => {
                     self.listing.push(path.as_os_str().as_bytes(), row)?;
                 }
                 _ => self.skipped.push(child.path()),
@@ -129,8 +154,8 @@ impl Archive {
         Totals::of(&self.listing.rows)
     }
 
-    /// The sockets, named pipes, devices and subdirectories that the archive omits. Their paths
-    /// begin with the scanned path.
+    /// The sockets, named pipes, devices, subdirectories and secret files that the archive omits.
+    /// Their paths begin with the scanned path.
     pub fn skipped(&self) -> &[PathBuf] {
         &self.skipped
     }

@@ -146,6 +146,17 @@ fn a_padded_archive_is_restored() {
 }
 
 #[test]
+fn secret_files_are_skipped_by_default() {
+    let root = tempdir().unwrap();
+    let key = root.path().join("notes.txt");
+    crate::identity::read_or_create(&key).unwrap();
+    assert_eq!(scan(root.path()).skipped(), [key]);
+    let options = PackOptions::default().skip_secrets(false);
+    let archive = Archive::scan(root.path(), options).unwrap();
+    assert!(archive.skipped().is_empty());
+}
+
+#[test]
 fn sockets_are_skipped_and_changed_files_fail_by_name() {
     let root = tempdir().unwrap();
     let socket = root.path().join("socket");

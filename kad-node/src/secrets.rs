@@ -1,0 +1,119 @@
+//! Files that contain a secret, and how their content identifies them.
+//!
+//! A key file, a secret file and a token consist of [`PREFIX`] and 64 hexadecimal digits. A JSON
+//! file is identified by the name of its secret field.
+//!
+//! ```
+//! use kad_node::secrets;
+//!
+//! let text = secrets::encode(&[7; 32]);
+//! assert!(secrets::is_secret(text.as_bytes()));
+//! assert_eq!(secrets::decode(&text).as_deref(), Some(&[7; 32]));
+//! ```
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use kad_core::Key;
+use zeroize::Zeroizing;
+
+/// The text before the digits of a secret.
+pub const PREFIX: &str = "KAD-SECRET-";
+
+/// The bytes at the beginning of a file that identify it as secret. In a join file, only the
+/// addresses of members can push the secret fields back; 16 KiB hold about 300 addresses.
+pub const HEAD_BYTES: usize = 16 * 1024;
+
+/// The secret fields of a join file, and of the saved settings of a standalone node.
+const JSON_FIELDS: [&str; 2] = ["\"mainline_seed\":", "\"standalone_key\":"];
+
+/// The text of a secret, without a line break.
+#[must_use]
+pub fn encode(secret: &[u8; 32]) -> Zeroizing<String> {
+    let digits = Zeroizing::new(Key::from_bytes(*secret).to_string());
+    Zeroizing::new([PREFIX, &digits].concat())
+}
+
+/// Parses the text of a secret. The prefix is optional. A byte order mark and surrounding white
+/// space, which editors add, are ignored.
+#[must_use]
+pub fn decode(text: &str) -> Option<Zeroizing<[u8; 32]>> {
+    let text = trim(text);
+    let secret: Key = text.strip_prefix(PREFIX).unwrap_or(text).parse().ok()?;
+    Some(Zeroizing::new(secret.to_bytes()))
+}
+
+/// Whether a file that begins with these bytes is a key file, a secret file, a token, a join file,
+/// or the settings of a standalone node. Reads at most [`HEAD_BYTES`].
+#[must_use]
+pub fn is_secret(head: &[u8]) -> bool {
+    let head = &head[..head.len().min(HEAD_BYTES)];
+    let text = trim(head.utf8_chunks().next().map_or("", |chunk| chunk.valid()));
+    if text.starts_with('{') {
+        return JSON_FIELDS.iter().any(|field| has_value(text, field));
+    }
+    let first_word = text.split_whitespace().next().unwrap_or_default();
+    first_word.starts_with(PREFIX) && decode(first_word).is_some()
+}
+
+/// Applies [`is_secret`] to a regular file. Blocks.
+///
+/// # Errors
+/// If the file cannot be read.
+pub fn is_secret_file(path: &Path) -> io::Result<bool> {
+    let mut options = File::options();
+    // A named pipe may have replaced the file, and would block until it has a writer.
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::custom_flags(&mut options, libc::O_NONBLOCK);
+    let file = options.read(true).open(path)?;
+    let mut head = Vec::with_capacity(HEAD_BYTES);
+    file.take(HEAD_BYTES as u64).read_to_end(&mut head)?;
+    Ok(is_secret(&head))
+}
+
+/// Whether the value of a field is a string or an array, and so neither null nor a schema.
+fn has_value(json: &str, field: &str) -> bool {
+    json.split_once(field)
+        .is_some_and(|(_, value)| value.trim_start().starts_with(['"', '[']))
+}
+
+fn trim(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}').trim()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_recognised_after_an_editor_has_saved_them() {
+        let secret = encode(&[7; 32]);
+        for text in [
+            format!("\u{feff}{}\r\n", *secret),
+            format!("\n{}\nthe key of the server\n", *secret),
+            r#"{"network":"nautilus","standalone_key":[1,2]}"#.to_owned(),
+            "{\n  \"mainline_seed\": \"07".to_owned(),
+        ] {
+            assert!(is_secret(text.as_bytes()), "{text}");
+        }
+    }
+
+    #[test]
+    fn hashes_and_texts_about_secrets_are_not_secret() {
+        for text in [
+            "",
+            &"07".repeat(32),
+            "KAD-SECRET- begins a key file",
+            r#"{"network":"nautilus","standalone_key":null}"#,
+            r#"{"properties": {"mainline_seed": {"type": "string"}}}"#,
+        ] {
+            assert!(!is_secret(text.as_bytes()), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_secret_without_its_prefix_is_read() {
+        assert_eq!(decode(&"07".repeat(32)).as_deref(), Some(&[7; 32]));
+    }
+}
