@@ -23,6 +23,7 @@ use super::extract::{Target, header};
 use super::server::Connection;
 use super::turns::{Pieces, Turn};
 use super::types::{Code, Problem};
+use crate::files::Name;
 use crate::files::directory::{Directory, Entry, EntryKind};
 
 const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-downloads";
@@ -71,14 +72,21 @@ async fn respond(
         ));
     }
     let turn = api.shared.queues.gateway.turn(connection).await;
-    let content = location
-        .open(&api, location.key(&api).await?, &request.headers)
-        .await?;
+    let (key, is_guessable) = match &location.target {
+        Target::Key(key) => (*key, false),
+        Target::Name(name) => {
+            check_owner(&api, name)?;
+            let version = api.node.names().resolve(name).await?;
+            // The id of the owner is the only part of a name that a web site cannot guess. It must
+            // have selected the version, which it does not among members.
+            let has_owner = name.owner().is_some() && version.name.owner() == name.owner();
+            (version.key, !has_owner)
+        }
+    };
+    let content = location.open(&api, key, &request.headers).await?;
     let response = browse(&api, &location, content, &request, turn).await?;
 
-    // A sandboxed page needs CORS for its own modules and fonts. Any web site could guess a name
-    // without its owner.
-    let is_guessable = matches!(&location.target, Target::Name(name) if name.owner().is_none());
+    // A sandboxed page needs CORS for its own modules and fonts.
     let cors = (!is_guessable).then_some([(ACCESS_CONTROL_ALLOW_ORIGIN, "*")]);
     let headers = [
         (CONTENT_SECURITY_POLICY, SANDBOX),
@@ -87,6 +95,21 @@ async fn respond(
         (VARY, "accept"),
     ];
     Ok((headers, cors, response).into_response())
+}
+
+/// Among members, a name resolves with any owner. This refuses an owner that is not a member.
+fn check_owner(api: &Api, name: &Name) -> Result<(), Problem> {
+    let Some(owner) = name.owner().filter(|_| api.node.is_member()) else {
+        return Ok(());
+    };
+    let members = api.node.members().certificates();
+    if members.iter().any(|member| member.id() == owner) {
+        return Ok(());
+    }
+    Err(Problem::new(
+        Code::NotFound,
+        format!("the owner of {name} is not a member"),
+    ))
 }
 
 async fn browse(

@@ -11,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use kad_node::secrets::PREFIX;
 use nix::sys::signal::Signal;
 
-use crate::command::process::{Daemon, finish, kad_node, noise, path, run, text, until};
+use crate::command::process::{Daemon, finish, http, kad_node, noise, path, run, text, until};
 
 /// The mode, the time, and the content or link target of each entry.
 fn snapshot(root: &Path) -> BTreeMap<PathBuf, (u32, i64, Vec<u8>)> {
@@ -391,4 +391,33 @@ fn one_secret_file_reads_all_versions_of_a_name_and_no_version_is_stored_without
             .contains("is not a secret file")
     );
     assert_eq!(daemon.pins().len(), 2);
+}
+
+#[test]
+fn the_gateway_allows_other_origins_only_for_urls_that_they_cannot_guess() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    Daemon::first_member(root, "member").stop(Signal::SIGTERM);
+    // A node without peers cannot know whether another node has the name.
+    for (directory, has_owners, unknown_owner) in [("member", false, "404"), ("alone", true, "503")]
+    {
+        let daemon = Daemon::start_in(&root.join(directory), &["--gateway=127.0.0.1:0"]);
+        let key = text(&daemon.put(b"private", &["--name=docs"])["key"]);
+        let gateway = text(&daemon.started["gateway"]);
+        for (url, status, has_cors) in [
+            (format!("/files/{key}"), "200", true),
+            ("/names/docs".to_owned(), "200", false),
+            (format!("/names/docs@{}", daemon.id), "200", has_owners),
+            (
+                format!("/names/docs@{}", "0".repeat(64)),
+                unknown_owner,
+                false,
+            ),
+        ] {
+            let response = http(&gateway, &format!("GET {url}"), "Host: localhost");
+            assert_eq!(&response[9..12], status, "{directory} {url}");
+            let allows_origins = response.contains("access-control-allow-origin");
+            assert_eq!(allows_origins, has_cors, "{directory} {url}");
+        }
+    }
 }
