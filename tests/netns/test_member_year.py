@@ -85,7 +85,7 @@ class Operator:
 
     def put_version(self) -> None:
         file = self.file()
-        if self.store(self.any(), file, "--name", "backup", *self.secret):
+        if self.store(self.any(), file, "--name", "backup", "--keep", "3", *self.secret):
             self.backup = file
 
     def put_at_once(self) -> None:

@@ -74,7 +74,7 @@ class Files:
         Args:
             label: The label of the pin.
             name: A name that then points to the file.
-            keep: The versions of the name that stay pinned; by default as before, or 3.
+            keep: Unpins all but this number of the last versions, in this call only. By default all versions stay.
             ttl: Lets the file expire, in seconds or as a text such as "24h". By default the file is pinned.
             encrypt: Encrypts with a new secret, which only the result has.
             secret: Encrypts with this earlier secret. All versions of a name need the same secret.
@@ -220,14 +220,17 @@ class Files:
         return parse(NameVersion, await self._client.json("GET", f"/v1/names/{_whole(name)}"))
 
     async def publish(self, name: str, key: str, *, keep: int | None = None) -> NameVersion:
-        """Points a name to a pinned file, such as an older version."""
+        """Points a name to a pinned file, such as an older version. `keep` is as for `put`."""
         query = dict(key=_whole(key), keep=keep)
         return parse(NameVersion, await self._client.json("POST", f"/v1/names/{_whole(name)}", query))
 
     async def follow(
         self, name: str, *, keep: int | None = None, local: bool = False, background: bool = False
     ) -> NameVersion:
-        """Pins the current and each later version of a name, until `remove_name`."""
+        """Pins the current and each later version of a name, until `remove_name`.
+
+        With `keep`, only that many versions of another node's name stay, until the name is followed again.
+        """
         query = dict(keep=keep, local=local, background=background)
         return parse(NameVersion, await self._client.json("PUT", f"/v1/names/{_whole(name)}", query))
 

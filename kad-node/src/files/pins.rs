@@ -46,7 +46,7 @@ use tokio::sync::broadcast;
 
 pub use self::error::PinError;
 pub use self::list::{Cursor, MAX_PAGE, Pin, PinCopies, PinFilter, PinKind, PinPage, PinState};
-pub use self::names::{DEFAULT_KEEP, MAX_KEEP, Names, Version};
+pub use self::names::{MAX_KEEP, Names, Version};
 use crate::files::lease::Lease;
 use crate::files::tables::leases::LeaseId;
 use crate::files::tables::names::NAMES;

@@ -21,6 +21,7 @@ pub(crate) mod names;
 use kad_core::raw::Slot;
 use kad_core::{Key, Kind, NodeId, Record, UnixTime};
 use kad_store::{Meta, Store, StoreError};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::leases::LeaseId;
@@ -151,6 +152,25 @@ impl Reason {
         match self {
             Self::Label(_) | Self::Name(_) => PINS_BY_KEY,
             Self::Record(_) | Self::Announcement(_) => SIGNED_BY_KEY,
+        }
+    }
+}
+
+/// All rows with the tag of a label or a name, each with the key of its file.
+fn rows_of_reason<V: Serialize + DeserializeOwned>(
+    table: &Table<2, V>,
+    meta: &Meta<'_>,
+    reason: &Reason,
+) -> Result<Vec<(Key, V)>, StoreError> {
+    let tag = reason.tag();
+    let mut rows: Vec<(Key, V)> = Vec::new();
+    loop {
+        let after = rows.last().map(|(file, _)| [tag, *file]);
+        let page = table.list(meta, &[tag], after, PAGE_SIZE)?;
+        let is_last = page.len() < PAGE_SIZE;
+        rows.extend(page.into_iter().map(|([_, file], row)| (file, row)));
+        if is_last {
+            return Ok(rows);
         }
     }
 }

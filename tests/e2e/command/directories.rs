@@ -174,7 +174,7 @@ fn an_archive_that_leaves_its_directory_is_refused_by_name() {
 }
 
 #[test]
-fn a_name_keeps_its_last_versions_and_a_follower_serves_it_without_its_owner() {
+fn a_name_keeps_its_versions_and_a_follower_serves_it_without_its_owner() {
     let dir = tempfile::tempdir().unwrap();
     let owner = Daemon::with_data(&dir.path().join("owner"), None);
     for version in 1..=4 {
@@ -187,7 +187,7 @@ fn a_name_keeps_its_last_versions_and_a_follower_serves_it_without_its_owner() {
         .iter()
         .map(|pin| &pin["version"])
         .collect();
-    assert_eq!(versions, [4, 3, 2]);
+    assert_eq!(versions, [4, 3, 2, 1]);
     let name = format!("docs@{}", owner.id);
     let at = owner.bootstrap();
     assert_eq!(run(&["get", &name, &at]).bytes(), [4]);

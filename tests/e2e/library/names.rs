@@ -1,4 +1,4 @@
-//! Names keep their last versions, and a follower serves only complete versions.
+//! Names keep their versions, and a follower serves only complete versions.
 
 use std::sync::Arc;
 
@@ -27,21 +27,24 @@ async fn versions(node: &Node) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn the_last_versions_stay_pinned_until_the_name_is_removed() {
+async fn all_versions_stay_pinned_unless_this_put_keeps_fewer() {
     let node = builder().spawn().await.unwrap();
     for seed in [1, 2, 3, 4, 4] {
         publish(&node, None, seed).await.unwrap();
     }
-    assert_eq!(versions(&node).await, [2, 3, 4]);
+    assert_eq!(versions(&node).await, [1, 2, 3, 4]);
     publish(&node, Some(2), 2).await.unwrap();
+    assert_eq!(versions(&node).await, [4, 5]);
     let Version { name, key, .. } = publish(&node, None, 6).await.unwrap();
-    assert_eq!(versions(&node).await, [5, 6]);
+    assert_eq!(versions(&node).await, [4, 5, 6]);
+    let followed = node.names().follow(&name, Some(1), |_| ()).await;
+    assert!(matches!(followed, Err(PinError::NotAMirror(_))));
     assert!(matches!(
         node.pins().remove(key, None).await,
         Err(PinError::CurrentVersion(_))
     ));
 
-    assert_eq!(node.names().remove(&name).await.unwrap().pins, 2);
+    assert_eq!(node.names().remove(&name).await.unwrap().pins, 3);
     assert!(matches!(
         node.names().resolve(&name).await,
         Err(PinError::UnknownName(_))
@@ -130,6 +133,24 @@ async fn a_follower_skips_a_version_that_it_cannot_complete_and_outlasts_the_pub
 }
 
 #[tokio::test]
+async fn a_follower_keeps_all_versions_once_it_follows_without_a_number() {
+    let publisher = builder().spawn().await.unwrap();
+    let follower = client_of(&publisher, builder()).await;
+    let name = publish(&publisher, None, 1).await.unwrap().name;
+    follower
+        .names()
+        .follow(&name, Some(1), |_| ())
+        .await
+        .unwrap();
+    for seed in 2..=5 {
+        follower.names().follow(&name, None, |_| ()).await.unwrap();
+        publish(&publisher, None, seed).await.unwrap();
+    }
+    follower.names().follow(&name, None, |_| ()).await.unwrap();
+    assert_eq!(versions(&follower).await, [1, 2, 3, 4, 5]);
+}
+
+#[tokio::test]
 async fn an_owner_whose_store_lacks_the_latest_version_pins_it_after_a_start() {
     let server = builder().spawn().await.unwrap();
     let owner = builder().keypair(Keypair::from_secret(&[7; 32]));
@@ -161,7 +182,7 @@ async fn an_owner_whose_store_lacks_the_latest_version_pins_it_after_a_start() {
 async fn interrupted_and_rapid_puts_leave_consecutive_versions_and_a_readable_name() {
     let server = builder().spawn().await.unwrap();
     let node = client_of(&server, builder()).await;
-    let name = publish(&node, Some(99), 0).await.unwrap().name;
+    let name = publish(&node, None, 0).await.unwrap().name;
     for seed in 1..=12 {
         // Each put is dropped a few polls later than the previous one, from the moment at which its
         // version is pinned.

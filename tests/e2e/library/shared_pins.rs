@@ -167,20 +167,20 @@ async fn separated_members_end_with_the_same_pins_and_an_addition_wins() {
     let [a, b] = machines.start(["a", "b"], &[]).await;
     let removed = put(&a, "removed", &content(0)).await;
     let contested = put(&a, "contested", &content(1)).await;
-    put_version(&a, Some(1), 2).await;
+    put_version(&a, None, 2).await;
     wait_until_healthy(&[a.clone(), b.clone()]).await;
 
     stop([a]).await;
     b.pins().add(contested, None, |_| ()).await.unwrap();
     let of_b = put(&b, "of b", &content(3)).await;
-    let version_of_b = put_version(&b, None, 4).await;
+    let version_of_b = put_version(&b, Some(1), 4).await;
     stop([b]).await;
 
     let [a] = machines.start(["a"], &[]).await;
     for key in [removed, contested] {
         a.pins().remove(key, None).await.unwrap();
     }
-    let version_of_a = put_version(&a, None, 5).await;
+    let version_of_a = put_version(&a, Some(1), 5).await;
     eventually("a removed file expires", async || {
         read(&a, contested).await.is_none()
     })
@@ -219,7 +219,7 @@ async fn any_member_watches_changes_removes_and_restores_a_name() {
         .watch(&docs())
         .map(|change| change.unwrap().map(|version| (version.seq, version.key)));
     let mut versions = Vec::new();
-    for (seq, node, keep) in [(1, &a, Some(2)), (2, &laptop, None), (3, &b, None)] {
+    for (seq, node, keep) in [(1, &a, None), (2, &laptop, None), (3, &b, Some(2))] {
         versions.push(put_version(node, keep, seq).await);
         assert_eq!(
             changes.next().await.unwrap(),
@@ -243,6 +243,22 @@ async fn any_member_watches_changes_removes_and_restores_a_name() {
     assert_eq!(a.names().resolve(&docs()).await.unwrap().key, versions[2]);
     assert_eq!(laptop.pins().copies(versions[2]).await.unwrap().fewest, 2);
     assert_eq!(a.storing_nodes().await.unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_of_members_keeps_all_versions_unless_this_put_keeps_fewer() {
+    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let [a] = machines.start(["a"], &[]).await;
+    let mut versions = vec![put_version(&a, Some(1), 0).await];
+    for seed in 1..5 {
+        versions.push(put_version(&a, None, seed).await);
+    }
+    let followed = a.names().follow(&docs(), Some(1), |_| ()).await;
+    assert!(matches!(followed, Err(PinError::NotAMirror(_))));
+    assert_eq!(pinned(&a).await, versions.iter().copied().collect());
+
+    let newest = put_version(&a, Some(2), 5).await;
+    assert_eq!(pinned(&a).await, [versions[4], newest].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,8 +18,8 @@ pub struct PutFileQuery {
         param(pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$")
     )]
     pub name: Option<String>,
-    /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number,
-    /// or 3.
+    /// Unpins all but this number of the name's last versions, 1 to 1000. It applies only to this
+    /// request. Default: all versions stay.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
     pub keep: Option<u16>,
     /// Whether to encrypt the file with a new secret. Default false.
@@ -195,8 +195,8 @@ pub struct RestoreQuery {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub struct FollowQuery {
-    /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number,
-    /// or 3.
+    /// The versions of another node's name that stay pinned on this node, 1 to 1000, until the name
+    /// is followed again. Default: all versions stay.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
     pub keep: Option<u16>,
     /// Whether to answer with 202 before the download, instead of 200 after it. Default false.
@@ -214,8 +214,8 @@ pub struct PublishQuery {
     /// The key of the file.
     #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
     pub key: String,
-    /// The versions of the name that stay pinned, 1 to 1000. Default: the name's previous number,
-    /// or 3.
+    /// Unpins all but this number of the name's last versions, 1 to 1000. It applies only to this
+    /// request. Default: all versions stay.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
     pub keep: Option<u16>,
 }

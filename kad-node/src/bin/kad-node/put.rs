@@ -55,7 +55,7 @@ pub(crate) struct Args {
     /// Point this name to the new version; members share it, and other nodes write NAME@OWNER_ID
     #[arg(long, conflicts_with = "ttl")]
     name: Option<Name>,
-    /// Versions of the name that stay pinned [default: as before, or 3]
+    /// Unpin all but the last N versions of the name, in this put only [default: all versions stay]
     #[arg(long, value_name = "N", requires = "name", conflicts_with_all = ["label", "ttl"], value_parser = parse_keep)]
     keep: Option<u16>,
     /// Encrypt the file; the printed key then contains the secret
@@ -315,7 +315,7 @@ fn describe(stored: &StoredFile, totals: Option<Totals>, secret_file: Option<&Pa
         ),
         (None, Some(_), _) => text.field(
             "pinned",
-            "until newer versions replace it, or 'kad-node pin rm' removes the name",
+            "until 'kad-node pin rm' or a later put with --keep removes it",
         ),
         (None, None, Some(label)) => text.field(
             "pinned",

@@ -14,8 +14,12 @@ pub enum PinError {
     #[error("a label has at most {MAX_LABEL} characters")]
     LabelTooLong,
     /// The number of versions to keep is not between 1 and [`MAX_KEEP`].
-    #[error("a name keeps 1 to {MAX_KEEP} versions")]
+    #[error("the number of versions to keep must be 1 to {MAX_KEEP}")]
     Keep,
+    /// `keep` was given for following a name of this node or of its network of members. It would
+    /// remove the original versions, not their copies on a mirror.
+    #[error("{0} is not a mirrored name, so following it cannot limit its versions")]
+    NotAMirror(Name),
     /// The pin does not exist, or was removed during the operation.
     #[error("this node has no such pin")]
     NotPinned,

@@ -14,10 +14,7 @@ use crate::files::tables::{INCOMPLETE, attach};
 use crate::files::{Name, Progress, PutFileOptions, Reference, StoredFile};
 use crate::{Change, MutableOptions, Node, NodeError, PutOptions, WatchOptions};
 
-/// The versions of a name that stay pinned by default.
-pub const DEFAULT_KEEP: u16 = 3;
-
-/// The most versions of a name that stay pinned.
+/// The greatest value of `keep`. Without `keep`, only space limits the versions of a name.
 pub const MAX_KEEP: u16 = 1000;
 
 /// The value of the record is this prefix and the key in hexadecimal.
@@ -92,8 +89,10 @@ impl<'a, A: WireAddress> Names<'a, A> {
     }
 
     /// Stores and pins a file, and points a name of this node to it once the file has its copies.
-    /// The last `keep` versions stay pinned; the default is the name's previous number, or
-    /// [`DEFAULT_KEEP`]. The file of the current version makes no new version.
+    /// The file of the current version makes no new version.
+    ///
+    /// All versions stay pinned. With `keep`, this call unpins all but the last `keep` versions;
+    /// the number does not apply to later calls.
     ///
     /// If the current version is encrypted, [`PutFileOptions::secret`] must be its secret, so that
     /// one saved secret reads all versions. Only [`publish`](Self::publish) changes the secret of a
@@ -210,7 +209,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let qualified = name.qualified(node.id());
         let proposed = node.inner.storage.update_meta(move |meta| {
             prepare(meta)?;
-            table::propose(meta, key, row_or_new(meta, key, qualified, keep)?, version)
+            table::propose(meta, key, row_or_new(meta, key, qualified)?, version)
         });
         proposed.await?;
 
@@ -226,7 +225,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
                 tokio::time::sleep(2 * node.inner.config.tuning.rewrite_interval).await;
                 write().await?;
             }
-            self.promote(key).await
+            self.promote(key, keep).await
         };
         published.await.map_err(|source| PinError::Unconfirmed {
             file: Box::new(file),
@@ -256,15 +255,11 @@ impl<'a, A: WireAddress> Names<'a, A> {
             let Some(row) = NAMES.get(meta, [key])? else {
                 return Ok(());
             };
-            let current = row
-                .versions
-                .first()
-                .copied()
-                .filter(|current| !replaces(found, *current));
+            let current = row.current.filter(|current| !replaces(found, *current));
             if row.proposed.is_some() || current.is_none() {
                 table::propose(meta, key, row, current.unwrap_or(found))?;
             }
-            table::promote(meta, key)
+            table::promote(meta, key, None)
         });
         settled.await
     }
@@ -281,18 +276,20 @@ impl<'a, A: WireAddress> Names<'a, A> {
         // Only the record says whether a proposed version of this node's own name was published.
         let is_settled = |row: &NameRow| row.proposed.is_none() || !name.belongs_to(self.node.id());
         let row = self.row(name).await?.filter(is_settled);
-        match row.and_then(|row| row.versions.first().copied()) {
+        match row.and_then(|row| row.current) {
             Some(current) => Ok(self.version(name, current)),
             None => Ok(self.version(name, self.read(name).await?)),
         }
     }
 
     /// Mirrors a name, and waits until its current version is pinned. From then on the node watches
-    /// the name, and pins each new version completely before it serves that version. `keep` is as
-    /// for [`put`](Self::put).
+    /// the name, and pins each new version completely before it serves that version.
+    ///
+    /// The versions that the node has fetched stay pinned. With `keep`, only the last `keep`
+    /// versions stay, until the name is followed again with another number or without a number.
     ///
     /// # Errors
-    /// As for [`resolve`](Self::resolve) and [`Pins::add`].
+    /// As for [`resolve`](Self::resolve) and [`Pins::add`], and [`PinError::NotAMirror`].
     ///
     /// # Cancel safety
     /// If the future is dropped after the name was found, the download continues in the background.
@@ -313,28 +310,33 @@ impl<'a, A: WireAddress> Names<'a, A> {
             }
             return Err(error);
         }
-        self.promote(name.key(self.node.id())).await?;
+        self.promote(name.key(self.node.id()), None).await?;
         Ok(version)
     }
 
     /// Like [`follow`](Self::follow), but returns before the download.
     ///
     /// # Errors
-    /// As for [`resolve`](Self::resolve); the name is not followed then.
+    /// As for [`resolve`](Self::resolve), and [`PinError::NotAMirror`]; the name is not followed
+    /// then.
     pub async fn follow_in_background(
         self,
         name: &Name,
         keep: Option<u16>,
     ) -> Result<Version, PinError> {
         check_keep(keep)?;
+        if keep.is_some() && (self.node.is_member() || name.belongs_to(self.node.id())) {
+            return Err(PinError::NotAMirror(name.clone()));
+        }
         if let Some(pins) = self.shared() {
-            return pins.follow_versions(name, keep).await;
+            return pins.follow_versions(name).await;
         }
         let key = name.key(self.node.id());
         let qualified = name.qualified(self.node.id());
         let found = self.read(name).await?;
         let proposed = self.node.inner.storage.update_meta(move |meta| {
-            let row = row_or_new(meta, key, qualified, keep)?;
+            let mut row = row_or_new(meta, key, qualified)?;
+            row.follower_keep = keep;
             let version = row
                 .latest()
                 .copied()
@@ -421,7 +423,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let key = name.key(self.node.id());
         let found = self.read(name).await?;
         let proposed = self.node.inner.storage.update_meta(move |meta| {
-            table::promote(meta, key)?;
+            table::promote(meta, key, None)?;
             let Some(row) = NAMES.get(meta, [key])? else {
                 return Ok(false);
             };
@@ -443,11 +445,11 @@ impl<'a, A: WireAddress> Names<'a, A> {
         Ok(())
     }
 
-    pub(super) async fn promote(self, key: Key) -> Result<(), NodeError> {
+    pub(super) async fn promote(self, key: Key, keep: Option<u16>) -> Result<(), NodeError> {
         self.node
             .inner
             .storage
-            .update_meta(move |meta| table::promote(meta, key))
+            .update_meta(move |meta| table::promote(meta, key, keep))
             .await?;
         self.node.inner.transfers.on_pin_changed(key);
         Ok(())
@@ -518,23 +520,10 @@ fn check_keep(keep: Option<u16>) -> Result<(), PinError> {
         .ok_or(PinError::Keep)
 }
 
-fn row_or_new(
-    meta: &Meta<'_>,
-    key: Key,
-    name: Name,
-    keep: Option<u16>,
-) -> Result<NameRow, StoreError> {
-    let new = NameRow {
-        name,
-        keep: DEFAULT_KEEP,
-        versions: Vec::new(),
-        proposed: None,
-    };
-    let row = NAMES.get(meta, [key])?.unwrap_or(new);
-    Ok(NameRow {
-        keep: keep.unwrap_or(row.keep),
-        ..row
-    })
+fn row_or_new(meta: &Meta<'_>, key: Key, name: Name) -> Result<NameRow, StoreError> {
+    Ok(NAMES
+        .get(meta, [key])?
+        .unwrap_or_else(|| NameRow::new(name)))
 }
 
 /// Whether a follower changes to a version that it has found. A holder cannot roll a name back, but

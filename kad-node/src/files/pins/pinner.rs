@@ -173,7 +173,7 @@ async fn download<A: WireAddress>(
                 if let (PinKind::Version, Ok(name)) = (pin.kind, pin.label.parse::<Name>())
                     && !name.belongs_to(node.id())
                 {
-                    node.names().promote(name.key(node.id())).await?;
+                    node.names().promote(name.key(node.id()), None).await?;
                 }
             }
         }

@@ -49,11 +49,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
                 .await?
             {
                 let Addition {
-                    file,
-                    pin,
-                    bytes,
-                    keep,
-                    ..
+                    file, pin, bytes, ..
                 } = removed;
                 // A member that was off remembers a removal for longer than the holders keep the
                 // file.
@@ -62,7 +58,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
                     continue;
                 }
                 restored.push((file, pin.reason.clone()));
-                self.edit(move |meta| addition_of(meta, file, pin, bytes, keep))
+                self.edit(move |meta| addition_of(meta, file, pin, bytes))
                     .await?;
             }
         }
@@ -100,7 +96,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         let pin = PinRow::new(reason, None);
         self.keep_copy(lease, &stored, &pin).await?;
         let entries = self
-            .edit_locally(move |meta| addition_of(meta, file, pin, Some(bytes), None))
+            .edit_locally(move |meta| addition_of(meta, file, pin, Some(bytes)))
             .await?;
         self.confirm(entries, &stored, min_copies).await?;
         Ok(stored)
@@ -121,7 +117,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
             .read_meta(move |meta| list::label_or_default(meta, file, given))
             .await?;
         let pin = PinRow::new(reason.clone(), None);
-        self.edit(move |meta| addition_of(meta, file, pin, bytes, None))
+        self.edit(move |meta| addition_of(meta, file, pin, bytes))
             .await?;
         Ok(reason)
     }
@@ -333,7 +329,6 @@ fn addition_of(
     file: Key,
     pin: PinRow,
     bytes: Option<u64>,
-    keep: Option<u16>,
 ) -> Result<Edit, StoreError> {
     let pin = PINS
         .get(meta, [pin.reason.tag(), file])?
@@ -350,7 +345,6 @@ fn addition_of(
             file,
             pin,
             bytes,
-            keep,
         }),
         remove,
     })

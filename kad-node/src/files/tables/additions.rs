@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Attempts, FILES, FileRow, INCOMPLETE, PAGE_SIZE, PINS, PinRow, Reason, UNRETAINED, UNSHARED,
-    leases,
+    leases, rows_of_reason,
 };
 use crate::as_text;
 use crate::dht::storage::table::Table;
@@ -59,8 +59,6 @@ pub(crate) struct Addition {
     pub(crate) pin: PinRow,
     /// The size of the file; `None` if the author has not seen the file.
     pub(crate) bytes: Option<u64>,
-    /// For a version of a name, the number of versions that stay pinned.
-    pub(crate) keep: Option<u16>,
 }
 
 /// Applies the edit in the entry `id`, and returns the files whose pins have changed. Idempotent.
@@ -130,22 +128,14 @@ pub(crate) fn of_pin(
 /// greatest sequence number, and among concurrent versions the latest one by the clocks of their
 /// authors.
 pub(crate) fn versions(meta: &Meta<'_>, name: &Reason) -> Result<Vec<(Key, PinRow)>, StoreError> {
-    let mut versions: Vec<(Key, PinRow)> = Vec::new();
-    loop {
-        let after = versions.last().map(|(file, _)| [name.tag(), *file]);
-        let page = PINS.list(meta, &[name.tag()], after, PAGE_SIZE)?;
-        let is_last = page.len() < PAGE_SIZE;
-        versions.extend(page.into_iter().map(|([_, file], pin)| (file, pin)));
-        if is_last {
-            versions.sort_by_key(|(file, pin)| std::cmp::Reverse((pin.seq, pin.since, *file)));
-            return Ok(versions);
-        }
-    }
+    let mut versions = rows_of_reason(&PINS, meta, name)?;
+    versions.sort_by_key(|(file, pin)| std::cmp::Reverse((pin.seq, pin.since, *file)));
+    Ok(versions)
 }
 
-/// Up to [`PAGE_SIZE`] pins with this label or name that were removed within [`RETAINED_LIFETIME`].
+/// The pins with this label or name that were removed within [`RETAINED_LIFETIME`].
 pub(crate) fn restorable(meta: &Meta<'_>, reason: &Reason) -> Result<Vec<Addition>, StoreError> {
-    let rows = RESTORABLE.list(meta, &[reason.tag()], None, PAGE_SIZE)?;
+    let rows = rows_of_reason(&RESTORABLE, meta, reason)?;
     let now = UnixTime::system().as_secs();
     Ok(rows
         .into_iter()

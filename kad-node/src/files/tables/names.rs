@@ -2,14 +2,17 @@
 //!
 //! A version is pinned when it is [proposed](propose), and replaces the current version when it is
 //! [promoted](promote). Only a promotion unpins complete versions, so a crash between the two steps
-//! loses nothing.
+//! loses nothing. The pins of a name are the list of its versions, so only space limits their
+//! number.
+
+use std::cmp::Reverse;
 
 use kad_core::{Key, NodeId};
 use kad_store::{Meta, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::leases::LeaseId;
-use super::{FILES, INCOMPLETE, PAGE_SIZE, PINS, Reason};
+use super::{FILES, INCOMPLETE, PAGE_SIZE, PINS, PinRow, Reason, rows_of_reason};
 use crate::as_text;
 use crate::dht::storage::table::Table;
 use crate::files::name::Name;
@@ -25,12 +28,19 @@ pub(crate) struct NameRow {
     /// The name with its owner.
     #[serde(with = "as_text")]
     pub(crate) name: Name,
-    /// The number of versions that stay pinned.
-    pub(crate) keep: u16,
-    /// The promoted versions, the current one first; at most `keep`.
-    pub(crate) versions: Vec<VersionRow>,
+    /// The number of versions that stay pinned of another node's name; `None` keeps all.
+    pub(crate) follower_keep: Option<u16>,
+    /// The version that was promoted last.
+    pub(crate) current: Option<VersionRow>,
     pub(crate) proposed: Option<VersionRow>,
+    /// The files that only a proposal since the last promotion has pinned: the proposed file, and
+    /// one file for each failed write of the name.
+    #[serde(default)]
+    unpromoted: Vec<Unpromoted>,
 }
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Unpromoted(#[serde(with = "as_text")] Key);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VersionRow {
@@ -43,16 +53,26 @@ pub(crate) struct VersionRow {
 }
 
 impl NameRow {
+    /// A name without versions.
+    pub(crate) const fn new(name: Name) -> Self {
+        Self {
+            name,
+            follower_keep: None,
+            current: None,
+            proposed: None,
+            unpromoted: Vec::new(),
+        }
+    }
+
     /// The proposed version, or else the current version.
     pub(crate) fn latest(&self) -> Option<&VersionRow> {
-        self.proposed.as_ref().or_else(|| self.versions.first())
+        self.proposed.as_ref().or(self.current.as_ref())
     }
 
     /// Whether a file is the current or the proposed version.
     pub(crate) fn needs(&self, file: Key) -> bool {
-        self.versions
+        self.current
             .iter()
-            .take(1)
             .chain(&self.proposed)
             .any(|version| version.file == file)
     }
@@ -91,28 +111,60 @@ pub(crate) fn propose(
             .is_some_and(|file| file.bytes.is_none())
     {
         super::remove(meta, old.file, &reason)?;
+        row.unpromoted.retain(|file| file.0 != old.file);
     }
     // A signed record that becomes a name is listed by its versions.
     super::remove(meta, key, &Reason::Record(row.name.salt().to_owned()))?;
-    super::add(meta, version.file, reason, Some(version.seq))?;
+    let is_new = super::add(meta, version.file, reason, Some(version.seq))?;
+    if is_new {
+        row.unpromoted.push(Unpromoted(version.file));
+    }
     NAMES.insert(meta, [key], &row);
     Ok(())
 }
 
-/// Makes the proposed version current if it is complete, and unpins the versions that are no longer
-/// kept.
-pub(crate) fn promote(meta: &mut Meta<'_>, key: Key) -> Result<(), StoreError> {
-    if let Some(mut row) = NAMES.get(meta, [key])?
-        && let Some(version) = row.proposed.take()
-        && !INCOMPLETE.has_any(meta, version.file)?
-    {
-        row.versions.retain(|old| old.file != version.file);
-        row.versions.insert(0, version);
-        row.versions.truncate(row.keep.into());
-        NAMES.insert(meta, [key], &row);
-        unpin_except(meta, &row.name, &row.versions)?;
+/// Makes the proposed version current if it is complete, and unpins the proposals that it has
+/// replaced. With `keep`, or else [`NameRow::follower_keep`], only that many versions stay pinned.
+pub(crate) fn promote(meta: &mut Meta<'_>, key: Key, keep: Option<u16>) -> Result<(), StoreError> {
+    let Some(mut row) = NAMES.get(meta, [key])? else {
+        return Ok(());
+    };
+    let Some(version) = row.proposed.take() else {
+        return Ok(());
+    };
+    if INCOMPLETE.has_any(meta, version.file)? {
+        return Ok(());
+    }
+    row.current = Some(version);
+    let reason = Reason::Name(row.name.clone());
+    for Unpromoted(file) in row.unpromoted.drain(..) {
+        if file != version.file {
+            super::remove(meta, file, &reason)?;
+        }
+    }
+    NAMES.insert(meta, [key], &row);
+    if let Some(keep) = keep.or(row.follower_keep) {
+        let older = older_versions(meta, &row)?;
+        for (file, _) in older.into_iter().skip(usize::from(keep).saturating_sub(1)) {
+            super::remove(meta, file, &reason)?;
+        }
     }
     Ok(())
+}
+
+/// The files and pins of the versions that were current before, the newest first.
+pub(crate) fn older_versions(
+    meta: &Meta<'_>,
+    row: &NameRow,
+) -> Result<Vec<(Key, PinRow)>, StoreError> {
+    let mut versions = rows_of_reason(&PINS, meta, &Reason::Name(row.name.clone()))?;
+    versions.retain(|(file, _)| {
+        row.current.is_none_or(|current| current.file != *file)
+            && !row.unpromoted.contains(&Unpromoted(*file))
+    });
+    // The time comes first, because an owner whose record has expired begins again at version 1.
+    versions.sort_by_key(|(_, pin)| Reverse((pin.since, pin.seq)));
+    Ok(versions)
 }
 
 /// Removes a name with all its pins. Returns for each pin the lease to release, if there is one.
@@ -122,18 +174,48 @@ pub(crate) fn remove(
     name: &Name,
 ) -> Result<Vec<Option<LeaseId>>, StoreError> {
     NAMES.remove(meta, [key]);
-    unpin_except(meta, name, &[])
+    let reason = Reason::Name(name.clone());
+    rows_of_reason(&PINS, meta, &reason)?
+        .into_iter()
+        .map(|(file, _)| super::remove(meta, file, &reason))
+        .collect()
 }
 
-fn unpin_except(
-    meta: &mut Meta<'_>,
-    name: &Name,
-    kept: &[VersionRow],
-) -> Result<Vec<Option<LeaseId>>, StoreError> {
-    let reason = Reason::Name(name.clone());
-    let pins = PINS.list(meta, &[reason.tag()], None, 2 * PAGE_SIZE)?;
-    (pins.into_iter().map(|([_, file], _)| file))
-        .filter(|file| kept.iter().all(|version| version.file != *file))
-        .map(|file| super::remove(meta, file, &reason))
-        .collect()
+#[cfg(test)]
+mod tests {
+    use kad_store::{Limits, Store};
+
+    use super::*;
+    use crate::files::tables::{attach, leases};
+
+    #[test]
+    fn a_name_has_more_versions_than_a_page_has_rows() -> Result<(), StoreError> {
+        let name: Name = "docs".parse().unwrap();
+        let key = Key::default();
+        let count = 2 * PAGE_SIZE + 2;
+        let mut store = Store::in_memory(Limits::default());
+        for seq in 1..=count as u64 {
+            store.update_meta(|meta| {
+                let file = Key::from_limbs([0, 0, 0, seq]);
+                attach(meta, file, leases::new_id()?, Some(1))?;
+                let row = NAMES
+                    .get(meta, [key])?
+                    .unwrap_or_else(|| NameRow::new(name.clone()));
+                propose(
+                    meta,
+                    key,
+                    row,
+                    VersionRow {
+                        file,
+                        seq,
+                        expires: 0,
+                    },
+                )?;
+                promote(meta, key, None)
+            })?;
+        }
+        let removed = store.update_meta(|meta| remove(meta, key, &name))?;
+        assert_eq!(removed.len(), count);
+        Ok(())
+    }
 }

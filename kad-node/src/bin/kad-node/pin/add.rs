@@ -45,7 +45,7 @@ pub(crate) struct Args {
     /// Pin each new version of the name too
     #[arg(long)]
     follow: bool,
-    /// Versions of the name that stay pinned [default: as before, or 3]
+    /// Mirror only the last N versions of another node's name [default: all versions stay]
     #[arg(long, value_name = "N", requires = "follow", value_parser = parse_keep)]
     keep: Option<u16>,
     /// Do not wait for the download; the node retries until it has the file

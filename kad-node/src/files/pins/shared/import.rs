@@ -56,7 +56,7 @@ impl<A: WireAddress> Pins<'_, A> {
     async fn import_pin(self, [tag, file]: [Key; 2]) -> Result<(), NodeError> {
         let edited = self.edit_locally(move |meta| match PINS.get(meta, [tag, file])? {
             Some(pin) if !matches!(&pin.reason, Reason::Name(name) if name.owner().is_some()) => {
-                addition_of(meta, file, pin, None, None)
+                addition_of(meta, file, pin, None)
             }
             _ => Ok(Edit {
                 add: None,
@@ -68,22 +68,38 @@ impl<A: WireAddress> Pins<'_, A> {
 
     async fn import_name(self, key: Key, row: NameRow) -> Result<(), NodeError> {
         let name = self.free_name(&row).await?;
-        let keep = Some(row.keep);
         let known = self.versions(&name).await?;
-        let only_proposed = row.proposed.filter(|_| row.versions.is_empty());
-        for version in row.versions.into_iter().chain(only_proposed) {
-            let pin = PinRow::new(Reason::Name(name.clone()), Some(version.seq));
-            if known.iter().all(|(file, _)| *file != version.file) {
-                self.edit_locally(move |meta| addition_of(meta, version.file, pin, None, keep))
+        for (file, seq) in self.versions_to_import(row.clone()).await? {
+            let pin = PinRow::new(Reason::Name(name.clone()), Some(seq));
+            if known.iter().all(|(other, _)| *other != file) {
+                self.edit_locally(move |meta| addition_of(meta, file, pin, None))
                     .await?;
             }
-            self.set_partial(version.file, false).await?;
+            self.set_partial(file, false).await?;
         }
         self.node
             .inner
             .storage
             .update_meta(move |meta| names::remove(meta, key, &row.name).map(drop))
             .await
+    }
+
+    /// The files and sequence numbers of a name of this node, the current version first.
+    async fn versions_to_import(self, row: NameRow) -> Result<Vec<(Key, u64)>, NodeError> {
+        let Some(current) = row.current.or(row.proposed) else {
+            return Ok(Vec::new());
+        };
+        let older = self
+            .node
+            .read_meta(move |meta| names::older_versions(meta, &row))
+            .await?;
+        let mut versions = vec![(current.file, current.seq)];
+        // Among members, the version with the greatest number is current.
+        let greatest = current.seq.saturating_sub(1);
+        for (file, pin) in older {
+            versions.push((file, pin.seq.unwrap_or_default().min(greatest)));
+        }
+        Ok(versions)
     }
 
     /// The name itself, unless the network has it without this node's current version.
@@ -99,7 +115,7 @@ impl<A: WireAddress> Pins<'_, A> {
                     .iter()
                     .any(|(file, pin)| (*file, pin.seq) == (current.file, Some(current.seq)))
             };
-            if taken.is_empty() || row.versions.first().is_some_and(is_known) {
+            if taken.is_empty() || row.current.as_ref().is_some_and(is_known) {
                 if number > 1 {
                     tracing::warn!(
                         "the network already has the name {}, so this node's name is now {name}",

@@ -9,7 +9,7 @@ use tokio::io::AsyncRead;
 use super::{addition_of, ids_of};
 use crate::NodeError;
 use crate::files::pins::secrets::check_secret;
-use crate::files::pins::{DEFAULT_KEEP, PinError, Pins, Unpinned, Version};
+use crate::files::pins::{PinError, Pins, Unpinned, Version};
 use crate::files::tables::additions::{self, MIRRORED};
 use crate::files::tables::{PinRow, Reason};
 use crate::files::{GetFileError, Name, Progress, PutFileOptions, StoredFile};
@@ -55,17 +55,13 @@ impl<A: WireAddress> Pins<'_, A> {
         Ok(version)
     }
 
-    /// The network pins each version anyway, so this only sets `keep`, and requests full copies if
-    /// the handle is local.
+    /// The network pins each version anyway, so this only requests full copies if the handle is
+    /// local.
     pub(in crate::files::pins) async fn follow_versions(
         self,
         name: &Name,
-        keep: Option<u16>,
     ) -> Result<Version, PinError> {
         let version = self.resolve(name).await?;
-        if keep.is_some() {
-            self.add_version(&version, None, keep).await?;
-        }
         if self.is_local {
             self.set_mirrored(name, true).await?;
         }
@@ -192,7 +188,7 @@ impl<A: WireAddress> Pins<'_, A> {
         })
     }
 
-    /// Adds a version, and removes the known versions beyond `keep` in the same edit.
+    /// Adds a version, and with `keep` removes the older versions beyond it in the same edit.
     async fn add_version(
         self,
         version: &Version,
@@ -202,21 +198,14 @@ impl<A: WireAddress> Pins<'_, A> {
         let file = version.key;
         let pin = pin_of(version);
         let edited = self.edit_locally(move |meta| {
-            let mut others = additions::versions(meta, &pin.reason)?;
-            let mut keep = keep;
-            // The first version may be the full copy of this upload, which has no addition yet.
-            for (other, _) in others.iter().take(2) {
-                keep = keep.or(additions::of_pin(meta, *other, &pin.reason)?
-                    .pop()
-                    .and_then(|(_, addition)| addition.keep));
+            let mut dropped = Vec::new();
+            if let Some(keep) = keep {
+                let versions = additions::versions(meta, &pin.reason)?;
+                let older = versions.into_iter().filter(|(other, _)| *other != file);
+                dropped.extend(older.skip(usize::from(keep).saturating_sub(1)));
             }
-            let keep = keep.unwrap_or(DEFAULT_KEEP).max(1);
-            others.retain(|(other, _)| *other != file);
-            let mut edit = addition_of(meta, file, pin, bytes, Some(keep))?;
-            edit.remove.extend(ids_of(
-                meta,
-                others.get(usize::from(keep - 1)..).unwrap_or_default(),
-            )?);
+            let mut edit = addition_of(meta, file, pin, bytes)?;
+            edit.remove.extend(ids_of(meta, &dropped)?);
             Ok(edit)
         });
         edited.await

@@ -26,7 +26,6 @@ fn history() -> impl Strategy<Value = Vec<Edit>> {
                     seq: None,
                 },
                 bytes: None,
-                keep: None,
             }),
             remove: remove
                 .into_iter()
