@@ -54,8 +54,7 @@
 //!
 //! Chunks expire after their time to live like all records, unless a node republishes them: the one
 //! that stored them ([`PutFileOptions::pin`]), or any other that pins the file
-//! ([`pins`](crate::files::pins)). [`GetFileOptions::repair`] and [`Files::repair`] restore missing
-//! replicas on request.
+//! ([`pins`](crate::files::pins)). [`Files::repair`] restores missing replicas on request.
 
 mod chunk_store;
 pub(crate) mod code;
@@ -98,7 +97,7 @@ pub use self::encryption::Secret;
 pub use self::error::{GetFileError, PutFileError};
 pub use self::name::{Name, ParseNameError};
 pub use self::open::OpenFile;
-pub use self::options::{DEFAULT_MIN_REPLICAS, GetFileOptions, PutFileOptions, RepairOptions};
+pub use self::options::{GetFileOptions, PutFileOptions};
 pub use self::partial_file::ResumableFile;
 pub use self::reference::{Reference, ReferenceError};
 use crate::dht::node::{CopyCount, Node, Value};
@@ -160,8 +159,8 @@ pub struct Progress {
     pub chunks: u64,
     /// Requests sent to other nodes.
     pub requests: u64,
-    /// Size of the whole file in bytes, known only while it is fetched. For an encrypted file this
-    /// is an upper bound until the last chunk is decrypted.
+    /// Size of the whole file in bytes, known only while it is fetched. Pinning and repair do not
+    /// decrypt, so they include the padding and the authentication tags of an encrypted file.
     pub total: Option<u64>,
 }
 
@@ -211,36 +210,41 @@ impl<A> StoredFile<A> {
     }
 }
 
-/// Result of getting or repairing a file.
+/// Result of getting a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FetchedFile {
     /// The key of the file.
     pub key: Key,
-    /// Its size in bytes. [`Files::repair`] does not decrypt, so it includes the padding and the
-    /// authentication tags of an encrypted file.
+    /// Its size in bytes.
     pub bytes: u64,
-    /// Number of data chunks, at least 1.
-    pub chunks: u64,
-    /// Number of parity chunks; 0 if the file is not erasure-coded.
-    pub parity: u64,
-    /// Number of index nodes; 0 if there is a single chunk, unless it is encrypted.
-    pub indexes: u64,
     /// Data chunks that were not found and were restored from parity.
     pub restored: u64,
-    /// What was repaired and pinned; all zeros after a get without [`GetFileOptions::repair`].
-    pub repair: RepairStats,
     /// When the first of the fetched records expires.
     pub expires: UnixTime,
     /// Requests sent to other nodes to fetch it, without those of failed attempts.
     pub requests: u64,
 }
 
-/// During a download, this type also sums up the parts of a file.
-impl FetchedFile {
-    fn empty() -> Self {
+/// Sums over the fetched records of a file, or of a part of it.
+#[derive(Debug, Clone, Copy)]
+struct Totals {
+    /// Bytes of the data chunks, as they are stored.
+    bytes: u64,
+    chunks: u64,
+    parity: u64,
+    indexes: u64,
+    /// Data chunks that were restored from parity.
+    restored: u64,
+    repair: RepairStats,
+    /// The earliest expiry.
+    expires: UnixTime,
+    requests: u64,
+}
+
+impl Default for Totals {
+    fn default() -> Self {
         Self {
-            key: Key::default(),
             bytes: 0,
             chunks: 0,
             parity: 0,
@@ -251,7 +255,9 @@ impl FetchedFile {
             requests: 0,
         }
     }
+}
 
+impl Totals {
     fn add_lookup(&mut self, value: &Value) {
         self.requests += u64::from(value.stats.requests);
         self.expires = self.expires.min(value.expires);

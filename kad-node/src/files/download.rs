@@ -1,5 +1,5 @@
-//! Fetches the stripes of a file in order, several at a time. Getting, repairing and pinning a file
-//! all use it.
+//! Fetches the stripes of a file in order, several at a time. Repairing and pinning a file use it,
+//! as they compute the parity of whole stripes.
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture, ready};
@@ -11,12 +11,12 @@ use kad_core::record::Content;
 use super::chunk_store::{ChunkStore, get_with_retries};
 use super::fetcher::{FetchedStripe, Fetcher};
 use super::tree::{IndexError, Shape, Step, TreeReader};
-use super::{FetchedFile, GetFileError, Plan};
+use super::{GetFileError, Plan, Totals};
 use crate::Value;
 
 /// The record with the key of a file: its topmost index node, or its only chunk.
 pub(super) struct Root {
-    key: Key,
+    pub(super) key: Key,
     pub(super) value: Value,
     /// `None` for a file of one chunk.
     pub(super) reader: Option<TreeReader>,
@@ -67,9 +67,9 @@ pub(super) struct Download<'a, C> {
     reader: Option<TreeReader>,
     stripes: FuturesOrdered<Fetching<'a, FetchedStripe>>,
     /// The index node that `reader` needs before it can name further stripes.
-    index: Option<Fetching<'a, (Key, Bytes, FetchedFile)>>,
+    index: Option<Fetching<'a, (Key, Bytes, Totals)>>,
     /// Sums over the index nodes fetched and the stripes returned so far.
-    pub(super) totals: FetchedFile,
+    pub(super) totals: Totals,
 }
 
 type Fetching<'a, T> = BoxFuture<'a, Result<T, GetFileError>>;
@@ -78,13 +78,12 @@ impl<'a, C: ChunkStore> Download<'a, C> {
     /// Maintains the replicas of the root if requested.
     pub(super) async fn start(fetcher: &'a Fetcher<'a, C>, root: Root) -> Self {
         let Root { key, value, reader } = root;
-        let mut totals = fetcher.finish_record(&value).await;
-        totals.key = key;
+        let totals = fetcher.finish_record(&value).await;
         let mut stripes = FuturesOrdered::new();
         if reader.is_none() {
             let only_chunk = FetchedStripe {
                 chunks: vec![(key, value.bytes)],
-                totals: FetchedFile::empty(),
+                totals: Totals::default(),
             };
             stripes.push_back(ready(Ok(only_chunk)).boxed());
         }

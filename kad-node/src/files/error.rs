@@ -241,11 +241,10 @@ pub enum GetFileError {
         source: IndexError,
     },
     /// The file is larger than [`GetFileOptions::max_bytes`](super::GetFileOptions::max_bytes).
-    /// Nothing was written, unless the file is encrypted and exceeds the limit only with its last
-    /// chunk.
+    /// Nothing was written.
     #[error("the file has {bytes} bytes, more than the limit of {limit}")]
     TooLarge {
-        /// Its size as given by the root. For an encrypted file, the bytes that it has at least.
+        /// Its size in bytes.
         bytes: u64,
         /// The largest allowed size in bytes.
         limit: u64,
@@ -253,12 +252,12 @@ pub enum GetFileError {
     /// The file is larger than the free space on the disk. Nothing was written.
     #[error("the file has {bytes} bytes, but only {available} are free where it should go")]
     DiskFull {
-        /// Its size in bytes, at least.
+        /// Its size in bytes.
         bytes: u64,
         /// The bytes that would fit.
         available: u64,
     },
-    /// Records of a file were fetched for a pin, but could not be stored.
+    /// Records of a file were fetched or restored for a pin, but could not be stored.
     #[error("{records} of the file's chunks could not be stored")]
     NotPinned {
         /// The number of these records.

@@ -2,6 +2,8 @@
 //! if necessary.
 
 use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -11,10 +13,9 @@ use kad_core::{Key, QueryError};
 
 use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
 use super::code::shard_length;
-use super::partial_file::PartialContent;
 use super::tree::{Position, Shape, Stripe, TreeReader};
 use super::window::Window;
-use super::{ErasureCode, FetchedFile, GetFileError, Plan, RepairOptions};
+use super::{ErasureCode, GetFileError, Plan, Totals};
 use crate::{NodeError, Value};
 
 /// Fetches the records of one file, with at most `plan.parallel` operations in flight.
@@ -23,17 +24,16 @@ pub(super) struct Fetcher<'a, C> {
     pub(super) plan: Plan,
     pub(super) maintenance: Option<Maintenance>,
     /// Limits the operations in flight. It is fair, so records come in the order of the file.
-    pub(super) window: Window,
-    earlier: Option<PartialContent>,
+    pub(super) window: Arc<Window>,
 }
 
-/// What happens to records after they are fetched.
+/// What happens to records after they are fetched, with the time to live of new replicas.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Maintenance {
     /// Records with too few replicas are stored again.
-    Repair(RepairOptions),
+    Repair(Duration),
     /// Records with too few replicas are stored again, and all records are pinned.
-    Pin(RepairOptions),
+    Pin(Duration),
 }
 
 /// A stripe of which all data chunks were fetched or restored.
@@ -42,7 +42,7 @@ pub(super) struct FetchedStripe {
     /// Its data chunks, verified against their keys. Empty if the stripe was skipped because it is
     /// already pinned.
     pub(super) chunks: Vec<(Key, Bytes)>,
-    pub(super) totals: FetchedFile,
+    pub(super) totals: Totals,
 }
 
 /// The shards of a stripe that were found so far.
@@ -53,30 +53,21 @@ struct Shards<'s> {
     found: Vec<Option<Bytes>>,
     /// The last lookup that failed, as opposed to one that found nothing.
     last_error: Option<(Key, NodeError)>,
-    totals: FetchedFile,
+    totals: Totals,
 }
 
 impl<'a, C: ChunkStore> Fetcher<'a, C> {
-    pub(super) fn new(
-        chunks: &'a C,
-        plan: Plan,
-        maintenance: Option<Maintenance>,
-        earlier: Option<PartialContent>,
-    ) -> Self {
+    pub(super) fn new(chunks: &'a C, plan: Plan, maintenance: Option<Maintenance>) -> Self {
         Self {
             chunks,
             plan,
             maintenance,
-            window: Window::new(plan.parallel),
-            earlier,
+            window: Arc::new(Window::new(plan.parallel)),
         }
     }
 
     /// Fetches an index node and maintains its replicas if requested.
-    pub(super) async fn index(
-        &self,
-        at: Position,
-    ) -> Result<(Key, Bytes, FetchedFile), GetFileError> {
+    pub(super) async fn index(&self, at: Position) -> Result<(Key, Bytes, Totals), GetFileError> {
         let key = at.key;
         let offset = at.offset;
         let level = at.level;
@@ -99,16 +90,17 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
         &self,
         tree: &mut TreeReader,
         at: Position,
-    ) -> Result<(), GetFileError> {
-        let (key, bytes, _) = self.index(at).await?;
+    ) -> Result<Totals, GetFileError> {
+        let (key, bytes, totals) = self.index(at).await?;
         tree.open(&bytes)
-            .map_err(|source| GetFileError::BadIndex { key, source })
+            .map_err(|source| GetFileError::BadIndex { key, source })?;
+        Ok(totals)
     }
 
     /// Counts a fetched index node, or the only chunk of a file, and maintains its replicas if
     /// requested.
-    pub(super) async fn finish_record(&self, value: &Value) -> FetchedFile {
-        let mut totals = FetchedFile::empty();
+    pub(super) async fn finish_record(&self, value: &Value) -> Totals {
+        let mut totals = Totals::default();
         match value.content {
             Content::FileIndex => totals.indexes = 1,
             Content::Plain(_) => (totals.chunks, totals.bytes) = (1, value.bytes.len() as u64),
@@ -127,11 +119,11 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
         shape: Shape,
         stripe: Stripe,
     ) -> Result<FetchedStripe, GetFileError> {
-        let mut totals = FetchedFile {
+        let mut totals = Totals {
             bytes: stripe.data.iter().map(|position| position.length).sum(),
             chunks: stripe.data.len() as u64,
             parity: stripe.parity.len() as u64,
-            ..FetchedFile::empty()
+            ..Totals::default()
         };
         if matches!(self.maintenance, Some(Maintenance::Pin(_))) && self.is_pinned(&stripe).await {
             totals.repair.checked = stripe.len() as u64;
@@ -145,11 +137,6 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
             last_error: None,
             totals,
         };
-        if let Some(earlier) = &self.earlier {
-            for (shard, position) in shards.found.iter_mut().zip(&stripe.data) {
-                *shard = earlier.chunk(position, shape).await;
-            }
-        }
         match shape.format.code {
             None => self.fetch(&mut shards, 0..1, true).await?,
             Some(code) => self.fetch_enough(&mut shards, code).await?,

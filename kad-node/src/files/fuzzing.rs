@@ -13,6 +13,7 @@
 #[path = "tests/faulty.rs"]
 mod faulty;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -24,7 +25,9 @@ use zeroize::Zeroizing;
 use self::faulty::Map;
 use super::encryption::{Cipher, SaltedSecret, Secret};
 use super::tree::SizeLimits;
-use super::{ErasureCode, GetFileOptions, Plan, Progress, PutFileOptions, Reference, get, put};
+use super::{
+    ErasureCode, GetFileOptions, OpenFile, Plan, Progress, PutFileOptions, Reference, get, put,
+};
 
 /// Limits the work for a tree that names the same records many times.
 const MAX_BYTES: u64 = 16 * 1024;
@@ -99,10 +102,10 @@ async fn fetch(map: &Map, plan: Plan, file: &Reference) -> Option<Vec<u8>> {
     let mut sink = Vec::new();
     let mut last = Progress::default();
     let options = GetFileOptions::default().max_bytes(MAX_BYTES);
-    let fetched = get::fetch(map, plan, options, file, None, &mut sink, |progress| {
-        last = progress
-    })
-    .await;
+    let file = OpenFile::open(map.clone(), plan, Arc::default(), file)
+        .await
+        .ok()?;
+    let fetched = get::write(&file, &mut sink, options, |progress| last = progress).await;
     let written = sink.len() as u64;
     assert!(written <= MAX_BYTES);
     assert_eq!((fetched.ok()?.bytes, last.total), (written, Some(written)));
@@ -157,7 +160,7 @@ pub async fn seeds() -> Vec<Vec<u8>> {
 }
 
 fn describe(map: Map, loses_chunk: bool) -> Vec<u8> {
-    let mut records = Vec::from_iter(map.values.into_inner().expect("no thread has panicked"));
+    let mut records = Vec::from_iter(map.values.lock().expect("no thread has panicked").drain());
     // Chunks come first, then index nodes by their level.
     records.sort_by_key(|(key, (content, value))| {
         ((*content == Content::FileIndex).then(|| value[1]), *key)

@@ -1,16 +1,14 @@
-//! Fetches a file and verifies it while it is written.
+//! Writes a whole [`OpenFile`] to a sink or to a path.
 
 use std::path::Path;
 
+use futures::TryStreamExt as _;
 use kad_net::WireAddress;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::chunk_store::ChunkStore;
-use super::download::{Download, Root};
-use super::encryption::{Cipher, Commitment};
-use super::fetcher::{Fetcher, Maintenance};
-use super::partial_file::{PartialContent, PartialFile};
-use super::{FetchedFile, Files, GetFileError, GetFileOptions, Plan, Progress, Reference};
+use super::{
+    FetchedFile, Files, GetFileError, GetFileOptions, OpenFile, Progress, Reference, ResumableFile,
+};
 
 impl<A: WireAddress> Files<'_, A> {
     /// Fetches the file with this key, or any immutable value, and writes it to `sink` in order. An
@@ -33,8 +31,8 @@ impl<A: WireAddress> Files<'_, A> {
         options: GetFileOptions,
         progress: impl FnMut(Progress) + Send,
     ) -> Result<FetchedFile, GetFileError> {
-        let plan = self.plan(options.parallel);
-        fetch(self.node, plan, options, &file.into(), None, sink, progress).await
+        let file = self.open_with(&file.into(), options.parallel).await?;
+        write(&file, sink, options, progress).await
     }
 
     /// Fetches the file with this key or [`Reference`] to a path. The file appears there once it is
@@ -42,10 +40,8 @@ impl<A: WireAddress> Files<'_, A> {
     ///
     /// Until then it is `NAME.KEY.part` in the same directory, with the first 16 digits of its key.
     /// If an attempt fails or is interrupted, that file remains and the next attempt with the same
-    /// key and path resumes it: it verifies chunks that are there instead of fetching them again. A
-    /// file that replaces another also removes the partial files that interrupted attempts left for
-    /// the same path under other keys. On Windows the next attempt fetches all chunks again,
-    /// because the lock on the partial file also excludes readers.
+    /// key and path resumes it, as a [`ResumableFile`]. A file that replaces another also removes
+    /// the partial files that interrupted attempts left for the same path under other keys.
     ///
     /// # Errors
     /// As for [`get`](Self::get), and [`GetFileError::Target`], if possible before anything is
@@ -61,131 +57,71 @@ impl<A: WireAddress> Files<'_, A> {
         options: GetFileOptions,
         progress: impl FnMut(Progress) + Send,
     ) -> Result<FetchedFile, GetFileError> {
-        let plan = self.plan(options.parallel);
-        fetch_to(
-            self.node,
-            plan,
-            options,
-            &file.into(),
-            path.as_ref(),
-            progress,
-        )
-        .await
-    }
-
-    /// Checks that a reference has the secret of its file, or that neither has a secret. Fetches
-    /// only the root.
-    pub(crate) async fn check_secret(self, file: &Reference) -> Result<(), GetFileError> {
-        let root = Root::fetch(self.node, self.plan(1), file.key).await?;
-        cipher(root.shape().and_then(|shape| shape.format.commitment), file).map(drop)
+        let reference = file.into();
+        let target = ResumableFile::open(path.as_ref(), &reference, b"").await?;
+        let file = self.open_with(&reference, options.parallel).await?;
+        resume(&file, target, options, progress).await
     }
 }
 
-pub(super) async fn fetch_to(
-    chunks: &impl ChunkStore,
-    plan: Plan,
-    options: GetFileOptions,
-    file: &Reference,
-    path: &Path,
-    progress: impl FnMut(Progress) + Send,
-) -> Result<FetchedFile, GetFileError> {
-    let mut partial = PartialFile::open(path, file).await?;
-    let earlier = partial.earlier(file.secret.as_ref()).await?;
-    let available = partial.max_size().await.unwrap_or(u64::MAX);
-    let bounded = options.max_bytes(options.max_bytes.min(available));
-    let fetched = fetch(
-        chunks,
-        plan,
-        bounded,
-        file,
-        earlier,
-        partial.file(),
-        progress,
-    )
-    .await;
-    let fetched = fetched.map_err(|error| match error {
-        GetFileError::TooLarge { bytes, .. } if bytes <= options.max_bytes => {
-            GetFileError::DiskFull { bytes, available }
-        }
-        other => other,
-    })?;
-    partial.finish(fetched.bytes).await?;
-    Ok(fetched)
-}
-
-/// Writes the whole file to `sink`, and fetches only the chunks that `earlier` lacks.
-pub(super) async fn fetch(
-    chunks: &impl ChunkStore,
-    plan: Plan,
-    options: GetFileOptions,
-    file: &Reference,
-    earlier: Option<PartialContent>,
+/// Writes the whole file to `sink`.
+pub(super) async fn write(
+    file: &OpenFile,
     mut sink: impl AsyncWrite + Unpin + Send,
+    options: GetFileOptions,
     mut progress: impl FnMut(Progress) + Send,
 ) -> Result<FetchedFile, GetFileError> {
-    let root = Root::fetch(chunks, plan, file.key).await?;
-    let cipher = cipher(root.shape().and_then(|shape| shape.format.commitment), file)?;
-    let mut min_size = root.total();
-    let mut max_size = root.total();
-    let mut last = 0;
-    if let (Some(_), Some(shape)) = (&cipher, root.shape()) {
-        // The last chunk is padded, so the exact size is unknown until it is decrypted.
-        last = root.total().saturating_sub(1) / shape.chunk;
-        (min_size, max_size) = shape.decrypted_size(root.total());
-    }
-    options.check_size(min_size)?;
-    let mut done = Progress {
-        total: Some(max_size),
-        ..Progress::default()
-    };
+    options.check_size(file.size())?;
+    let mut done = progress_at(file, 0, 0);
     progress(done);
-
-    let fetcher = Fetcher::new(
-        chunks,
-        plan,
-        options.repair.map(Maintenance::Repair),
-        earlier,
-    );
-    let mut download = Download::start(&fetcher, root).await;
-    while let Some(stripe) = download.next().await? {
-        for (key, mut chunk) in stripe.chunks {
-            if let Some(cipher) = &cipher {
-                let index = done.chunks;
-                let decrypted = cipher.decrypt(index, index == last, &chunk);
-                chunk = decrypted.ok_or(GetFileError::Forged { index, key })?.into();
-                if index == last {
-                    let size = done.bytes + chunk.len() as u64;
-                    options.check_size(size)?;
-                    done.total = Some(size);
-                }
-            }
-            sink.write_all(&chunk).await.map_err(GetFileError::Write)?;
-            done.bytes += chunk.len() as u64;
-            done.chunks += 1;
-            done.requests = download.totals.requests;
-            progress(done);
-        }
+    let mut pieces = file.read(0..file.size());
+    while let Some(piece) = pieces.try_next().await? {
+        sink.write_all(&piece).await.map_err(GetFileError::Write)?;
+        done = progress_at(file, done.bytes + piece.len() as u64, done.chunks + 1);
+        progress(done);
     }
     sink.flush().await.map_err(GetFileError::Write)?;
-    Ok(FetchedFile {
-        bytes: done.bytes,
-        ..download.totals
-    })
+    Ok(file.fetched())
 }
 
-/// The cipher of an encrypted file. The commitment in the root reveals a wrong secret before
-/// anything else is fetched.
-pub(super) fn cipher(
-    commitment: Option<Commitment>,
-    file: &Reference,
-) -> Result<Option<Cipher>, GetFileError> {
-    match (commitment, &file.secret) {
-        (None, None) => Ok(None),
-        (None, Some(_)) => Err(GetFileError::NotEncrypted),
-        (Some(_), None) => Err(GetFileError::Encrypted),
-        (Some(commitment), Some(secret)) => commitment
-            .open(secret)
-            .map(Some)
-            .ok_or(GetFileError::WrongSecret),
+/// Writes the part of the file that `target` lacks, and finishes `target`.
+pub(super) async fn resume(
+    file: &OpenFile,
+    mut target: ResumableFile,
+    options: GetFileOptions,
+    mut progress: impl FnMut(Progress) + Send,
+) -> Result<FetchedFile, GetFileError> {
+    let bytes = file.size();
+    options.check_size(bytes)?;
+    if let Some(available) = target.max_size().await
+        && bytes > available
+    {
+        return Err(GetFileError::DiskFull { bytes, available });
+    }
+    let mut done = progress_at(file, target.position(), 0);
+    progress(done);
+    let mut pieces = file.read(done.bytes..bytes);
+    let copy = async {
+        while let Some(piece) = pieces.try_next().await? {
+            target.write(&piece).await?;
+            done = progress_at(file, target.position(), done.chunks + 1);
+            progress(done);
+        }
+        Ok(())
+    };
+    if let Err(error) = copy.await {
+        target.close().await;
+        return Err(error);
+    }
+    target.finish().await?;
+    Ok(file.fetched())
+}
+
+fn progress_at(file: &OpenFile, bytes: u64, chunks: u64) -> Progress {
+    Progress {
+        bytes,
+        chunks,
+        requests: file.fetched().requests,
+        total: Some(file.size()),
     }
 }

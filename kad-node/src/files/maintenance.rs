@@ -4,14 +4,18 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kad_core::UnixTime;
 use kad_core::record::{Content, immutable_key};
+use kad_core::{QueryError, UnixTime};
 
 use super::RepairStats;
 use super::chunk_store::{ChunkStore, put_with_retries};
 use super::fetcher::{Fetcher, Maintenance};
 use super::tree::{Format, Stripe};
-use crate::NodeError;
+use crate::{NodeError, PutOptions};
+
+/// A record with fewer replicas is stored again: three quarters of the default k, as many as a put
+/// waits for. The number is scaled down by the record's replica class, and in small networks.
+const MIN_REPLICAS: usize = 15;
 
 impl<C: ChunkStore> Fetcher<'_, C> {
     /// Whether all records of a stripe are already pinned.
@@ -69,10 +73,10 @@ impl<C: ChunkStore> Fetcher<'_, C> {
         expires: UnixTime,
     ) -> RepairStats {
         let mut repaired = RepairStats::default();
-        let (repair, pin) = match self.maintenance {
+        let (ttl, pin) = match self.maintenance {
             None => return repaired,
-            Some(Maintenance::Repair(repair)) => (repair, false),
-            Some(Maintenance::Pin(repair)) => (repair.put(repair.put.pin(true)), true),
+            Some(Maintenance::Repair(ttl)) => (ttl, false),
+            Some(Maintenance::Pin(ttl)) => (ttl, true),
         };
         repaired.checked = 1;
         let maintained = async {
@@ -81,18 +85,19 @@ impl<C: ChunkStore> Fetcher<'_, C> {
             }
             let lacks_copies = self
                 .chunks
-                .is_under_replicated(content, value, repair.min_replicas)
+                .is_under_replicated(content, value, MIN_REPLICAS)
                 .await;
+            // A node without peers cannot count copies, and its own store may lack the record.
+            let is_alone = matches!(lacks_copies, Err(NodeError::Query(QueryError::NoContacts)));
+            let lacks_copies = if is_alone { Ok(!pin) } else { lacks_copies };
             if matches!(lacks_copies, Ok(true)) {
                 // Any copy improves on what there is, and a pin matters most when other nodes are
                 // down.
-                let put = repair.put.min_copies(repair.put.min_copies.unwrap_or(1));
+                let put = PutOptions::default().ttl(ttl).pin(pin).min_copies(1);
                 put_with_retries(self.chunks, content, value, put, self.plan.retry_delay).await?;
                 repaired.stored = 1;
             } else if pin {
-                self.chunks
-                    .pin(content, value, repair.put.ttl, expires)
-                    .await?;
+                self.chunks.pin(content, value, ttl, expires).await?;
             }
             // A node that reaches no peer still pins the record, and counts its copies when it
             // republishes it.

@@ -1,4 +1,4 @@
-//! Options for storing, fetching and repairing files.
+//! Options for storing and fetching files.
 
 use std::time::Duration;
 
@@ -113,15 +113,13 @@ impl PutFileOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GetFileOptions {
-    /// Most chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default
-    /// [`DEFAULT_PARALLEL`]. Each takes up to 256 KiB of memory until it is written.
+    /// Most chunks in flight, at least 1. Default [`DEFAULT_PARALLEL`], which is also the limit for
+    /// all reads of a node together. Each takes up to 256 KiB of memory until it is written.
     pub parallel: usize,
     /// The largest file to fetch, in bytes. Default `u64::MAX`. Set it for keys from untrusted
     /// sources: a tree may name the same chunk many times, so a few records can describe an
     /// enormous file.
     pub max_bytes: u64,
-    /// How to restore missing replicas. Default `None`: they are not counted.
-    pub repair: Option<RepairOptions>,
 }
 
 impl Default for GetFileOptions {
@@ -129,7 +127,6 @@ impl Default for GetFileOptions {
         Self {
             parallel: DEFAULT_PARALLEL,
             max_bytes: u64::MAX,
-            repair: None,
         }
     }
 }
@@ -147,74 +144,11 @@ impl GetFileOptions {
         Self { max_bytes, ..self }
     }
 
-    /// Sets or removes the repair.
-    #[must_use]
-    pub fn repair(self, repair: impl Into<Option<RepairOptions>>) -> Self {
-        Self {
-            repair: repair.into(),
-            ..self
-        }
-    }
-
     pub(super) const fn check_size(self, bytes: u64) -> Result<(), GetFileError> {
         let limit = self.max_bytes;
         if bytes > limit {
             return Err(GetFileError::TooLarge { bytes, limit });
         }
         Ok(())
-    }
-}
-
-/// How to repair a file while it is fetched. The nodes closest to each record are asked whether
-/// they hold it; a record with too few replicas is stored again, restored from parity if necessary.
-///
-/// ```no_run
-/// # async fn example(node: kad_node::Node, key: kad_core::Key) -> Result<(), Box<dyn std::error::Error>> {
-/// use kad_node::files::{GetFileOptions, RepairOptions};
-///
-/// let options = GetFileOptions::default().repair(RepairOptions::default().min_replicas(10));
-/// let fetched = node.files().get(key, tokio::io::sink(), options, |_| ()).await?;
-/// println!("{} of {} were stored again", fetched.repair.stored, fetched.repair.checked);
-/// # Ok(())
-/// # }
-/// ```
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RepairOptions {
-    /// A record with fewer replicas than this is stored again. The number is scaled down by the
-    /// record's replica class, and in networks of fewer nodes. Default [`DEFAULT_MIN_REPLICAS`].
-    pub min_replicas: usize,
-    /// How missing replicas are stored. Their time to live may exceed that of the rest of the file.
-    pub put: PutOptions,
-}
-
-/// The default number of sufficient replicas: three quarters of the default k, as many as a put
-/// waits for. With fewer, replicas have been lost since the holders' last hourly comparison of
-/// their stores.
-pub const DEFAULT_MIN_REPLICAS: usize = 15;
-
-impl Default for RepairOptions {
-    fn default() -> Self {
-        Self {
-            min_replicas: DEFAULT_MIN_REPLICAS,
-            put: PutOptions::default(),
-        }
-    }
-}
-
-impl RepairOptions {
-    /// Sets the number of sufficient replicas.
-    #[must_use]
-    pub fn min_replicas(self, min_replicas: usize) -> Self {
-        Self {
-            min_replicas,
-            ..self
-        }
-    }
-
-    /// Sets how missing replicas are stored.
-    #[must_use]
-    pub fn put(self, put: PutOptions) -> Self {
-        Self { put, ..self }
     }
 }

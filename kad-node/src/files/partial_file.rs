@@ -7,15 +7,10 @@ use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bytes::{Bytes, BytesMut};
-use kad_core::record::immutable_key;
 use tokio::fs::File;
-use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
-use tokio::sync::Mutex;
 
 pub use self::resumable::ResumableFile;
-use super::tree::{Position, Shape};
-use super::{GetFileError, Reference, Secret};
+use super::{GetFileError, Reference};
 use crate::atomic_file::{self, Existing, directory_of};
 use crate::dht::disk::DiskSpace;
 use crate::private;
@@ -31,7 +26,7 @@ const KEY_DIGITS: usize = 16;
 /// A partial file, `NAME.KEY.part` in the directory of the target. It stays on disk when it is
 /// dropped, unless it is empty.
 #[derive(Debug)]
-pub(super) struct PartialFile {
+struct PartialFile {
     file: File,
     path: PathBuf,
     target: PathBuf,
@@ -42,7 +37,7 @@ impl PartialFile {
     /// Opens the partial file of an earlier attempt or creates an empty one, and locks it until it
     /// is dropped. A file with decrypted content is readable only by its owner. A file that
     /// replaces another is too until it is complete, and then gets the mode of the other.
-    pub(super) async fn open(target: &Path, file: &Reference) -> Result<Self, GetFileError> {
+    async fn open(target: &Path, file: &Reference) -> Result<Self, GetFileError> {
         let key = file.key;
         let is_decrypted = file.secret.is_some();
         // If the target is a link, the file that it points to is replaced, not the link.
@@ -69,39 +64,19 @@ impl PartialFile {
         .await
     }
 
-    /// The file to write to, positioned at its beginning.
-    pub(super) fn file(&mut self) -> &mut File {
-        &mut self.file
-    }
-
     /// The size that the file can grow to: its length plus the free space of its disk. `None` if
     /// that is unknown.
-    pub(super) async fn max_size(&self) -> Option<u64> {
+    async fn max_size(&self) -> Option<u64> {
         let length = self.file.metadata().await.ok()?.len();
         let disk = DiskSpace::of(directory_of(&self.target))?;
         Some(length.saturating_add(disk.free))
-    }
-
-    /// The content that an earlier attempt has written, or `None` if there is none.
-    pub(super) async fn earlier(
-        &self,
-        secret: Option<&Secret>,
-    ) -> Result<Option<PartialContent>, GetFileError> {
-        let metadata = self.file.metadata().await.map_err(GetFileError::Write)?;
-        if metadata.len() == 0 {
-            return Ok(None);
-        }
-        let file = File::open(&self.path).await.map_err(GetFileError::Write)?;
-        let file = Mutex::new(file);
-        let secret = secret.cloned();
-        Ok(Some(PartialContent { file, secret }))
     }
 
     /// Flushes the file to disk and renames it to its target, which replaces an existing file
     /// atomically. After that it removes the partial files that interrupted attempts left for this
     /// target under other keys. It skips this for a new target, which has none: otherwise 100,000
     /// files in one directory would cost 100,000 directory scans.
-    pub(super) async fn finish(self, bytes: u64) -> Result<(), GetFileError> {
+    async fn finish(self, bytes: u64) -> Result<(), GetFileError> {
         // This also waits for pending writes.
         self.file
             .set_len(bytes)
@@ -133,37 +108,6 @@ impl Drop for PartialFile {
             // If it cannot be removed, the next attempt uses it.
             let _ = fs::remove_file(&self.path);
         }
-    }
-}
-
-/// The content of an earlier attempt. Each chunk is verified, because a crash may leave anything in
-/// the file.
-#[derive(Debug)]
-pub(super) struct PartialContent {
-    file: Mutex<File>,
-    /// The file holds decrypted content, which is encrypted again for the comparison with its key.
-    secret: Option<Secret>,
-}
-
-impl PartialContent {
-    /// The chunk as stored in the network, if all of its content is present. This never returns the
-    /// last chunk of an encrypted file, because its length is unknown.
-    pub(super) async fn chunk(&self, at: &Position, shape: Shape) -> Option<Bytes> {
-        let index = at.offset / shape.chunk;
-        let (offset, length) = match self.secret {
-            Some(_) => (index * shape.payload(), shape.payload()),
-            None => (at.offset, at.length),
-        };
-        let mut bytes = BytesMut::zeroed(usize::try_from(length).ok()?);
-        let mut file = self.file.lock().await;
-        file.seek(io::SeekFrom::Start(offset)).await.ok()?;
-        file.read_exact(&mut bytes).await.ok()?;
-        drop(file);
-        if let Some(secret) = &self.secret {
-            let cipher = shape.format.commitment?.open(secret)?;
-            cipher.encrypt(index, false, bytes.len(), &mut bytes);
-        }
-        (immutable_key(shape.format.chunks(), &bytes) == at.key).then(|| bytes.freeze())
     }
 }
 
@@ -307,8 +251,8 @@ mod tests {
     }
 
     async fn write(partial: &mut PartialFile, content: &[u8]) {
-        partial.file().write_all(content).await.unwrap();
-        partial.file().flush().await.unwrap();
+        partial.file.write_all(content).await.unwrap();
+        partial.file.flush().await.unwrap();
     }
 
     #[tokio::test]
@@ -333,7 +277,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let target = directory.path().join("film");
         let partial = PartialFile::open(&target, &KEY.into()).await.unwrap();
-        assert!(partial.earlier(None).await.unwrap().is_none());
+        assert_eq!(partial.file.metadata().await.unwrap().len(), 0);
         drop(partial);
         assert!(names(directory.path()).is_empty());
 
@@ -343,7 +287,7 @@ mod tests {
         assert!(error.to_string().contains("another command"), "{error}");
         drop(partial);
         let mut partial = PartialFile::open(&target, &KEY.into()).await.unwrap();
-        assert!(partial.earlier(None).await.unwrap().is_some());
+        assert_eq!(partial.file.metadata().await.unwrap().len(), 18);
         write(&mut partial, b"half").await;
         partial.finish(4).await.unwrap();
         assert_eq!(fs::read(&target).unwrap(), b"half");

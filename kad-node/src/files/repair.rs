@@ -6,6 +6,7 @@
 //! Pinned records count as this node's own, which it republishes periodically.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use kad_core::Key;
 use kad_net::WireAddress;
@@ -15,9 +16,10 @@ use super::download::{Download, Root};
 use super::fetcher::{Fetcher, Maintenance};
 use super::lease::Lease;
 use super::tree::{MAX_CHUNK, Step};
-use super::{FetchedFile, Files, GetFileError, GetFileOptions, Plan, Progress, RepairOptions};
+use super::{Files, GetFileError, Plan, Progress, RepairStats, Totals};
+use crate::DEFAULT_LIFETIME;
 
-/// Chunks in flight for a pin. The file then holds two stripes with their parity in memory.
+/// Chunks in flight for a pin or a repair. The file then holds two stripes with their parity in memory.
 const PARALLEL_FOR_PIN: usize = 20;
 
 /// Files up to this size in bytes, one stripe by default, do not wait for the downloads of larger
@@ -49,14 +51,11 @@ impl<A: WireAddress> Lease<'_, A> {
         let _turn = turns.acquire().await;
         self.set_progress(0, total);
 
-        // The default exceeds the longest lifetime of some networks, and a pin is renewed anyway.
-        let mut repair = RepairOptions::default();
-        repair.put.ttl = repair.put.ttl.min(node.rules.max_lifetime);
-        let pinned = Box::pin(maintain_below(
+        let pinned = Box::pin(maintain(
             self,
             plan,
             root,
-            Maintenance::Pin(repair),
+            Maintenance::Pin(self.node.files().replica_lifetime()),
             |done| {
                 self.set_progress(done.bytes, total);
                 progress(done);
@@ -87,7 +86,7 @@ impl<A: WireAddress> Lease<'_, A> {
         {
             return Ok(true);
         }
-        let fetcher = Fetcher::new(self, plan, None, None);
+        let fetcher = Fetcher::new(self, plan, None);
         let mut missing = HashSet::new();
         let mut bytes = 0;
         while bytes <= storage.free_bytes {
@@ -101,7 +100,9 @@ impl<A: WireAddress> Lease<'_, A> {
                         }
                     }
                 }
-                Step::Index(at) => fetcher.open_index(&mut tree, at).await?,
+                Step::Index(at) => {
+                    fetcher.open_index(&mut tree, at).await?;
+                }
                 Step::Done => return Ok(true),
             }
         }
@@ -110,49 +111,46 @@ impl<A: WireAddress> Lease<'_, A> {
 }
 
 impl<A: WireAddress> Files<'_, A> {
-    /// Restores missing replicas of a file, as [`get`](Self::get) does with
-    /// [`GetFileOptions::repair`] or its default, but without writing or decrypting the file.
+    /// Restores missing replicas of a file. The nodes closest to each record are asked whether they
+    /// hold it. A record with less than three quarters of its replicas is stored again for
+    /// [`DEFAULT_LIFETIME`], from parity if necessary. An encrypted file needs no secret.
     ///
     /// # Errors
     /// [`GetFileError`]; records stored until then remain. Failures to repair a record are counted
-    /// in [`RepairStats::failed`](super::RepairStats::failed) and are not errors.
+    /// in [`RepairStats::failed`] and are not errors.
     ///
     /// # Cancel safety
     /// Dropping the future cancels requests in flight.
     pub async fn repair(
         self,
         key: Key,
-        options: GetFileOptions,
         progress: impl FnMut(Progress) + Send,
-    ) -> Result<FetchedFile, GetFileError> {
-        let plan = self.plan(options.parallel);
-        let maintenance = Maintenance::Repair(options.repair.unwrap_or_default());
-        maintain(self.node, plan, key, options, maintenance, progress).await
+    ) -> Result<RepairStats, GetFileError> {
+        let plan = self.plan(PARALLEL_FOR_PIN);
+        let root = Root::fetch(self.node, plan, key).await?;
+        let maintenance = Maintenance::Repair(self.replica_lifetime());
+        let totals = maintain(self.node, plan, root, maintenance, progress).await?;
+        Ok(totals.repair)
+    }
+
+    /// The time to live of restored replicas. The default exceeds the longest lifetime of some
+    /// networks.
+    fn replica_lifetime(self) -> Duration {
+        DEFAULT_LIFETIME.min(self.node.rules().max_lifetime)
     }
 }
 
+/// Fetches all records of a file, and maintains their replicas.
 pub(super) async fn maintain(
-    chunks: &impl ChunkStore,
-    plan: Plan,
-    key: Key,
-    options: GetFileOptions,
-    maintenance: Maintenance,
-    progress: impl FnMut(Progress) + Send,
-) -> Result<FetchedFile, GetFileError> {
-    let root = Root::fetch(chunks, plan, key).await?;
-    options.check_size(root.total())?;
-    maintain_below(chunks, plan, root, maintenance, progress).await
-}
-
-async fn maintain_below(
     chunks: &impl ChunkStore,
     plan: Plan,
     root: Root,
     maintenance: Maintenance,
     mut progress: impl FnMut(Progress) + Send,
-) -> Result<FetchedFile, GetFileError> {
+) -> Result<Totals, GetFileError> {
+    let key = root.key;
     let total = root.total();
-    let fetcher = Fetcher::new(chunks, plan, Some(maintenance), None);
+    let fetcher = Fetcher::new(chunks, plan, Some(maintenance));
     let mut download = Download::start(&fetcher, root).await;
     while download.next().await?.is_some() {
         let done = download.totals;
@@ -164,7 +162,7 @@ async fn maintain_below(
         });
         // Further records would not fit either.
         if done.repair.over_limit > 0 {
-            return Err(GetFileError::PinLimit { key: done.key });
+            return Err(GetFileError::PinLimit { key });
         }
     }
     Ok(download.totals)

@@ -12,7 +12,7 @@ use super::download::Root;
 use super::fetcher::Fetcher;
 use super::lease::Lease;
 use super::tree::Step;
-use super::{Files, GetFileError, GetFileOptions};
+use super::{Files, GetFileError};
 use crate::files::tables::{PAGE_SIZE, leases};
 use crate::{NodeError, PutOptions};
 
@@ -26,7 +26,7 @@ impl<A: WireAddress> Lease<'_, A> {
         let Some(mut tree) = Root::fetch(self, plan, key).await?.reader else {
             return Ok(());
         };
-        let fetcher = Fetcher::new(self, plan, None, None);
+        let fetcher = Fetcher::new(self, plan, None);
         let mut indexes = HashSet::new();
         let mut chunks = Vec::new();
         let mut result = Ok(());
@@ -40,6 +40,7 @@ impl<A: WireAddress> Lease<'_, A> {
                         fetcher
                             .open_index(&mut tree, at)
                             .await
+                            .map(drop)
                             .inspect_err(|_| tree.skip()),
                     );
                 }
@@ -67,11 +68,11 @@ impl<A: WireAddress> Lease<'_, A> {
                     .shape()
                     .is_some_and(|shape| shape.format.code.is_some()) =>
             {
-                Ok(
-                    Box::pin(files.repair(key, GetFileOptions::default(), |_| ()))
-                        .await?
-                        .bytes,
-                )
+                let repair = Box::pin(files.repair(key, |_| ())).await?;
+                match repair.failed {
+                    0 => Ok(root.total()),
+                    records => Err(GetFileError::NotPinned { records }),
+                }
             }
             Some(key) => Err(GetFileError::NoHolder { key }),
         }
@@ -143,12 +144,14 @@ impl<A: WireAddress> Files<'_, A> {
         let Some(mut tree) = Root::fetch(self.node, self.plan(1), key).await?.reader else {
             return Ok(vec![key]);
         };
-        let fetcher = Fetcher::new(self.node, self.plan(1), None, None);
+        let fetcher = Fetcher::new(self.node, self.plan(1), None);
         let mut keys = Vec::new();
         while keys.len() < count {
             match tree.step() {
                 Step::Stripe(stripe) => keys.extend(stripe.data.iter().map(|chunk| chunk.key)),
-                Step::Index(at) => fetcher.open_index(&mut tree, at).await?,
+                Step::Index(at) => {
+                    fetcher.open_index(&mut tree, at).await?;
+                }
                 Step::Done => break,
             }
         }

@@ -32,9 +32,7 @@ const MAX_CHANGES: usize = 256;
 /// No semaphore is ever closed.
 pub(crate) struct Transfers {
     pub(crate) writes: Semaphore,
-    pub(crate) reads: Semaphore,
-    pub(crate) read_ahead: Arc<Semaphore>,
-    pub(crate) restores: Semaphore,
+    pub(super) read_limits: Arc<ReadLimits>,
     pub(crate) large_pins: Semaphore,
     pub(crate) small_pins: Semaphore,
     /// The leases that a task uses.
@@ -51,6 +49,23 @@ pub(crate) struct Transfers {
     records: Mutex<HashMap<Key, Weak<Mutex<()>>>>,
 }
 
+/// The limits that all open files of a node share.
+pub(super) struct ReadLimits {
+    pub(super) in_flight: Semaphore,
+    pub(super) read_ahead: Arc<Semaphore>,
+    pub(super) restores: Semaphore,
+}
+
+impl Default for ReadLimits {
+    fn default() -> Self {
+        Self {
+            in_flight: Semaphore::new(MAX_IN_FLIGHT),
+            read_ahead: Arc::new(Semaphore::new(MAX_READ_AHEAD)),
+            restores: Semaphore::new(MAX_RESTORES),
+        }
+    }
+}
+
 /// The state of the task that uses a lease.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct LeaseUse {
@@ -63,9 +78,7 @@ impl Default for Transfers {
     fn default() -> Self {
         Self {
             writes: Semaphore::new(MAX_IN_FLIGHT),
-            reads: Semaphore::new(MAX_IN_FLIGHT),
-            read_ahead: Arc::new(Semaphore::new(MAX_READ_AHEAD)),
-            restores: Semaphore::new(MAX_RESTORES),
+            read_limits: Arc::default(),
             large_pins: Semaphore::new(MAX_LARGE_PINS),
             small_pins: Semaphore::new(MAX_SMALL_PINS),
             leases: watch::Sender::default(),

@@ -10,7 +10,9 @@ mod survival;
 mod vectors;
 
 use std::io;
+use std::path::Path;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,11 +22,17 @@ use proptest::prelude::*;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::faulty::Map;
+use super::download::Root;
+use super::fetcher::Maintenance;
 use super::tree::shape::tests::limits;
 use super::{
-    CHUNK_ATTEMPTS, FetchedFile, GetFileError, GetFileOptions, Parity, Plan, Progress,
-    PutFileError, PutFileOptions, Reference, StoredFile, get, put,
+    CHUNK_ATTEMPTS, FetchedFile, GetFileError, GetFileOptions, OpenFile, Parity, Plan, Progress,
+    PutFileError, PutFileOptions, Reference, ResumableFile, StoredFile, Totals, get, put, repair,
 };
+use crate::DEFAULT_LIFETIME;
+
+const REPAIR: Maintenance = Maintenance::Repair(DEFAULT_LIFETIME);
+const PIN: Maintenance = Maintenance::Pin(DEFAULT_LIFETIME);
 
 /// Bytes of a chunk. It is smaller than an index node with two keys, which should not matter.
 const CHUNK: u64 = 8;
@@ -79,7 +87,29 @@ async fn fetch_with(
     sink: impl AsyncWrite + Unpin + Send,
     progress: impl FnMut(Progress) + Send,
 ) -> Result<FetchedFile, GetFileError> {
-    get::fetch(map, plan, options, file, None, sink, progress).await
+    let file = OpenFile::open(map.clone(), plan, Arc::default(), file).await?;
+    get::write(&file, sink, options, progress).await
+}
+
+async fn fetch_to(
+    map: &Map,
+    plan: Plan,
+    file: &Reference,
+    path: &Path,
+) -> Result<FetchedFile, GetFileError> {
+    let target = ResumableFile::open(path, file, b"").await?;
+    let file = OpenFile::open(map.clone(), plan, Arc::default(), file).await?;
+    get::resume(&file, target, GetFileOptions::default(), |_| ()).await
+}
+
+async fn maintain(
+    map: &Map,
+    plan: Plan,
+    key: Key,
+    maintenance: Maintenance,
+) -> Result<Totals, GetFileError> {
+    let root = Root::fetch(map, plan, key).await?;
+    repair::maintain(map, plan, root, maintenance, |_| ()).await
 }
 
 async fn fetch(map: &Map, key: Key) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
@@ -134,18 +164,15 @@ async fn files_of_every_tree_depth_are_stored_and_fetched() {
         );
         assert_eq!((stored.min_replicas, stored.mean_replicas), (1, 1.0));
         assert_eq!(stored.requests, 2 * (chunks + indexes));
+        map.calls.lock().unwrap().gets = 0;
         let (fetched, sink) = fetch(&map, stored.key).await;
         assert!(sink == bytes, "{length}");
         let fetched = fetched.unwrap();
         assert_eq!(
-            (
-                fetched.bytes,
-                fetched.chunks,
-                fetched.indexes,
-                fetched.requests
-            ),
-            (length, chunks, indexes, chunks + indexes)
+            (fetched.bytes, fetched.requests),
+            (length, chunks + indexes)
         );
+        assert_eq!(map.calls.lock().unwrap().gets, chunks + indexes);
     }
     let error = store(&Map::default(), &contents(81 * CHUNK + 1))
         .await
@@ -181,7 +208,7 @@ proptest! {
             prop_assert!(sink == bytes);
             let total = Some(bytes.len() as u64);
             let last: &Progress = seen.last().unwrap();
-            prop_assert_eq!((last.bytes, last.chunks), (bytes.len() as u64, stored.chunks));
+            prop_assert_eq!((last.bytes, last.chunks), (bytes.len() as u64, (bytes.len() as u64).div_ceil(CHUNK)));
             prop_assert!(seen.iter().all(|at| at.total == total));
             Ok(())
         })?;
@@ -219,10 +246,11 @@ async fn a_chunk_that_only_the_last_attempt_finds_does_not_fail_the_fetch() {
     let map = Map::default();
     let bytes = contents(50 * CHUNK);
     let key = store(&map, &bytes).await.unwrap().key;
+    // The attempts follow a first lookup.
     map.hidden
         .lock()
         .unwrap()
-        .insert(chunk_key(&bytes, 5), CHUNK_ATTEMPTS - 1);
+        .insert(chunk_key(&bytes, 5), CHUNK_ATTEMPTS);
     let (fetched, sink) = fetch(&map, key).await;
     fetched.unwrap();
     assert!(sink == bytes);
@@ -393,74 +421,49 @@ fn broken_reader() -> impl AsyncRead + Unpin + Send {
 
 #[tokio::test(start_paused = true)]
 async fn a_fetch_resumes_after_a_failed_or_interrupted_attempt() {
-    let bytes = contents(50 * CHUNK);
-    let secret = super::encryption::tests::secret(1);
-    let mut encrypted = bytes::BytesMut::from(&bytes[24 * 16..]);
-    super::encryption::Cipher::new(&secret).encrypt(24, false, 16, &mut encrypted);
-    let encrypted = immutable_key(Content::CHUNK, &encrypted);
-    for (secret, chunk, late) in [
-        (None, CHUNK, chunk_key(&bytes, 49)),
-        (Some(secret), 32, encrypted),
-    ] {
+    // Chunk 9 of 11 is late, so the partial file has a checkpoint at 2 MiB.
+    const LARGE: u64 = 1 << 18;
+    let bytes = contents(10 * LARGE + 5);
+    let plan = Plan {
+        limits: limits(LARGE, 20),
+        ..plan(4)
+    };
+    for secret in [None, Some(super::encryption::tests::secret(1))] {
         let mut map = Map::default();
-        let plan = Plan {
-            limits: limits(chunk, 5 + u64::from(secret.is_some())),
-            ..plan(4)
-        };
+        let header = if secret.is_some() { 78 } else { 14 };
         let options = plain().encrypt(secret.is_some());
         let stored = put::store(&map, plan, options, secret, &bytes[..], |_| ())
             .await
             .unwrap();
+        let index = map.values.lock().unwrap()[&stored.key].1.slice(header..);
+        let late = Key::from_bytes(index.as_chunks().0[9]);
         let file = stored.reference();
         let directory = tempfile::tempdir().unwrap();
         let target = directory.path().join("copy");
         let count = || std::fs::read_dir(directory.path()).unwrap().count();
 
-        map.hidden.lock().unwrap().insert(late, CHUNK_ATTEMPTS);
-        let failed = get::fetch_to(
-            &map,
-            plan,
-            GetFileOptions::default(),
-            &file,
-            &target,
-            |_| (),
-        )
-        .await;
+        map.hidden.lock().unwrap().insert(late, 1 + CHUNK_ATTEMPTS);
+        let failed = fetch_to(&map, plan, &file, &target).await;
         assert!(
-            matches!(failed, Err(GetFileError::MissingChunk { .. })),
+            matches!(failed, Err(GetFileError::MissingChunk { index: 9, .. })),
             "{failed:?}"
         );
         assert_eq!((count(), target.exists()), (1, false), "the partial file");
 
         map.stuck.insert(late);
-        let interrupted = get::fetch_to(
-            &map,
-            plan,
-            GetFileOptions::default(),
-            &file,
-            &target,
-            |_| (),
-        );
+        let interrupted = fetch_to(&map, plan, &file, &target);
         let waited = tokio::time::timeout(Duration::from_secs(9), interrupted).await;
         assert!(waited.is_err(), "a chunk is stuck: {waited:?}");
+        // Virtual time advances once the tasks of the chunks have ended.
+        tokio::time::sleep(Duration::from_millis(1)).await;
         assert_eq!((count(), map.calls.lock().unwrap().in_flight), (1, 0));
 
         map.stuck.clear();
         map.calls.lock().unwrap().gets = 0;
-        let fetched = get::fetch_to(
-            &map,
-            plan,
-            GetFileOptions::default(),
-            &file,
-            &target,
-            |_| (),
-        )
-        .await;
-        assert_eq!(fetched.unwrap().bytes, 50 * CHUNK);
-        // The index nodes, the missing chunk, the last chunk, and one whose write may have been in
-        // progress.
-        let gets = map.calls.lock().unwrap().gets;
-        assert!(gets <= stored.indexes + 3, "{gets} requests for {stored:?}");
+        let fetched = fetch_to(&map, plan, &file, &target).await;
+        assert_eq!(fetched.unwrap().bytes, bytes.len() as u64);
+        // The root, and chunks 8 to 10.
+        assert_eq!(map.calls.lock().unwrap().gets, 4);
         assert!(std::fs::read(&target).unwrap() == bytes);
         assert_eq!(count(), 1);
     }
@@ -481,15 +484,7 @@ async fn a_file_larger_than_the_disk_is_refused_before_anything_is_written() {
         ..plan(4)
     };
     let target = directory.path().join("film");
-    let fetched = get::fetch_to(
-        &map,
-        plan,
-        GetFileOptions::default(),
-        &key.into(),
-        &target,
-        |_| (),
-    )
-    .await;
+    let fetched = fetch_to(&map, plan, &key.into(), &target).await;
     assert!(
         matches!(fetched, Err(GetFileError::DiskFull { bytes, .. }) if bytes == total),
         "{fetched:?}"

@@ -11,7 +11,7 @@ use kad_core::Parameters;
 use kad_core::raw::Config;
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{NatConfig, QuicLimits};
-use kad_node::files::{GetFileOptions, PutFileOptions, RepairOptions};
+use kad_node::files::{GetFileOptions, PutFileOptions};
 use kad_node::{CrawlOptions, MutableOptions, Node, PutOptions};
 use kad_store::{Limits, RedbConfig};
 
@@ -43,7 +43,6 @@ fn every_default_has_the_value_that_the_table_says() {
     flatten(&mut settings, &MutableOptions::default(), &["put"]);
     flatten(&mut settings, &PutFileOptions::default(), &["put"]);
     flatten(&mut settings, &GetFileOptions::default(), &[]);
-    flatten(&mut settings, &RepairOptions::default(), &["put"]);
     flatten(&mut settings, &CrawlOptions::default(), &[]);
     assert!(settings.len() > 50, "the settings could not be read");
     for row in rows("docs/defaults.md") {

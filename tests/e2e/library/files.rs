@@ -9,10 +9,10 @@ use kad_core::raw::Content;
 use kad_core::record::immutable_key;
 use kad_core::{Kind, Parameters};
 use kad_net::WireAddress;
-use kad_node::files::{
-    ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions, RepairOptions,
-};
+use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions};
 use kad_node::{ModePolicy, Node, PutOptions, Record, Refusal, Validator};
+
+use super::pins::eventually;
 
 /// Refuses all records while its flag is set.
 struct Refuser(Arc<AtomicBool>);
@@ -102,10 +102,7 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
         began.elapsed(),
         fetched.requests
     );
-    assert_eq!(
-        (fetched.bytes, fetched.chunks, fetched.indexes),
-        (4_000_000, 16, 1)
-    );
+    assert_eq!(fetched.bytes, 4_000_000);
     assert!(std::fs::read(&target).unwrap() == bytes);
 
     let holders = nodes[3].holders(stored.key, Kind::Immutable).await.unwrap();
@@ -190,7 +187,7 @@ async fn small_values_are_files_and_what_is_not_there_is_not_found() {
         .get(value.key, &mut sink, options, |_| ())
         .await
         .unwrap();
-    assert_eq!((fetched.chunks, sink), (1, noise(256 * 1024)));
+    assert_eq!((fetched.bytes, sink), (256 * 1024, noise(256 * 1024)));
 
     let empty = nodes[1]
         .files()
@@ -222,19 +219,16 @@ async fn small_values_are_files_and_what_is_not_there_is_not_found() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_its_reference() {
-    let mut nodes = network(4, 20, 5).await;
-    // The fifth node refuses the file at first, and then holds nothing until a repair runs.
+    let mut nodes = network(3, 20, 5).await;
+    // Two further nodes refuse the file at first, and then hold nothing until a repair runs.
     let is_refusing = Arc::new(AtomicBool::new(true));
-    let fifth = Node::builder()
-        .listen("127.0.0.1:0".parse().unwrap())
-        .bootstrap(nodes[0].local().address.sockets()[0]);
-    nodes.push(
-        fifth
-            .validator(Refuser(is_refusing.clone()))
-            .spawn()
-            .await
-            .unwrap(),
-    );
+    for _ in 0..2 {
+        let builder = Node::builder()
+            .listen("127.0.0.1:0".parse().unwrap())
+            .bootstrap(nodes[0].local().address.sockets()[0])
+            .validator(Refuser(is_refusing.clone()));
+        nodes.push(builder.spawn().await.unwrap());
+    }
     for node in nodes.iter().rev() {
         node.health().await.unwrap();
     }
@@ -252,34 +246,32 @@ async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_i
         (stored.bytes, stored.chunks, stored.parity),
         (2_200_000, 9, 6)
     );
-    assert_eq!((stored.indexes, stored.min_replicas), (1, 4));
+    assert_eq!((stored.indexes, stored.min_replicas), (1, 3));
 
     is_refusing.store(false, Ordering::Relaxed);
-    let repair = RepairOptions::default()
-        .min_replicas(20)
-        .put(PutOptions::default().wait_for_all(true));
-    let options = GetFileOptions::default().repair(repair);
-    let mut copy = Vec::new();
-    let fetched = nodes[1]
-        .files()
-        .get(stored.reference(), &mut copy, options, |_| ())
-        .await
-        .unwrap();
-    assert!(copy == bytes);
-    let repaired = fetched.repair;
+    let repaired = nodes[1].files().repair(stored.key, |_| ()).await.unwrap();
     assert_eq!(
         (repaired.checked, repaired.stored, repaired.failed),
         (16, 16, 0)
     );
-    let again = nodes[4]
+    // A repair does not wait for the last copy of a record.
+    for node in &nodes[3..] {
+        eventually("the copies arrive", async || {
+            node.stats().await.unwrap().storage.bytes > stored.record_bytes
+        })
+        .await;
+    }
+    let again = nodes[4].files().repair(stored.key, |_| ()).await.unwrap();
+    assert_eq!((again.checked, again.stored), (16, 0));
+
+    let options = GetFileOptions::default();
+    let mut copy = Vec::new();
+    let fetched = nodes[4]
         .files()
-        .get(&stored.reference(), tokio::io::sink(), options, |_| ())
-        .await
-        .unwrap();
-    assert_eq!(
-        (again.repair.checked, again.repair.stored, again.restored),
-        (16, 0, 0)
-    );
+        .get(stored.reference(), &mut copy, options, |_| ())
+        .await;
+    assert_eq!(fetched.unwrap().restored, 0);
+    assert!(copy == bytes);
 
     let error = nodes[1]
         .files()

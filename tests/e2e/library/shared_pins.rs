@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kad_node::files::pins::{PinError, PinFilter, PinState};
-use kad_node::files::{GetFileOptions, Name, PutFileOptions};
+use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, Name, PutFileOptions};
 use kad_node::members::JoinFile;
-use kad_node::{Builder, HealthState, Key, Keypair, Node, Problem, SpawnError, WireAddress as _};
+use kad_node::{
+    Builder, DenyList, HealthState, Key, Keypair, Node, Problem, SpawnError, WireAddress as _,
+};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -331,6 +333,36 @@ async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() 
         a.pins().add(file, None, |_| ()).await,
         Err(PinError::Incomplete(_))
     ));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_with_parity_is_incomplete_while_a_restored_chunk_cannot_be_stored() {
+    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let [a] = machines.start(["a"], &[]).await;
+    let options = options().parity(ErasureCode::new(3, 2).unwrap());
+    let file = a
+        .pins()
+        .put("coded", &content(0)[..], options, |_| ())
+        .await
+        .unwrap()
+        .key;
+    // The root ends with the key of a parity chunk.
+    let root = a.get(file).await.unwrap().unwrap().bytes;
+    let mut denied = DenyList::default();
+    denied.deny_key(Key::from_bytes(*root.last_chunk().unwrap()));
+    a.set_deny_list(denied).await.unwrap();
+    let added = a.pins().add(file, None, |_| ()).await;
+    assert!(
+        matches!(
+            added,
+            Err(PinError::Incomplete(GetFileError::NotPinned { records: 1 }))
+        ),
+        "{added:?}"
+    );
+
+    a.set_deny_list(DenyList::default()).await.unwrap();
+    let pin = a.pins().add(file, None, |_| ()).await.unwrap();
+    assert_eq!(pin.state, PinState::Pinned);
 }
 
 #[tokio::test(flavor = "multi_thread")]

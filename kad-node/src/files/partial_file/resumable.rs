@@ -1,5 +1,4 @@
-//! A partial file for a download that arrives without the hashes of its chunks, such as a response
-//! of the HTTP API.
+//! A partial file that verifies its own content, so that a download from any source can resume it.
 //!
 //! Before each block, the hash of all earlier bytes is written behind the space of that block. So
 //! the file ends with a checkpoint whenever the process is killed:
@@ -20,9 +19,8 @@ use crate::files::{GetFileError, Reference};
 /// The bytes between two checkpoints, and so the most that an interruption loses.
 const BLOCK: u64 = 1 << 20;
 
-/// Writes verified bytes to a path as [`Files::get_to`](crate::files::Files::get_to) does:
-/// atomically, and through a partial file that the next attempt resumes. A damaged partial file is
-/// discarded.
+/// Writes verified bytes to a path: atomically, and through a partial file that the next attempt
+/// resumes. A damaged partial file is discarded.
 ///
 /// After an error or a cancelled call, drop the value and open the file again.
 #[derive(Debug)]
@@ -83,6 +81,13 @@ impl ResumableFile {
             .await
             .map_err(GetFileError::Write)?;
         self.partial.finish(self.hasher.count()).await
+    }
+
+    /// Leaves the partial file for the next attempt. Unlike a drop, this waits for the last write,
+    /// which holds the lock of the file.
+    pub(in crate::files) async fn close(mut self) {
+        // The next attempt discards a damaged file.
+        let _ = self.partial.file.flush().await;
     }
 
     /// Moves to the checkpoint, or empties a file that does not match its checkpoint.

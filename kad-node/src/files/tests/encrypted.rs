@@ -86,11 +86,7 @@ async fn encrypted_files_of_every_length_are_fetched_and_all_their_chunks_are_fu
         }
         let (fetched, sink) = fetch(&map, &stored.reference()).await;
         assert!(sink == bytes, "{length}");
-        let fetched = fetched.unwrap();
-        assert_eq!(
-            (fetched.bytes, fetched.chunks, fetched.indexes),
-            (length, chunks, indexes)
-        );
+        assert_eq!(fetched.unwrap().bytes, length);
     }
 }
 
@@ -121,7 +117,7 @@ proptest! {
             prop_assert!(sink == bytes);
             let last: &Progress = seen.last().unwrap();
             prop_assert_eq!((last.bytes, last.total), (bytes.len() as u64, Some(bytes.len() as u64)));
-            prop_assert!(seen.iter().all(|at| at.total >= Some(at.bytes)));
+            prop_assert!(seen.iter().all(|at| at.total == last.total));
             Ok(())
         })?;
     }
@@ -173,15 +169,16 @@ async fn swapped_missing_repeated_and_foreign_chunks_are_reported_as_forged() {
     let [first, second, last] = genuine[..] else {
         panic!("{genuine:?}")
     };
+    // The last chunk is decrypted first, because it has the size.
     for (chunks, forged, written) in [
         (vec![second, first, last], 0, 0),
-        (vec![first, second], 1, PAYLOAD),
+        (vec![first, second], 1, 0),
         (vec![first], 0, 0),
-        (vec![second, last], 0, 0),
-        (vec![first, second, second], 2, 2 * PAYLOAD),
+        (vec![second, last], 1, 0),
+        (vec![first, second, second], 2, 0),
         (vec![first, last, last], 1, PAYLOAD),
         (vec![first, invalid[1], last], 1, PAYLOAD),
-        (vec![first, second, invalid[2]], 2, 2 * PAYLOAD),
+        (vec![first, second, invalid[2]], 2, 0),
     ] {
         let mut file = Reference::from(assemble(&map, stored.key, &chunks));
         file.secret.clone_from(&stored.secret);
@@ -225,29 +222,27 @@ async fn every_flipped_bit_of_an_encrypted_chunk_is_detected_even_if_the_index_n
 }
 
 #[tokio::test]
-async fn an_encrypted_file_above_the_size_limit_is_refused_at_its_root_or_at_its_last_chunk() {
+async fn an_encrypted_file_above_the_size_limit_is_refused_after_only_its_last_chunk_is_fetched() {
     let map = Map::default();
-    let stored = store(&map, &contents(5 * PAYLOAD + 7), &secret(1)).await;
+    let file = store(&map, &contents(5 * PAYLOAD + 7), &secret(1))
+        .await
+        .reference();
     let limited = async |most: u64| {
         let options = GetFileOptions::default().max_bytes(most);
         map.calls.lock().unwrap().gets = 0;
-        let file = stored.reference();
-        let fetched = fetch_with(&map, plan(4), options, &file, tokio::io::sink(), |_| ()).await;
-        (
-            fetched.map(|fetched| fetched.bytes),
-            map.calls.lock().unwrap().gets,
-        )
+        let mut sink = Vec::new();
+        let fetched = fetch_with(&map, plan(4), options, &file, &mut sink, |_| ()).await;
+        (fetched, sink)
     };
-    let (refused, gets) = limited(5 * PAYLOAD - 1).await;
-    assert!(matches!(
-        refused,
-        Err(GetFileError::TooLarge { bytes: 80, .. })
-    ));
-    assert_eq!(gets, 1);
-    let (refused, _) = limited(5 * PAYLOAD + 6).await;
-    assert!(matches!(
-        refused,
-        Err(GetFileError::TooLarge { bytes: 87, .. })
-    ));
-    assert_eq!(limited(5 * PAYLOAD + 7).await.0.unwrap(), 87);
+    for most in [0, 5 * PAYLOAD + 6] {
+        let (refused, sink) = limited(most).await;
+        assert!(matches!(
+            refused,
+            Err(GetFileError::TooLarge { bytes: 87, .. })
+        ));
+        assert!(sink.is_empty());
+        // The root, an index node, and the last chunk.
+        assert_eq!(map.calls.lock().unwrap().gets, 3);
+    }
+    assert_eq!(limited(5 * PAYLOAD + 7).await.0.unwrap().bytes, 87);
 }

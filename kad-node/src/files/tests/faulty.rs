@@ -1,7 +1,7 @@
 //! A map with injected faults, which replaces the network in tests.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,30 +14,31 @@ use crate::dht::node::Renewed;
 use crate::files::chunk_store::ChunkStore;
 use crate::{CopyCount, NodeError, PutOptions, Stored, Value};
 
-#[derive(Default)]
+/// Clones share their values, their counters and the faults that count down.
+#[derive(Clone, Default)]
 pub(super) struct Map {
-    pub(super) values: Mutex<HashMap<Key, (Content, Bytes)>>,
-    pub(super) calls: Mutex<Calls>,
+    pub(super) values: Arc<Mutex<HashMap<Key, (Content, Bytes)>>>,
+    pub(super) calls: Arc<Mutex<Calls>>,
     /// Number of puts that fail, by key.
-    pub(super) put_failures: Mutex<HashMap<Key, u32>>,
+    pub(super) put_failures: Arc<Mutex<HashMap<Key, u32>>>,
     /// When each value expires. Only renewals treat an expired value as absent.
-    pub(super) expiries: Mutex<HashMap<Key, Instant>>,
+    pub(super) expiries: Arc<Mutex<HashMap<Key, Instant>>>,
     /// Number of renewals that fail, by key.
-    pub(super) renewal_failures: Mutex<HashMap<Key, u32>>,
+    pub(super) renewal_failures: Arc<Mutex<HashMap<Key, u32>>>,
     /// The bytes that the network says it has space for.
     pub(super) space: Option<u64>,
     /// Number of gets that find nothing, by key.
-    pub(super) hidden: Mutex<HashMap<Key, u32>>,
+    pub(super) hidden: Arc<Mutex<HashMap<Key, u32>>>,
     /// Number of gets that fail because no node answers, by key.
-    pub(super) unanswered: Mutex<HashMap<Key, u32>>,
+    pub(super) unanswered: Arc<Mutex<HashMap<Key, u32>>>,
     /// Keys with too few replicas, until they are put again.
-    pub(super) lacking: Mutex<HashSet<Key>>,
+    pub(super) lacking: Arc<Mutex<HashSet<Key>>>,
     /// Keys of this node's own records.
-    pub(super) pinned: Mutex<HashSet<Key>>,
+    pub(super) pinned: Arc<Mutex<HashSet<Key>>>,
     /// Number of attempts to add a key to this node's own records that fail.
-    pub(super) pin_failures: Mutex<HashMap<Key, u32>>,
+    pub(super) pin_failures: Arc<Mutex<HashMap<Key, u32>>>,
     /// The most own records, if limited.
-    pub(super) capacity: Mutex<Option<usize>>,
+    pub(super) capacity: Arc<Mutex<Option<usize>>>,
     /// Keys whose puts meet a Sybil cluster.
     pub(super) clustered: HashSet<Key>,
     /// Keys whose operations never complete.

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use proptest::prelude::*;
 use proptest::sample::subsequence;
 
+use super::super::ErasureCode;
 use super::super::encryption::tests::secret;
-use super::super::{ErasureCode, RepairOptions};
 use super::*;
 
 /// Two stripes of ten chunks and six parity chunks per index node, so that trees have several
@@ -29,13 +29,17 @@ async fn store(map: &Map, bytes: &[u8]) -> StoredFile<u32> {
     stored.unwrap()
 }
 
-async fn fetch(
-    map: &Map,
-    file: &Reference,
-    options: GetFileOptions,
-) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
+async fn fetch(map: &Map, file: &Reference) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
     let mut sink = Vec::new();
-    let fetched = fetch_with(map, plan(4), options, file, &mut sink, |_| ()).await;
+    let fetched = fetch_with(
+        map,
+        plan(4),
+        GetFileOptions::default(),
+        file,
+        &mut sink,
+        |_| (),
+    )
+    .await;
     (fetched, sink)
 }
 
@@ -76,13 +80,10 @@ async fn erasure_coded_files_of_every_length_are_stored_and_fetched() {
             chunks + parity,
             "all keys differ"
         );
-        let (fetched, sink) = fetch(&map, &stored.key.into(), GetFileOptions::default()).await;
+        let (fetched, sink) = fetch(&map, &stored.key.into()).await;
         assert!(sink == bytes, "{length}");
         let fetched = fetched.unwrap();
-        assert_eq!(
-            (fetched.chunks, fetched.indexes, fetched.restored),
-            (chunks, indexes, 0)
-        );
+        assert_eq!(fetched.restored, 0);
         assert_eq!(
             fetched.requests,
             chunks + indexes,
@@ -173,7 +174,8 @@ proptest! {
                 Err(GetFileError::LostStripe { stripe: 0, offset: 0, found, needed: 10 }) => {
                     prop_assert_eq!(found, 16 - lost.len());
                     prop_assert!(lost.len() > 6);
-                    prop_assert!(sink.is_empty());
+                    let payload = if encrypted { 16 } else { CHUNK as usize };
+                    prop_assert!(sink == bytes[..lost[0] * payload], "the chunks before the loss");
                 }
                 Err(other) => prop_assert!(false, "{}", other),
             }
@@ -197,8 +199,7 @@ proptest! {
             }
             map.lacking.lock().unwrap().extend(lacking.iter().map(|position| keys[*position]));
             map.lacking.lock().unwrap().insert(stored.key);
-            let options = GetFileOptions::default().repair(RepairOptions::default());
-            let fetched = fetch(&map, &stored.key.into(), options).await.0.unwrap();
+            let fetched = maintain(&map, plan(4), stored.key, REPAIR).await.unwrap();
             let incomplete: HashSet<_> = lost.iter().chain(&lacking).collect();
             prop_assert_eq!(fetched.repair.checked, 17);
             prop_assert_eq!(fetched.repair.stored, incomplete.len() as u64 + 1);
@@ -217,9 +218,8 @@ async fn chunks_are_looked_up_again_only_if_parity_cannot_restore_them() {
     let stored = store(&map, &bytes).await;
     let keys = keys(&map, stored.key);
     map.hidden.lock().unwrap().insert(keys[3], 1);
-    let (fetched, sink) = fetch(&map, &stored.key.into(), GetFileOptions::default()).await;
-    let fetched = fetched.unwrap();
-    assert_eq!((fetched.restored, sink == bytes), (1, true));
+    let repaired = maintain(&map, plan(4), stored.key, REPAIR).await;
+    assert_eq!(repaired.unwrap().restored, 1);
     assert_eq!(
         map.calls.lock().unwrap().gets,
         1 + 10 + 1,
@@ -229,9 +229,9 @@ async fn chunks_are_looked_up_again_only_if_parity_cannot_restore_them() {
     for key in &keys[..7] {
         map.hidden.lock().unwrap().insert(*key, 2);
     }
-    let (fetched, sink) = fetch(&map, &stored.key.into(), GetFileOptions::default()).await;
+    let repaired = maintain(&map, plan(4), stored.key, REPAIR).await;
     assert!(
-        fetched.unwrap().restored >= 6 && sink == bytes,
+        repaired.unwrap().restored >= 6,
         "the third lookup finds the seventh chunk"
     );
 }
@@ -243,18 +243,14 @@ async fn parity_also_replaces_chunks_whose_lookups_fail() {
     let stored = store(&map, &bytes).await;
     let keys = keys(&map, stored.key);
     let silent = |count: usize| {
-        let often = CHUNK_ATTEMPTS + 1;
-        let silent = keys.iter().take(count).map(|key| (*key, often));
+        let silent = keys.iter().take(count).map(|key| (*key, u32::MAX));
         *map.unanswered.lock().unwrap() = silent.collect();
     };
     silent(6);
-    let (fetched, sink) = fetch(&map, &stored.key.into(), GetFileOptions::default()).await;
+    let (fetched, sink) = fetch(&map, &stored.key.into()).await;
     assert!(fetched.unwrap().restored == 6 && sink == bytes);
     silent(7);
-    let error = fetch(&map, &stored.key.into(), GetFileOptions::default())
-        .await
-        .0
-        .unwrap_err();
+    let error = fetch(&map, &stored.key.into()).await.0.unwrap_err();
     assert!(
         matches!(error, GetFileError::Lookup { offset: 0, .. }),
         "{error}"
@@ -276,14 +272,13 @@ async fn wrong_parity_is_reported_only_if_it_is_needed() {
         index[at..at + 32].copy_from_slice(&other.to_bytes());
         let root = immutable_key(Content::FileIndex, &index);
         map.replace(root, Content::FileIndex, index);
-        let (fetched, sink) = fetch(&map, &root.into(), GetFileOptions::default()).await;
+        let (fetched, sink) = fetch(&map, &root.into()).await;
         assert!(
             fetched.is_ok() && sink == bytes,
             "all data chunks are there"
         );
         let held = map.holds(Content::CHUNK);
-        let options = GetFileOptions::default().repair(RepairOptions::default());
-        let repaired = fetch(&map, &root.into(), options).await.0.unwrap().repair;
+        let repaired = maintain(&map, plan(4), root, REPAIR).await.unwrap().repair;
         assert_eq!(
             (repaired.checked, repaired.stored, repaired.failed),
             (16, 0, 1),
@@ -291,7 +286,7 @@ async fn wrong_parity_is_reported_only_if_it_is_needed() {
         );
         assert_eq!(map.holds(Content::CHUNK), held);
         map.hidden.lock().unwrap().insert(keys[0], CHUNK_ATTEMPTS);
-        let (fetched, sink) = fetch(&map, &root.into(), GetFileOptions::default()).await;
+        let (fetched, sink) = fetch(&map, &root.into()).await;
         assert!(
             matches!(
                 fetched,
@@ -319,14 +314,10 @@ async fn files_without_parity_are_repaired_and_failed_repairs_are_counted() {
         .lock()
         .unwrap()
         .insert(three, CHUNK_ATTEMPTS);
-    let options = GetFileOptions::default().repair(RepairOptions::default());
-    let mut sink = Vec::new();
-    let file = stored.reference();
-    let fetched = fetch_with(&map, super::plan(4), options, &file, &mut sink, |_| ())
+    let repair = maintain(&map, super::plan(4), stored.key, REPAIR)
         .await
-        .unwrap();
-    assert!(sink == bytes);
-    let repair = fetched.repair;
+        .unwrap()
+        .repair;
     assert_eq!(
         (repair.checked, repair.stored, repair.failed),
         (12 + stored.indexes, 2, 1)
@@ -335,16 +326,8 @@ async fn files_without_parity_are_repaired_and_failed_repairs_are_counted() {
 
     let small = super::store(&map, b"one").await.unwrap();
     map.lacking.lock().unwrap().insert(small.key);
-    let fetched = fetch_with(
-        &map,
-        super::plan(4),
-        options,
-        &small.reference(),
-        &mut sink,
-        |_| (),
-    )
-    .await;
-    assert_eq!(fetched.unwrap().repair.stored, 1);
+    let repaired = maintain(&map, super::plan(4), small.key, REPAIR).await;
+    assert_eq!(repaired.unwrap().repair.stored, 1);
 }
 
 #[tokio::test]

@@ -2,9 +2,8 @@
 
 use std::collections::HashSet;
 
+use super::super::ErasureCode;
 use super::super::encryption::tests::secret;
-use super::super::fetcher::Maintenance;
-use super::super::{ErasureCode, RepairOptions, repair};
 use super::*;
 
 /// Chunks of 32 bytes in stripes of four data and two parity chunks, two stripes per index node.
@@ -38,17 +37,8 @@ async fn store(
     stored.unwrap()
 }
 
-async fn pin(map: &Map, key: Key) -> Result<FetchedFile, GetFileError> {
-    let maintenance = Maintenance::Pin(RepairOptions::default());
-    repair::maintain(
-        map,
-        plan(),
-        key,
-        GetFileOptions::default(),
-        maintenance,
-        |_| (),
-    )
-    .await
+async fn pin(map: &Map, key: Key) -> Result<Totals, GetFileError> {
+    maintain(map, plan(), key, PIN).await
 }
 
 fn all(map: &Map) -> HashSet<Key> {
@@ -63,18 +53,8 @@ async fn all_records_of_any_file_are_pinned_without_its_secret() {
             let map = Map::default();
             let stored = store(&map, encrypted, code, length).await;
             let mut seen = Vec::new();
-            let maintenance = Maintenance::Pin(RepairOptions::default());
-            let pinned = repair::maintain(
-                &map,
-                plan(),
-                stored.key,
-                GetFileOptions::default(),
-                maintenance,
-                |at| {
-                    seen.push(at);
-                },
-            )
-            .await;
+            let root = Root::fetch(&map, plan(), stored.key).await.unwrap();
+            let pinned = repair::maintain(&map, plan(), root, PIN, |at| seen.push(at)).await;
             let pinned = pinned.unwrap();
             assert_eq!(*map.pinned.lock().unwrap(), all(&map));
             assert_eq!(
@@ -155,17 +135,7 @@ async fn an_encrypted_file_is_repaired_without_its_secret_and_not_pinned() {
         .find(|key| **key != stored.key && is_chunk(&map, key))
         .unwrap();
     map.values.lock().unwrap().remove(&lost);
-    let maintenance = Maintenance::Repair(RepairOptions::default());
-    let repaired = repair::maintain(
-        &map,
-        plan(),
-        stored.key,
-        GetFileOptions::default(),
-        maintenance,
-        |_| (),
-    )
-    .await
-    .unwrap();
+    let repaired = maintain(&map, plan(), stored.key, REPAIR).await.unwrap();
     assert_eq!(
         (
             repaired.repair.stored,
@@ -186,24 +156,8 @@ fn is_chunk(map: &Map, key: &Key) -> bool {
 }
 
 #[tokio::test]
-async fn files_that_are_too_large_or_missing_are_reported_before_anything_is_pinned() {
+async fn a_missing_file_is_reported() {
     let map = Map::default();
-    for length in [20, 500] {
-        let stored = store(&map, false, None, length).await;
-        let maintenance = Maintenance::Pin(RepairOptions::default());
-        let error = repair::maintain(
-            &map,
-            plan(),
-            stored.key,
-            GetFileOptions::default().max_bytes(length - 1),
-            maintenance,
-            |_| (),
-        )
-        .await
-        .unwrap_err();
-        assert!(matches!(error, GetFileError::TooLarge { .. }), "{error}");
-        assert!(map.pinned.lock().unwrap().is_empty());
-    }
     let error = pin(&map, Key::default()).await.unwrap_err();
     assert!(matches!(error, GetFileError::NotFound { .. }), "{error}");
 }

@@ -108,15 +108,6 @@ impl Shape {
         length.next_multiple_of(PADDING).min(self.chunk)
     }
 
-    /// The least and the greatest size of an encrypted file whose chunks have this total.
-    pub(crate) fn decrypted_size(self, total: u64) -> (u64, u64) {
-        let full = total.saturating_sub(1) / self.chunk;
-        let before = full * self.payload();
-        let last = total - full * self.chunk;
-        let size = |chunk: u64| before + chunk.saturating_sub(encryption::OVERHEAD_OF_LAST_CHUNK);
-        (size(last.saturating_sub(PADDING) + 1), size(last))
-    }
-
     /// Most children of an index node of a level.
     pub(crate) const fn max_children(self, level: u8) -> u64 {
         match level {
@@ -256,16 +247,15 @@ pub(crate) mod tests {
             ..Format::default()
         };
         let shape = SizeLimits::of_network(256 * 1024).shape(format).unwrap();
-        for (size, total, bounds) in [
-            (0, 32_768, (0, 32_751)),
-            (32_751, 32_768, (0, 32_751)),
-            (32_752, 65_536, (32_752, 65_519)),
-            (262_127, 262_144, (229_360, 262_127)),
-            (262_128, 294_912, (262_128, 294_879)),
+        for (size, total) in [
+            (0, 32_768),
+            (32_751, 32_768),
+            (32_752, 65_536),
+            (262_127, 262_144),
+            (262_128, 294_912),
         ] {
             let last = shape.padded(size % shape.payload() + encryption::OVERHEAD_OF_LAST_CHUNK);
             assert_eq!(size / shape.payload() * shape.chunk + last, total);
-            assert_eq!(shape.decrypted_size(total), bounds);
         }
     }
 
