@@ -61,10 +61,14 @@ fn a_pinned_file_stays_complete_when_the_limit_is_lowered_below_its_size() {
     machines.all[0].run(&["pin", "add", "--json", &key]).json();
     machines.wait_until_healthy();
     machines.restart_with(0, Some(1_000_000));
-    // The node checks its pins once it has joined, and reports nothing if they are complete.
-    std::thread::sleep(std::time::Duration::from_secs(1));
+    // Adding the pin again waits for a check of all its chunks.
+    let checked = machines.all[0].run(&["pin", "add", "--json", &key]).json();
+    assert_eq!(checked["state"], "pinned");
+    assert!(machines.all[0].figure("storage_pinned_bytes") > 1_500_000);
     let problems = machines.all[0].status()["problems"].to_string();
     assert!(!problems.contains("pinned file"), "{problems}");
+    machines.all[1].stop(Signal::SIGTERM);
+    machines.assert_readable(0);
 }
 
 #[test]

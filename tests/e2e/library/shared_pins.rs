@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use kad_core::record::immutable_key;
 use kad_node::files::pins::{PinError, PinFilter, PinState};
 use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, Name, PutFileOptions};
 use kad_node::members::JoinFile;
 use kad_node::{
-    Builder, DenyList, HealthState, Key, Keypair, Node, Problem, SpawnError, WireAddress as _,
+    Builder, Config, Content, DenyList, HealthState, Key, Keypair, Kind, Node, Problem, SpawnError,
+    WireAddress as _,
 };
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -23,6 +25,9 @@ const LIFETIME: Duration = Duration::from_secs(12);
 struct Machines {
     directory: TempDir,
     lifetime: Duration,
+    /// Whether members wait for a slow member. Otherwise they replace it, and so a busy machine
+    /// makes additional copies.
+    waits_for_slow_members: bool,
 }
 
 impl Machines {
@@ -30,6 +35,7 @@ impl Machines {
         Self {
             directory: TempDir::new().unwrap(),
             lifetime,
+            waits_for_slow_members: false,
         }
     }
 
@@ -37,7 +43,15 @@ impl Machines {
         let mut file = members::join_file(name, name != "laptop");
         file.parameters.max_value = CHUNK as u32;
         file.parameters.max_lifetime = self.lifetime;
-        members::builder(file, through).data(self.directory.path().join(name))
+        let mut config = Config::for_network(&file.parameters);
+        if self.waits_for_slow_members {
+            let timeouts = &mut config.tuning.timeouts;
+            timeouts.floor = timeouts.cap;
+            timeouts.hedge_floor = timeouts.cap;
+        }
+        members::builder(file, through)
+            .config(config)
+            .data(self.directory.path().join(name))
     }
 
     async fn start<const N: usize>(&self, names: [&str; N], through: &[Node]) -> [Node; N] {
@@ -125,7 +139,8 @@ async fn wait_until_healthy(nodes: &[Node]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_copy() {
-    let machines = Machines::new(LIFETIME);
+    let mut machines = Machines::new(LIFETIME);
+    machines.waits_for_slow_members = true;
     let large = noise(0, 70 * CHUNK);
     let nodes = machines.start(["a", "b", "c", "d", "e"], &[]).await;
     let file = put(&nodes[0], "large", &large).await;
@@ -136,18 +151,31 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
         .await
         .unwrap()
         .key;
-    let copies: u64 = futures::future::join_all(nodes.iter().map(records))
-        .await
-        .into_iter()
-        .sum();
-    // A late member is replaced, so a busy machine makes more than 3 copies of some chunks.
-    assert!(
-        copies < 5 * 76,
-        "{copies} copies of 76 chunks and 5 index nodes"
-    );
+    for chunk in large.chunks(CHUNK) {
+        let key = immutable_key(Content::CHUNK, chunk);
+        let author = nodes[0].id();
+        let mut ids = nodes.each_ref().map(Node::id);
+        ids.sort_by_key(|id| id.distance(key));
+        // A write sends three copies to other members, and keeps a fourth if its node is a holder.
+        let due = if ids[..3].contains(&author) {
+            &ids[..4]
+        } else {
+            &ids[..3]
+        };
+        let due = BTreeSet::from_iter(due.iter().copied());
+        eventually("a chunk is at its holders and nowhere else", async || {
+            let holders = nodes[0].holders(key, Kind::Immutable).await.unwrap();
+            let holders = holders
+                .into_iter()
+                .map(|holder| holder.contact.map_or(author, |contact| contact.id));
+            holders.collect::<BTreeSet<_>>() == due
+        })
+        .await;
+    }
     stop(nodes).await;
     sleep(LIFETIME).await;
 
+    machines.waits_for_slow_members = false;
     let nodes = machines.start(["c", "d", "e", "laptop"], &[]).await;
     let laptop = &nodes[3];
     assert_eq!(laptop.names().resolve(&docs()).await.unwrap().key, version);
