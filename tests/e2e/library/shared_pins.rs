@@ -564,13 +564,16 @@ async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
 
     let [first, second] = [(1, "new"), (2, "a")].map(|(secret, name)| {
         let [authority, keypair] = [0, secret].map(|secret| Keypair::from_secret(&[secret; 32]));
-        JoinFile::new(
+        let mut file = JoinFile::new(
             &authority,
             "family".parse().unwrap(),
             name.parse().unwrap(),
             keypair,
             true,
-        )
+        );
+        // The layout of a file depends on the largest value.
+        file.parameters.max_value = CHUNK as u32;
+        file
     });
     let new = [members::builder(first, &[]).spawn().await.unwrap()];
     let a = [reassign(members::builder(second, &new))
