@@ -195,7 +195,7 @@ impl<A: Address> Census<A> {
     /// The lookup of a region is done.
     fn on_region(&mut self, region: Prefix, lookup: &Lookup<A>) -> State {
         let is_too_large = lookup.known_part(region, holders::reach(self.policy.k)) != region;
-        if is_too_large
+        if (is_too_large || self.may_miss_holders(region, lookup))
             && self.halve(
                 region,
                 self.policy.region_bits.saturating_add(MAX_EXTRA_BITS),
@@ -207,6 +207,28 @@ impl<A: Address> Census<A> {
         self.peers = lookup.results().map(Peer::new).collect();
         self.segments = segments_of(region);
         State::Surveying
+    }
+
+    /// Whether a leaving node needs smaller regions, because other keys of this region may have
+    /// holders that the lookup has not found. Other nodes leave that to the next repair, which
+    /// looks up other keys.
+    ///
+    /// A response lists k + k/4 contacts, so a lookup reliably finds only these and their sender.
+    /// The first k results precede all further nodes for each key of the region, if the k-th result
+    /// and the last reliable result differ within the bits of the region.
+    fn may_miss_holders(&self, region: Prefix, lookup: &Lookup<A>) -> bool {
+        if !self.policy.is_leaving || self.policy.kind != NetworkKind::Own {
+            return false;
+        }
+        let k = self.policy.k;
+        let last_holder = lookup.results().nth(k.saturating_sub(1));
+        let last_reliable = lookup.results().nth(k + k / 4);
+        last_holder
+            .zip(last_reliable)
+            .is_some_and(|(holder, reliable)| {
+                let common_bits = holder.id.distance(reliable.id.to_key()).leading_zeros();
+                common_bits >= u32::from(region.len())
+            })
     }
 
     /// Sends a request to each peer. `None` once all have answered or failed.

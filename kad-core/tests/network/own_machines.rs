@@ -7,7 +7,7 @@ use kad_core::outcome::{Copies, Stored};
 use kad_core::raw::{
     Command, Config, Content, Event, FORGET_AFTER, Input, NetworkKind, Read, ReplicaClass, Space,
 };
-use kad_core::{Duration, Kind, Record, outcome};
+use kad_core::{Duration, Kind, Parameters, Record, outcome};
 
 use crate::network::records::{DAY, holds, rules, version};
 use crate::network::repair::insert_directly;
@@ -422,6 +422,41 @@ fn the_count_equals_that_of_an_oracle_whatever_the_nodes_hold() {
             records.iter().filter(is_only_here).count() as u64,
         );
         assert_eq!(count(&mut world, 0), expected, "seed {seed}");
+    }
+}
+
+/// With a small k, a response names few of the nodes that hold the keys of one region.
+#[test]
+fn a_leaving_machine_finds_the_next_holder_of_each_record() {
+    const K: usize = 4;
+    let mut config = Config::for_network(&Parameters {
+        k: K as u16,
+        ..Parameters::default()
+    });
+    config.network_kind = NetworkKind::Own;
+    config.chunk_replicas = K;
+    for seed in 0..30 {
+        let mut world = Simulation::joined(seed, 16, &config);
+        let records = chunks(&mut world, 60, DAY);
+        for record in &records {
+            for node in world.closest(record.key()).into_iter().take(K) {
+                insert_directly(&mut world, node, record);
+            }
+        }
+        let held = |node: &u32| {
+            let held = records.iter().filter(|record| holds(&world, *node, record));
+            held.count()
+        };
+        let leaving = (1..16).max_by_key(held).unwrap();
+        world.run_for(3 * SECOND);
+
+        assert_eq!(world.leave(leaving).under_replicated, 0);
+        world.kill(leaving);
+        for record in &records {
+            for node in world.closest(record.key()).into_iter().take(K) {
+                assert!(holds(&world, node, record), "seed {seed}");
+            }
+        }
     }
 }
 
