@@ -1,7 +1,7 @@
 //! Records move to the closest nodes while daemons are killed, start and stop.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kad_core::{Key, Kind, NodeId, Parameters};
 use kad_node::{ModePolicy, Node, PutOptions};
@@ -11,6 +11,9 @@ use crate::command::process::{DEADLINE, Daemon, path, run};
 /// Replicas of a value, fewer than there are daemons.
 const K: usize = 4;
 const VALUES: usize = 60;
+
+/// The delay of a repair after the arrival of a node, as in `kad-core`.
+const ARRIVAL_DELAY: Duration = Duration::from_secs(1);
 
 /// Daemons with a data directory each, which all know the first.
 struct Network {
@@ -57,6 +60,18 @@ impl Network {
             daemon.wait_for_log("joined the network");
         }
         self.daemons.push(daemon);
+    }
+
+    /// Waits for the repairs that the arrival of a daemon has caused. They would hand over the
+    /// records of a leaving daemon before that daemon sends any.
+    fn finish_repairs_after_arrivals(&self) {
+        // No event shows that a repair is scheduled.
+        std::thread::sleep(ARRIVAL_DELAY);
+        for index in 0..self.started {
+            // This waits for a repair that begins after any running repair.
+            let data = self.disks.path().join(index.to_string());
+            run(&["status", "--wait", "--json", "--data", path(&data)]).json();
+        }
     }
 
     async fn client(&self) -> Node {
@@ -159,6 +174,7 @@ async fn replicas_lost_with_killed_nodes_are_restored_on_the_next_closest_and_on
 async fn a_daemon_that_leaves_hands_its_records_over_to_the_next_closest() {
     // No repair happens in time.
     let mut network = Network::new(9, "1h");
+    network.finish_repairs_after_arrivals();
     let keys = network.filled().await;
     // Ids are random, and some daemons hold few values.
     let held = |index: &usize| {
