@@ -34,6 +34,51 @@ pub enum StoreError {
         /// The format that this release writes.
         supported: u64,
     },
+    /// The embedded store has large records, but its database file is missing or empty. Nothing was
+    /// changed.
+    #[error(
+        "half of the store is missing: {directory} has no database; restore {database}, or move \
+         both away to start with an empty store",
+        database = .database.display(),
+        directory = .directory.display(),
+    )]
+    MissingDatabase {
+        /// The missing file.
+        database: PathBuf,
+        /// The directory of the large records.
+        directory: PathBuf,
+    },
+    /// The database of the embedded store lists large records, but their directory is missing or
+    /// empty. Nothing was changed.
+    #[error(
+        "half of the store is missing: {database} lacks its large records; restore {directory}, or \
+         move both away to start with an empty store",
+        database = .database.display(),
+        directory = .directory.display(),
+    )]
+    MissingBodies {
+        /// The database file.
+        database: PathBuf,
+        /// The missing directory.
+        directory: PathBuf,
+        /// An empty file at this path lets the store open, and count its large records as lost.
+        /// `None` if only version 0.4 has opened the store.
+        marker: Option<PathBuf>,
+    },
+    /// The directory of large records beside the embedded database belongs to another database.
+    /// Nothing was changed.
+    #[error(
+        "{database} and {directory} belong to different stores; restore both from one backup, or \
+         move both away to start with an empty store",
+        database = .database.display(),
+        directory = .directory.display(),
+    )]
+    ForeignBodies {
+        /// The database file.
+        database: PathBuf,
+        /// The directory of the large records.
+        directory: PathBuf,
+    },
     /// The data read differs from the data written.
     #[error("the store is damaged: {what}")]
     Corrupt {

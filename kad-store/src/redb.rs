@@ -16,9 +16,12 @@
 //! - **The file** is locked while it is open. Files of other programs or formats are not changed. A
 //!   new file is created under another name and then linked, so that a crash leaves no incomplete
 //!   file behind.
+//! - **Both halves** are needed. The directory has an empty file with the id of its database, and
+//!   neither half is opened or changed if the other is missing or belongs to another store.
 //! - **I/O errors**: redb refuses all operations after one until the file is opened again. The next
 //!   call does that, so records can be read while the disk is full.
 
+mod marker;
 mod packs;
 
 use std::fmt;
@@ -36,6 +39,7 @@ use ::redb::{
 };
 use bytes::Bytes;
 
+use self::marker::Expected;
 use self::packs::{Extent, Packs, loss_detector};
 use crate::{Backend, Change, Commit, Pair, StoreError, Table, format};
 
@@ -135,11 +139,14 @@ impl RedbBackend {
     ///
     /// # Errors
     /// [`StoreError::Locked`], [`StoreError::Foreign`], [`StoreError::ObsoleteFormat`],
-    /// [`StoreError::NewerFormat`], [`StoreError::Corrupt`] and [`StoreError::Io`].
+    /// [`StoreError::NewerFormat`], [`StoreError::Corrupt`] and [`StoreError::Io`]. For one half of
+    /// a store: [`StoreError::MissingDatabase`], [`StoreError::MissingBodies`] and
+    /// [`StoreError::ForeignBodies`].
     pub fn open(path: impl AsRef<Path>, config: &RedbConfig) -> Result<Self, StoreError> {
         let _opening = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
         let path = path.as_ref().to_owned();
         if is_absent(&path) {
+            marker::check_unused(&path)?;
             create(&path)?;
         }
         let config = config.clone();
@@ -150,10 +157,10 @@ impl RedbBackend {
                 .set_check_integrity_on_open(config.check_on_open);
             builder
         };
-        // Opening a database for writing changes it, so check the format first. This fails for a
+        // Opening a database for writing changes it, so check it first. This fails for a
         // database that was not closed, which is repaired below even if another program made it.
         catch_panic(|| match builder().open_read_only(&path) {
-            Ok(database) => check_format(&database, &path),
+            Ok(database) => check_store(&database, &path),
             Err(_) => Ok(()),
         })?;
         Self::with_opener(
@@ -168,36 +175,48 @@ impl RedbBackend {
         )
     }
 
-    /// Checks that a file is not the store of an incompatible release, for callers that write other
-    /// files before they [`open`](Self::open) it. Blocks. The file does not change, except that
-    /// redb recovers it after a crash.
+    /// Checks that a store is not from an incompatible release, and has both its halves, for
+    /// callers that write other files before they [`open`](Self::open) it. Blocks. The file does
+    /// not change, except that redb recovers it after a crash.
     ///
     /// # Errors
-    /// [`StoreError::ObsoleteFormat`] and [`StoreError::NewerFormat`]. Only `open` reports other
-    /// faults.
-    pub fn check_release(path: &Path) -> Result<(), StoreError> {
+    /// [`StoreError::ObsoleteFormat`], [`StoreError::NewerFormat`],
+    /// [`StoreError::MissingDatabase`], [`StoreError::MissingBodies`] and
+    /// [`StoreError::ForeignBodies`]. Only `open` reports other faults.
+    pub fn precheck(path: &Path) -> Result<(), StoreError> {
         let _opening = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
-        let checked = catch_panic(|| match Builder::new().open_read_only(path) {
-            Ok(database) => check_format(&database, path),
-            Err(DatabaseError::RepairAborted) => {
-                check_format(&Database::open(path).map_err(store_error)?, path)
+        let checked = catch_panic(|| {
+            if is_absent(path) {
+                return marker::check_unused(path);
             }
-            Err(_) => Ok(()),
+            match Builder::new().open_read_only(path) {
+                Ok(database) => check_store(&database, path),
+                Err(DatabaseError::RepairAborted) => {
+                    check_store(&Database::open(path).map_err(store_error)?, path)
+                }
+                Err(_) => Ok(()),
+            }
         });
         match checked {
-            Err(StoreError::ObsoleteFormat | StoreError::NewerFormat { .. }) => checked,
+            Err(
+                StoreError::ObsoleteFormat
+                | StoreError::NewerFormat { .. }
+                | StoreError::MissingDatabase { .. }
+                | StoreError::MissingBodies { .. }
+                | StoreError::ForeignBodies { .. },
+            ) => checked,
             _ => Ok(()),
         }
     }
 
     fn with_opener(path: PathBuf, open: Open) -> Result<Self, StoreError> {
-        let mut directory = path.clone().into_os_string();
-        directory.push(".bodies");
-        let directory = PathBuf::from(directory);
+        let directory = directory_of(&path);
         let mut extents = Vec::new();
         let mut lost = Vec::new();
-        let (database, committed) = catch_panic(|| {
+        let (database, committed, id) = catch_panic(|| {
             let database = open()?;
+            let expected = expected_by(&database).map_err(store_error)?;
+            marker::check(&path, expected)?;
             let committed = tables_of(&database)?;
             let mut is_lost = loss_detector(&directory);
             for pair in committed.all_extents().map_err(store_error)? {
@@ -205,7 +224,7 @@ impl RedbBackend {
                 lost.extend(is_lost(extent).then(|| Bytes::copy_from_slice(key.value())));
                 extents.push(extent);
             }
-            Ok((database, committed))
+            Ok((database, committed, expected.id))
         })?;
         let writer = Writer {
             packs: Packs::open(directory.clone(), extents)?,
@@ -213,7 +232,7 @@ impl RedbBackend {
             shrink_above: 0,
             lost,
         };
-        Ok(Self {
+        let backend = Self {
             path,
             directory,
             writer: Mutex::new(writer),
@@ -221,6 +240,27 @@ impl RedbBackend {
             database: Mutex::new(Some(database)),
             committed: RwLock::new(Some(committed)),
             has_failed: AtomicBool::new(false),
+        };
+        // A store has to open on a full disk. The next start then tries again.
+        if let Ok(id) = id.map_or_else(|| backend.assign_id(), Ok) {
+            backend.writer().packs.set_owner(id);
+        }
+        Ok(backend)
+    }
+
+    /// Gives an id to a database of version 0.4.
+    fn assign_id(&self) -> Result<u64, StoreError> {
+        let id = marker::random_id();
+        self.attempt(|| {
+            let database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+            let database = database.as_ref().ok_or(StoreError::Closed)?;
+            write_id(database, id).map_err(store_error)?;
+            // The old tables would keep the pages of their transaction in use.
+            *self
+                .committed
+                .write()
+                .unwrap_or_else(PoisonError::into_inner) = Some(tables_of(database)?);
+            Ok(id)
         })
     }
 
@@ -638,12 +678,34 @@ fn initialise(database: &Database) -> Result<(), RedbError> {
     let transaction = begin(database)?;
     let mut metadata = transaction.open_table(METADATA)?;
     metadata.insert("format", FORMAT)?;
+    metadata.insert("id", marker::random_id())?;
     drop(metadata);
     transaction.open_table(EXTENTS)?;
     for table in Table::ALL {
         transaction.open_table(definition(table))?;
     }
     Ok(transaction.commit()?)
+}
+
+fn write_id(database: &Database, id: u64) -> Result<(), RedbError> {
+    let transaction = begin(database)?;
+    transaction.open_table(METADATA)?.insert("id", id)?;
+    Ok(transaction.commit()?)
+}
+
+fn expected_by(database: &impl ReadableDatabase) -> Result<Expected, RedbError> {
+    let transaction = database.begin_read()?;
+    let id = transaction.open_table(METADATA)?.get("id")?;
+    Ok(Expected {
+        id: id.map(|id| id.value()),
+        has_packs: !transaction.open_table(EXTENTS)?.is_empty()?,
+    })
+}
+
+/// Fails unless the database is a record store of this format, and has its own packs beside it.
+fn check_store(database: &impl ReadableDatabase, path: &Path) -> Result<(), StoreError> {
+    check_format(database, path)?;
+    marker::check(path, expected_by(database).map_err(store_error)?)
 }
 
 /// Fails unless the database is a record store of this format.
@@ -704,6 +766,29 @@ fn create(path: &Path) -> Result<(), StoreError> {
         _ => std::fs::remove_file(&unfinished)?,
     }
     sync_directory_of(path)
+}
+
+/// The directory of the packs of a database.
+fn directory_of(database: &Path) -> PathBuf {
+    let mut directory = database.as_os_str().to_owned();
+    directory.push(".bodies");
+    directory.into()
+}
+
+/// The names in a directory, which need not exist.
+fn file_names(directory: &Path) -> io::Result<Vec<String>> {
+    let files = match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        files => files?,
+    };
+    files
+        .map(|file| Ok(file?.file_name().to_string_lossy().into_owned()))
+        .collect()
+}
+
+/// The number of the pack with this file name; `None` for another file.
+fn pack_number(name: &str) -> Option<u64> {
+    name.parse().ok().filter(|&number| number < u64::MAX / 2)
 }
 
 fn is_absent(path: &Path) -> bool {

@@ -1,5 +1,7 @@
 //! Failures specific to a file-backed store: access, files that are not stores, and damage.
 
+mod halves;
+
 use std::path::Path;
 
 use kad_core::raw::Prefix;
@@ -109,8 +111,8 @@ fn the_formats_of_version_0_3_and_of_later_releases_are_refused_also_after_a_cra
         let before = std::fs::read(&path).unwrap();
         for refused in [
             open(&path).map(drop),
-            RedbBackend::check_release(&path),
-            RedbBackend::check_release(&crashed),
+            RedbBackend::precheck(&path),
+            RedbBackend::precheck(&crashed),
         ] {
             let error = refused.unwrap_err();
             assert!(error.to_string().contains(message), "{error}");

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
-use super::{allocated_bytes, sync_directory_of};
+use super::{allocated_bytes, file_names, marker, pack_number, sync_directory_of};
 use crate::StoreError;
 
 /// The block size of nearly all file systems.
@@ -117,6 +117,8 @@ impl Extent {
 #[derive(Debug)]
 pub(super) struct Packs {
     directory: PathBuf,
+    /// The id of the database, for the marker.
+    owner: Option<u64>,
     usage: BTreeMap<u64, PackUsage>,
     /// The pack to which bodies are appended.
     current: Option<Current>,
@@ -147,6 +149,7 @@ impl Packs {
     pub(super) fn open(directory: PathBuf, mut live: Vec<Extent>) -> io::Result<Self> {
         live.sort_unstable();
         let mut packs = Self {
+            owner: None,
             usage: BTreeMap::new(),
             current: None,
             next_number: 0,
@@ -154,7 +157,8 @@ impl Packs {
             has_holes: true,
             directory,
         };
-        for number in numbers_in(&packs.directory)? {
+        let names = file_names(&packs.directory)?;
+        for number in names.iter().filter_map(|name| pack_number(name)) {
             let allocated = allocated_bytes(&packs.path(number));
             packs.usage.insert(number, PackUsage { live: 0, allocated });
         }
@@ -177,8 +181,17 @@ impl Packs {
         Ok(packs)
     }
 
-    /// Appends bodies, and returns their extents once they are durable. Takes one sync, and another
-    /// for a new pack.
+    /// Sets the id of the database, and marks the packs of version 0.4 with it.
+    pub(super) fn set_owner(&mut self, id: u64) {
+        self.owner = Some(id);
+        if !self.usage.is_empty() {
+            // After a failure, the next pack or the next start creates the marker.
+            let _ = marker::create(&self.directory, id);
+        }
+    }
+
+    /// Appends bodies, and returns their extents once they are durable. Takes one sync, and three
+    /// more for a new pack.
     pub(super) fn append(&mut self, bodies: &[&Bytes]) -> Result<Vec<Extent>, StoreError> {
         if bodies.is_empty() {
             return Ok(Vec::new());
@@ -222,6 +235,9 @@ impl Packs {
         }
         directory.recursive(true).create(&self.directory)?;
         sync_directory_of(&self.directory)?;
+        if let Some(id) = self.owner {
+            marker::create(&self.directory, id)?;
+        }
         let path = self.path(number);
         let file = options.write(true).create_new(true).open(&path)?;
         sync_directory_of(&path).inspect_err(|_| self.delete(number))?;
@@ -356,23 +372,6 @@ pub(super) fn loss_detector(directory: &Path) -> impl FnMut(Extent) -> bool {
 
 fn path_of(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{number:08}"))
-}
-
-/// The numbers of the packs in a directory. Files with other names are ignored.
-fn numbers_in(directory: &Path) -> io::Result<Vec<u64>> {
-    let files = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        files => files?,
-    };
-    let mut numbers = Vec::new();
-    for file in files {
-        let number = file?
-            .file_name()
-            .to_str()
-            .and_then(|name| name.parse::<u64>().ok());
-        numbers.extend(number.filter(|&number| number < u64::MAX / 2));
-    }
-    Ok(numbers)
 }
 
 /// The parts of a pack of this length that lie outside of its ascending extents.

@@ -1,9 +1,12 @@
 //! Disks that fail, are full, or cannot punch holes.
 
+use std::sync::OnceLock;
+
 use ::redb::StorageBackend;
 use ::redb::backends::InMemoryBackend;
 use kad_core::raw::Prefix;
 use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime, Verdict};
+use tempfile::TempDir;
 
 use super::*;
 use crate::{Limits, Put, Scan, Store};
@@ -14,6 +17,7 @@ const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 #[derive(Debug, Clone, Default)]
 struct Disk {
     blocks: Arc<InMemoryBackend>,
+    folder: Arc<OnceLock<TempDir>>,
     is_broken: Arc<AtomicBool>,
     /// Refuses new pages, but allows to overwrite the header.
     is_full: Arc<AtomicBool>,
@@ -31,9 +35,11 @@ impl Disk {
         }
     }
 
-    /// A store for small records only.
+    /// A store whose packs are in a temporary directory.
     fn store(&self) -> Store {
-        Store::open(self.backend("unused".into()), Limits::default()).unwrap()
+        let folder = self.folder.get_or_init(|| tempfile::tempdir().unwrap());
+        let backend = self.backend(folder.path().join("records"));
+        Store::open(backend, Limits::default()).unwrap()
     }
 
     /// A backend whose packs are real files beside `path`.
@@ -247,11 +253,10 @@ fn removed_bodies_return_their_space_at_once() {
     assert_eq!((allocated_records(&path), after / LARGE_BYTES), (20, 20));
     assert_holds_large(&store, (1..40).step_by(2));
     remove_large(&mut store, (1..40).step_by(2)).unwrap();
-    assert_eq!(
-        std::fs::read_dir(path.with_extension("bodies"))
-            .unwrap()
-            .count(),
-        0
+    let names = file_names(&directory_of(&path)).unwrap();
+    assert!(
+        matches!(&names[..], [marker] if marker.starts_with("store-")),
+        "{names:?}"
     );
 }
 

@@ -1,5 +1,6 @@
 //! Invalid input: one error message, exit status 2, and no changed files.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::UdpSocket;
 
@@ -371,4 +372,33 @@ fn a_damaged_store_is_not_changed() {
         refused(&arguments, &["store", "--data"]);
         assert_eq!(fs::read(&store).unwrap(), damage, "the store was changed");
     }
+}
+
+#[test]
+fn a_node_with_one_half_of_its_store_does_not_start_and_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let content = vec![7; 100_000];
+    let daemon = Daemon::with_data(&data, None);
+    let stored = daemon.put(&content, &[]);
+    assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
+    let files = || {
+        let entries = fs::read_dir(&data).unwrap();
+        let paths = entries.map(|entry| entry.unwrap().path());
+        BTreeMap::from_iter(paths.map(|path| (path.clone(), fs::read(path).ok())))
+    };
+    let away = dir.path().join("away");
+    for half in [data.join("records.redb"), data.join("records.redb.bodies")] {
+        fs::rename(&half, &away).unwrap();
+        let before = files();
+        refused(
+            &["run", "--listen", "127.0.0.1:0", "--data", path(&data)],
+            &[&format!("restore {}, or move both away", half.display())],
+        );
+        assert!(files() == before, "the data directory was changed");
+        fs::rename(&away, &half).unwrap();
+    }
+    let daemon = Daemon::with_data(&data, None);
+    let key = stored["key"].as_str().unwrap();
+    assert_eq!(daemon.run(&["get", key]).bytes(), content);
 }

@@ -160,7 +160,7 @@ impl DataDirectory {
             _lock: lock,
         };
         let listener = self.bind().map_err(failed)?;
-        self.check_release().inspect_err(|_| {
+        self.check_store().inspect_err(|_| {
             if !had_lock {
                 // An empty file that stays does no harm.
                 let _ = fs::remove_file(&lock_path);
@@ -169,9 +169,9 @@ impl DataDirectory {
         Ok((listener, guard))
     }
 
-    /// Fails if the store in the directory belongs to an incompatible release.
-    pub(crate) fn check_release(&self) -> Result<(), StoreError> {
-        RedbBackend::check_release(&self.path.join(RECORDS_FILE))
+    /// Fails if the store in the directory belongs to an incompatible release, or lacks one half.
+    pub(crate) fn check_store(&self) -> Result<(), StoreError> {
+        RedbBackend::precheck(&self.path.join(RECORDS_FILE))
     }
 
     fn bind(&self) -> io::Result<UnixListener> {

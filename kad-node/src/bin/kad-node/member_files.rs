@@ -41,7 +41,7 @@ pub(crate) fn read(
         return Ok(None);
     };
     JoinFile::read(path).map(Some).map_err(|error| {
-        if let Some(Err(cause)) = data.map(DataDirectory::check_release) {
+        if let Some(Err(cause)) = data.map(DataDirectory::check_store) {
             return cause.into();
         }
         Failure::unreadable(path.display(), error)

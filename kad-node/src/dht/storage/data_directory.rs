@@ -39,7 +39,7 @@ impl DataDirectory {
                     path: path.to_owned(),
                     lock,
                 };
-                RedbBackend::check_release(&directory.path(RECORDS_FILE))?;
+                RedbBackend::precheck(&directory.path(RECORDS_FILE))?;
                 Ok(directory)
             }
             Err(TryLockError::WouldBlock) => Err(SpawnError::InUse {

@@ -48,7 +48,11 @@ impl From<JoinError> for Failure {
 impl From<SpawnError> for Failure {
     fn from(error: SpawnError) -> Self {
         if let SpawnError::Store(
-            error @ (StoreError::ObsoleteFormat | StoreError::NewerFormat { .. }),
+            error @ (StoreError::ObsoleteFormat
+            | StoreError::NewerFormat { .. }
+            | StoreError::MissingDatabase { .. }
+            | StoreError::MissingBodies { .. }
+            | StoreError::ForeignBodies { .. }),
         ) = error
         {
             return error.into();
@@ -79,19 +83,33 @@ impl From<SpawnError> for Failure {
     }
 }
 
-impl From<kad_store::StoreError> for Failure {
-    fn from(error: kad_store::StoreError) -> Self {
-        let failure = Self::new(Code::Unavailable, &error);
-        match error {
-            kad_store::StoreError::NeedsBucket => failure.with_hint(
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Self {
+        let usage = Self::usage(error.to_string());
+        match &error {
+            StoreError::NeedsBucket => Self::new(Code::Unavailable, &error).with_hint(
                 "give its bucket with --object-store, or to 'store copy' with --from-object-store",
             ),
-StoreError::ObsoleteFormat => Self::usage(error.to_string())
-.with_hint("fetch your files with the old version, and store them in a new data directory (--data) \
-            or database")
-.with_hint("to keep the node id, copy the file 'key' into the new directory"),
-StoreError::NewerFormat { .. } => Self::usage(error.to_string()).with_hint("install the newer version again, or restore a backup from before the upgrade"),
-            _ => failure,
+            StoreError::ObsoleteFormat => usage
+                .with_hint(
+                    "fetch your files with the old version, and store them in a new data \
+                     directory (--data) or database",
+                )
+                .with_hint("to keep the node id, copy the file 'key' into the new directory"),
+            StoreError::NewerFormat { .. } => usage.with_hint(
+                "install the newer version again, or restore a backup from before the upgrade",
+            ),
+            StoreError::MissingBodies {
+                marker: Some(marker),
+                ..
+            } => usage.with_hint(format!(
+                "if the large records are lost, create the empty file {} to keep the pins and names",
+                marker.display()
+            )),
+            StoreError::MissingDatabase { .. }
+            | StoreError::MissingBodies { .. }
+            | StoreError::ForeignBodies { .. } => usage,
+            _ => Self::new(Code::Unavailable, &error),
         }
     }
 }
