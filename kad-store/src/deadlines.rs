@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::panic::resume_unwind;
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -19,8 +19,9 @@ const MAX_ABANDONED: usize = 64;
 /// A backend whose calls fail with [`StoreError::Timeout`] after their
 /// [time limits](Backend#time-limits). A node wraps its backend in this type by itself.
 ///
-/// Each call runs on a thread of its own, which is abandoned at the deadline. While 64 abandoned
-/// reads still run, further reads fail at once, and likewise for writes.
+/// Each call runs on a worker thread, which later calls reuse unless it is abandoned at the
+/// deadline. While 64 abandoned reads still run, further reads fail at once, and likewise for
+/// writes.
 ///
 /// The calls of an [exclusive](Backend::is_exclusive) backend run on the calling thread, and are
 /// only [watched](CallMonitor::is_overdue): a slow disk is not a failure, and a second attempt
@@ -28,6 +29,8 @@ const MAX_ABANDONED: usize = 64;
 pub struct Deadlines {
     backend: Arc<dyn Backend>,
     monitor: CallMonitor,
+    /// Workers without a call; at most one for each concurrent caller.
+    idle: Mutex<Vec<Worker>>,
     abandoned_reads: Threads,
     /// Separate from the reads, so that reads which never end do not keep the writer from trying
     /// again.
@@ -35,6 +38,22 @@ pub struct Deadlines {
 }
 
 type Threads = Mutex<Vec<JoinHandle<()>>>;
+
+/// A thread that runs calls, and ends once its sender is dropped.
+struct Worker {
+    calls: SyncSender<Box<dyn FnOnce() + Send>>,
+    thread: JoinHandle<()>,
+}
+
+impl Worker {
+    fn spawn() -> Result<Self, StoreError> {
+        let (calls, receiver) = sync_channel::<Box<dyn FnOnce() + Send>>(1);
+        let thread = thread::Builder::new()
+            .name("kad-backend".into())
+            .spawn(move || receiver.into_iter().for_each(|call| call()))?;
+        Ok(Self { calls, thread })
+    }
+}
 
 /// Shows whether the calls of a [`Deadlines`] make progress. Cheap to clone; it does not keep the
 /// backend open.
@@ -96,6 +115,7 @@ impl Deadlines {
         Self {
             backend: Arc::new(backend),
             monitor: CallMonitor::default(),
+            idle: Mutex::default(),
             abandoned_reads: Threads::default(),
             abandoned_writes: Threads::default(),
         }
@@ -125,22 +145,28 @@ impl Deadlines {
         let _running = self.monitor.watch(overdue_after);
         let backend = self.backend.clone();
         let (sender, result) = sync_channel(1);
-        let thread = thread::Builder::new()
-            .name("kad-backend".into())
-            .spawn(move || {
-                let result = call(&*backend);
-                // The caller may close the database as soon as it has the result.
-                drop(backend);
-                drop(sender.send(result));
-            })?;
+        let idle = lock(&self.idle).pop();
+        let worker = idle.map_or_else(Worker::spawn, Ok)?;
+        let call = move || {
+            let result = call(&*backend);
+            // The caller may close the database as soon as it has the result.
+            drop(backend);
+            drop(sender.send(result));
+        };
+        let sent = worker.calls.send(Box::new(call));
+        sent.expect("only a worker that has returned its result is reused");
         match result.recv_timeout(limit) {
-            Ok(result) => result,
+            Ok(result) => {
+                lock(&self.idle).push(worker);
+                result
+            }
             Err(RecvTimeoutError::Timeout) => {
-                lock(abandoned).push(thread);
+                lock(abandoned).push(worker.thread);
                 Err(StoreError::Timeout)
             }
             Err(RecvTimeoutError::Disconnected) => {
-                resume_unwind(thread.join().expect_err("only a panic prevents the result"))
+                let ended = worker.thread.join();
+                resume_unwind(ended.expect_err("only a panic prevents the result"))
             }
         }
     }
@@ -217,4 +243,38 @@ impl Backend for Deadlines {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use super::*;
+    use crate::MemoryBackend;
+
+    #[test]
+    fn a_worker_is_reused_until_its_call_hangs_or_panics() {
+        let deadlines = Deadlines::new(MemoryBackend::default());
+        let abandoned = Threads::default();
+        let limit = time_limit::BASE;
+        let worker = || {
+            let id = deadlines.call(&abandoned, limit, |_| Ok(thread::current().id()));
+            id.unwrap()
+        };
+        let first = worker();
+        assert_ne!(first, thread::current().id());
+        assert_eq!(worker(), first);
+
+        let (release, released) = sync_channel::<()>(0);
+        let hanging = deadlines.call(&abandoned, Duration::ZERO, move |_| Ok(released.recv()));
+        assert!(matches!(hanging, Err(StoreError::Timeout)));
+        let second = worker();
+        assert_ne!(second, first);
+        drop(release);
+        lock(&abandoned).pop().unwrap().join().unwrap();
+
+        let panicking = || deadlines.call::<()>(&abandoned, limit, |_| panic!("a bug"));
+        assert!(catch_unwind(AssertUnwindSafe(panicking)).is_err());
+        assert_ne!(worker(), second);
+    }
 }
