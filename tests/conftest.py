@@ -31,5 +31,5 @@ def kad_node() -> str:
     """The path of the program under test."""
     found = shutil.which("kad-node")
     if found is None:
-        pytest.fail("kad-node is not on PATH; run `cargo build --release`, and add target/release", pytrace=False)
+        pytest.fail("kad-node is not on PATH; run `cargo build`, and add target/debug", pytrace=False)
     return found

@@ -54,7 +54,7 @@ jobs:
       - if: runner.os == 'macOS'
         run: cargo check --locked --workspace --all-targets
       - if: runner.os == 'macOS'
-        run: cargo run --locked --release -- testnet
+        run: cargo run --locked -- testnet
 
   linux-32-bit:
     runs-on: ubuntu-latest

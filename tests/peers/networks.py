@@ -1,6 +1,6 @@
 """The rows about networks of many nodes in one process, beside rust-libp2p and a bare quinn handshake.
 
-Nautilus KAD is measured by `kad-node/benches/network`, and its peers by the programs in `src/bin`.
+Nautilus KAD is measured by `tests/benches/benches/network`, and its peers by the programs in `src/bin`.
 """
 
 import json
@@ -65,7 +65,7 @@ def dead_nodes(testbed: Testbed, options: Options) -> Table:
 def _scenario(
     testbed: Testbed, options: Options, name: str, nodes: int, *arguments: object, may_fail: bool = False
 ) -> dict:
-    program = options.network_program or _build("network", "build", "--release", "--bench", "network")
+    program = options.network_program or _build("network", "build", "--release", "-pkad-benches", "--bench=network")
     return _run(testbed, program, name, "--nodes", nodes, *arguments, "--json", may_fail=may_fail)
 
 

@@ -72,7 +72,11 @@ def parse_options() -> argparse.Namespace:
         add(flag, type=parse_size, default=default, metavar="SIZE", help=f"size for {meaning} [default: {default}]")
     add("--fast-rate", type=int, metavar="MBIT", help="Mbit/s of line-100ms [default: the most that the line carries]")
     add("--nodes", type=int, metavar="N", help="nodes of the last four rows [default: 100, 500, 1000 and 500]")
-    add("--network-program", metavar="FILE", help="program for these rows [default: build kad-node/benches/network]")
+    add(
+        "--network-program",
+        metavar="FILE",
+        help="program for these rows [default: build tests/benches/benches/network]",
+    )
     add("--peers-target", type=Path, metavar="DIR", help="where the peers are built [default: target/peers]")
     add("--lab", default="speed", metavar="NAME", help="name of the network namespaces [default: %(default)s]")
     parser.set_defaults(json=results.TARGET / "speed.json", peers_target=results.TARGET / "peers")

@@ -1,5 +1,5 @@
-//! Generates the OpenAPI document from the types. `KAD_UPDATE_OPENAPI=1 cargo test --workspace
-//! openapi` saves it.
+//! Generates the OpenAPI document from the types. `KAD_UPDATE_OPENAPI=1 cargo test openapi`
+//! saves it.
 
 use serde_json::{Value, json};
 use utoipa::openapi::path::ParameterIn;

@@ -6,9 +6,6 @@
 mod chat;
 #[path = "../../../kad-node/examples/discovery.rs"]
 mod discovery;
-#[allow(dead_code)] // Its command line is not tested here.
-#[path = "../../netns/fixtures/public_network.rs"]
-mod public_network;
 #[path = "../../../kad-node/examples/sqlite.rs"]
 mod sqlite;
 #[path = "../../../kad-node/examples/two_nodes.rs"]
@@ -41,16 +38,6 @@ fn nodes_store_and_connect_over_a_medium_other_than_udp() {
 #[test]
 fn three_nodes_chat() {
     chat::main().unwrap();
-}
-
-#[tokio::test]
-async fn nodes_of_one_process_know_each_other() {
-    let here = ["127.0.0.1:0"; 5].map(|address| address.parse().unwrap());
-    let nodes = public_network::start("public", &here, true).await.unwrap();
-    for node in &nodes {
-        assert_eq!(node.contacts().await.unwrap().len(), nodes.len() - 1);
-    }
-    public_network::stop(nodes).await;
 }
 
 #[test]

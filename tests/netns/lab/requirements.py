@@ -6,11 +6,11 @@ from pathlib import Path
 
 from .namespace import LabError
 
-EXAMPLES = "run `cargo build --workspace --examples`, and add target/debug/examples to PATH"
+BUILD = "run `cargo build --workspace`, and add target/debug to PATH"
 
 REMEDIES = {
-    "kad-node": "run `cargo build --release`, and add target/release to PATH",
-    **dict.fromkeys(("public_network", "response_times", "lookups_during_put", "mainline"), EXAMPLES),
+    **dict.fromkeys(("kad-node", "public_network", "response_times", "lookups_during_put"), BUILD),
+    "mainline": "run `cargo build --example mainline`, and add target/debug/examples to PATH",
     **dict.fromkeys(("ip", "tc", "nft", "ssh", "scp", "sshd"), "run `.ci/setup`"),
     **dict.fromkeys(("miniupnpd", "aria2c", "node"), "run `.ci/setup long`"),
     "iperf3": "run `.ci/setup speed`",

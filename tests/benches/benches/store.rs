@@ -89,14 +89,11 @@ fn stores(criterion: &mut Criterion) {
         ..Limits::default()
     };
     measure(criterion, "memory", filled(Store::in_memory(limits)));
-    #[cfg(feature = "redb")]
-    {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("records.redb");
-        let backend = kad_store::RedbBackend::open(path, &Default::default()).unwrap();
-        let store = Store::open(backend, limits).unwrap();
-        measure(criterion, "redb", filled(store));
-    }
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records.redb");
+    let backend = kad_store::RedbBackend::open(path, &Default::default()).unwrap();
+    let store = Store::open(backend, limits).unwrap();
+    measure(criterion, "redb", filled(store));
 }
 
 criterion_group!(benches, stores);

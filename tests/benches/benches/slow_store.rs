@@ -3,7 +3,7 @@
 //! gets should delay PINGs.
 //!
 //! ```text
-//! cargo bench -p kad-node --bench slow_store
+//! cargo bench -p kad-benches --bench slow_store
 //! ```
 #![expect(clippy::print_stdout, reason = "a report is what this is for")]
 

@@ -1,7 +1,7 @@
 //! What the embedded backend costs on a disk: bytes written, space, processor time and memory,
 //! while a store is filled with chunks, renewed, read and emptied. Needs Linux.
 //!
-//! `cargo bench -p kad-store --bench disk -- [MEGABYTES [CHUNK_BYTES [CHUNKS_PER_FLUSH]]]`; the
+//! `cargo bench -p kad-benches --bench disk -- [MEGABYTES [CHUNK_BYTES [CHUNKS_PER_FLUSH]]]`; the
 //! defaults are 1,000 MB, the largest value, and 1 MiB per flush. The store lies where temporary
 //! files do: set `TMPDIR` to measure another disk.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]

@@ -3,8 +3,8 @@
 //! that of all nodes together.
 //!
 //! ```text
-//! cargo bench -p kad-node --bench network
-//! cargo bench -p kad-node --bench network -- joins --nodes 200 --json
+//! cargo bench -p kad-benches --bench network
+//! cargo bench -p kad-benches --bench network -- joins --nodes 200 --json
 //! ```
 #![expect(clippy::print_stdout, reason = "the benchmark prints a report")]
 
