@@ -160,7 +160,7 @@ fn naming(world: &Simulation, record: &Record) -> usize {
     let now = world.unix();
     let names = |node: &&crate::network::simulation::Node| {
         let held = node.store.get(&record.slot());
-        held.is_some_and(|held| held.record.expiry() > now)
+        held.is_some_and(|held| held.raw.expiry() > now)
     };
     world.nodes.iter().filter(names).count()
 }
@@ -308,5 +308,9 @@ fn an_expired_pin_of_another_key_stays_and_is_reported_without_a_busy_loop() {
         .filter(|event| **event == Event::RepublishDue(record.clone()));
     let reports = reports.count();
     assert!((1..=15).contains(&reports), "{reports} reports");
-    assert!(node.store.get(&record.slot()).is_some_and(|held| held.own));
+    assert!(
+        node.store
+            .get(&record.slot())
+            .is_some_and(|held| held.own.is_some())
+    );
 }

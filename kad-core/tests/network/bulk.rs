@@ -249,7 +249,7 @@ fn soon_due(world: &Simulation, node: u32, records: &[Record]) -> usize {
     let due = |record: &&Record| {
         store
             .get(&record.slot())
-            .is_some_and(|held| held.own && held.due < at)
+            .is_some_and(|held| held.own.is_some() && held.due < at)
     };
     records.iter().filter(due).count()
 }
@@ -269,7 +269,11 @@ fn records_pinned_in_bulk_are_republished_and_soon_if_too_few_accepted_them() {
         let store = &world.nodes[7].store;
         records
             .iter()
-            .filter(|record| store.get(&record.slot()).is_some_and(|held| held.own))
+            .filter(|record| {
+                store
+                    .get(&record.slot())
+                    .is_some_and(|held| held.own.is_some())
+            })
             .count()
     };
     assert_eq!(pinned(&world), 150);
@@ -518,7 +522,7 @@ fn a_node_that_pins_many_older_versions_catches_up_with_a_few_at_a_time() {
         let held = versions(2).filter(|record| {
             store
                 .get(&record.slot())
-                .is_some_and(|held| held.record == *record)
+                .is_some_and(|held| held.raw == *record.as_raw())
         });
         held.count()
     };

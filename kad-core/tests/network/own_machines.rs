@@ -508,7 +508,7 @@ fn a_renewal_sends_keys_and_gives_each_holder_the_value_with_its_new_expiry() {
         assert_eq!((stored.counted, stored.wanted), (5, 5));
         for &node in &world.closest(record.key())[..5] {
             let held = world.nodes[node as usize].store.get(&record.slot());
-            assert_eq!(held.map(|held| held.record.expiry()), Some(expiry));
+            assert_eq!(held.map(|held| held.raw.expiry()), Some(expiry));
         }
     }
     assert!(!results[100].is_success(), "no node has this value");
@@ -552,7 +552,7 @@ fn a_full_machine_gets_the_renewals_and_versions_that_it_has_missed() {
     );
     for record in [&newest[0], &newest[100]] {
         let held = world.nodes[2].store.get(&record.slot());
-        assert_eq!(held.map(|held| &held.record), Some(record));
+        assert_eq!(held.map(|held| held.raw).as_ref(), Some(record.as_raw()));
     }
 }
 

@@ -94,7 +94,7 @@ fn find(world: &mut Simulation, node: u32, record: &Record, read: Read) -> Vec<R
 
 pub(crate) fn holds(world: &Simulation, node: u32, record: &Record) -> bool {
     let held = world.nodes[node as usize].store.get(&record.slot());
-    held.is_some_and(|held| held.record.seq() >= record.seq())
+    held.is_some_and(|held| held.raw.seq() >= record.seq())
 }
 
 #[test]
@@ -439,7 +439,7 @@ fn a_node_that_pins_an_older_version_catches_up_with_the_newer_one() {
     put(&mut world, 7, &new, false);
     let seq = |world: &Simulation| {
         let held = world.nodes[far as usize].store.get(&old.slot());
-        held.map(|held| (held.record.seq(), held.own))
+        held.map(|held| (held.raw.seq(), held.own.is_some()))
     };
     assert_eq!(
         seq(&world),
@@ -462,7 +462,7 @@ fn a_node_asks_the_application_before_replacing_a_pinned_version() {
     world.run_for(Duration::from_secs(13 * 3600));
     let held = world.nodes[far as usize].store.get(&old.slot());
     assert_eq!(
-        held.map(|held| (held.record.seq(), held.own)),
+        held.map(|held| (held.raw.seq(), held.own.is_some())),
         Some((1, true))
     );
     let stats = world.nodes[far as usize].machine.machine().stats();

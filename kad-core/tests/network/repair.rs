@@ -157,7 +157,7 @@ fn fetched_and_pushed_records_count_against_the_peer_that_sent_them() {
         .flat_map(|node| node.store.all())
         .filter(|held| !held.source.is_unknown())
     {
-        assert!(peers.contains(&held.source), "{:?}", held.record);
+        assert!(peers.contains(&held.source), "{:?}", held.raw);
         sent += 1;
     }
     assert!(sent > records.len(), "{sent}");
@@ -229,7 +229,7 @@ fn of_versions_the_newest_spreads_to_all_holders_and_so_does_a_deletion() {
     world.run_for(13 * HOUR);
     let newest = closest[..20].iter().filter(|&&node| {
         let held = world.nodes[node as usize].store.get(&first.slot());
-        held.is_some_and(|held| held.record == second)
+        held.is_some_and(|held| held.raw == *second.as_raw())
     });
     assert_eq!(newest.count(), 20);
 }
