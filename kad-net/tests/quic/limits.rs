@@ -1,5 +1,6 @@
 //! The limits of the transport, and its behaviour when they are reached.
 
+use futures::future::join_all;
 use kad_net::nat::reachability::ModePolicy;
 use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
 use kad_net::{MAX_FRAME, Reply, Transport};
@@ -149,12 +150,14 @@ async fn every_connection_of_a_large_pool_may_have_a_request() {
     assert_eq!((unanswered.len(), a.stats().requests_refused), (8, 0));
 }
 
-/// A node with a pool of 16 connections, whose limits also apply to loopback.
+const SMALL_POOL: usize = 16;
+
+/// A node with a pool of [`SMALL_POOL`] connections, whose limits also apply to loopback.
 fn small_pool() -> std::sync::Arc<kad_net::quic::QuicTransport> {
     limited(
         1,
         QuicLimits {
-            connections: 16,
+            connections: SMALL_POOL,
             limit_loopback: true,
             ..QuicLimits::default()
         },
@@ -167,16 +170,29 @@ async fn any_number_of_nodes_behind_one_address_are_answered() {
     serve_echo(&a);
     let peers: Vec<_> = (2..62).map(node).collect();
     let to = a.local();
-    let at_once = peers.iter().map(|peer| ask(peer, &to, b"x"));
-    let mut late = Vec::new();
-    for (peer, answer) in peers.iter().zip(futures::future::join_all(at_once).await) {
-        // With 60 peers at once for 16 connections, some succeed only at the second attempt.
-        if answer.is_err() {
-            late.push(peer);
+    // Each group fills half of the pool, so the pool can always evict connections of earlier groups.
+    for group in peers.chunks(SMALL_POOL / 2) {
+        let answers = join_all(group.iter().map(|peer| ask(peer, &to, b"x"))).await;
+        for answer in answers {
+            answer.unwrap();
         }
     }
-    for peer in late {
-        ask(peer, &to, b"x").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_burst_beyond_the_pool_fills_it_and_the_other_nodes_are_answered_afterwards() {
+    let a = small_pool();
+    serve_echo(&a);
+    let peers: Vec<_> = (2..62).map(node).collect();
+    let to = a.local();
+    let answers = join_all(peers.iter().map(|peer| ask(peer, &to, b"x"))).await;
+    // A connection may be evicted before its request arrives, but the last 16 stay in the pool.
+    let answered = answers.iter().filter(|answer| answer.is_ok()).count();
+    assert!(answered >= SMALL_POOL, "{answers:?}");
+    for (peer, answer) in peers.iter().zip(answers) {
+        if answer.is_err() {
+            ask(peer, &to, b"x").await.unwrap();
+        }
     }
 }
 
