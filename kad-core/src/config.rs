@@ -4,7 +4,8 @@ use crate::raw::ReplicaClass;
 use crate::table::TableConfig;
 use crate::{Duration, Parameters};
 
-/// Whose machines the peers are, which decides how far a node trusts them with space and copies.
+/// The kind of network. It says who runs the peers, which decides how far a node trusts them with
+/// space and copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum NetworkKind {
     /// One's own machines. A peer may use the whole store, and addresses do not affect placement.
@@ -39,7 +40,7 @@ pub struct Config {
     /// [`Verdict::StoresNothing`](crate::Verdict), and the writer takes the next closest node.
     /// `docs/security.md` has the cost for the network.
     pub stores: bool,
-    /// Whose machines the peers are. Default [`NetworkKind::Open`].
+    /// The kind of network. Default [`NetworkKind::Open`].
     pub network_kind: NetworkKind,
     /// The routing table.
     pub table: TableConfig,

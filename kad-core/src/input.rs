@@ -159,7 +159,7 @@ pub enum Command<A> {
     /// Records with the same [`Kademlia::region_of`](crate::raw::Kademlia::region_of) share a
     /// lookup.
     StoreMany {
-        /// At most [`MAX_BULK`]; the others are ignored.
+        /// The records to store. Only the first [`MAX_BULK`] are used.
         records: Vec<Record>,
         /// Whether this node keeps copies and republishes them.
         pin: bool,
@@ -168,7 +168,7 @@ pub enum Command<A> {
     /// [`StoreMany`](Self::StoreMany) would, but sends only keys. A node that lacks a value fetches
     /// it from another holder. Ends in [`Event::StoredMany`](crate::raw::Event::StoredMany).
     Renew {
-        /// At most [`MAX_BULK`]; the others are ignored.
+        /// The keys of the values. Only the first [`MAX_BULK`] are used.
         keys: Vec<Key>,
         /// The replica class of the values.
         replicas: ReplicaClass,
@@ -255,14 +255,14 @@ pub const MAX_BULK: usize = 256;
 /// When a read ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Read {
-    /// At the first record. For immutable values, which the key verifies.
+    /// The read ends at the first record. This suits immutable values, which the key verifies.
     First,
     /// Like `First`, for a value that is expected to be large, such as a chunk of a file. One node
     /// is asked at a time, so that the value is transferred once. Another node is asked as well if
     /// the first is silent or unusually slow.
     Large,
-    /// After responses of this many holders. The newest version wins, and is sent to holders of
-    /// older ones.
+    /// The read ends after responses of this many holders. The newest version wins, and is sent to
+    /// holders of older versions.
     Quorum(usize),
     /// When this many providers are known, and holders in three address groups have answered or
     /// none is left to ask.

@@ -78,7 +78,7 @@ pub struct Kademlia<A> {
     timeouts: TimeoutEstimator,
     /// When a request that was queued for the uplink of this node last got through.
     uplink_progress: Instant,
-    /// Until when small requests may have to wait behind large ones.
+    /// The time until which small requests may have to wait behind large requests.
     uplink_busy_until: Instant,
     liveness: PeerCache<A, Liveness>,
     /// Failures of contacts in the routing table since the last response of any peer.

@@ -612,7 +612,8 @@ fn micros(duration: Duration) -> u32 {
 /// (`docs/simulation-results.md`, hop law).
 const BITS_PER_HOP: u64 = 5;
 
-/// With fewer late peers, half of them is no evidence about the others.
+/// The fewest peers among which late responses are compared with timely responses. A smaller sample
+/// is not evidence.
 pub(crate) const MIN_LATE_PEERS: usize = 4;
 
 /// The most disjoint paths: d = 8 is the largest number that S/Kademlia measured.

@@ -43,7 +43,7 @@ pub enum Request {
     FindValue(FindValue),
     /// Stores records. The response has one verdict for each, in order.
     Store {
-        /// At least one, at most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`].
+        /// The records: at least one, at most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`].
         entries: Vec<StoreEntry>,
     },
     /// Stores immutable values by key, without their bytes. The receiver extends the lifetime of
@@ -52,7 +52,7 @@ pub enum Request {
     /// uploads a value about once, whatever the number of replicas, and renews an existing value
     /// without its bytes.
     Offer {
-        /// At most [`MAX_RECORDS`].
+        /// The offered values; at most [`MAX_RECORDS`].
         entries: Vec<Offered>,
     },
     /// Asks how the records of the peer differ from those of the sender; see
@@ -182,7 +182,8 @@ pub enum Response<A> {
     },
     /// To FIND_VALUE: records and closer contacts.
     Values {
-        /// At most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`]; one at most, except for providers.
+        /// The records found, within [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`]. Only providers can
+        /// be more than one.
         found: Vec<Found>,
         /// The provider after which the next page starts; `None` if this is the last one.
         next: Option<NodeId>,

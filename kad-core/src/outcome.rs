@@ -99,7 +99,7 @@ pub struct Located<A> {
 /// The records under a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found<A> {
-    /// At most one record, except for providers; none for
+    /// The records found: at most one, except for providers; none for
     /// [`Read::CountReplicas`](crate::raw::Read::CountReplicas).
     pub records: Vec<Record>,
     /// The withdrawals of providers, which are not among `records`.
@@ -190,7 +190,7 @@ pub struct Copies {
     /// storing nodes that hold it, have space for it, or are unreachable. In an open network, more
     /// than half of its holders suffice.
     pub under_replicated: u64,
-    /// Of these, the records that no other storing node holds.
+    /// Under-replicated records that no other storing node holds.
     pub only_here: u64,
     /// Records with fewer replicas than a put would want, because storing nodes are full or refuse
     /// them. They are not under-replicated for that reason alone: no repair could add a replica.
@@ -283,10 +283,11 @@ pub struct QueryStats {
     pub requests: u32,
     /// Requests that failed.
     pub failures: u32,
-    /// From the start to the end of the query.
+    /// The time from the start to the end of the query.
     pub elapsed: Duration,
-    /// From the start of the query to the response of the closest node. The lookup continues after
-    /// that, until it knows that no node is closer. Zero without a response or a lookup.
+    /// The time from the start of the query to the response of the closest node. The lookup
+    /// continues after that, until it knows that no node is closer. Zero without a response or a
+    /// lookup.
     pub closest_after: Duration,
     /// Hops to the closest node that answered, or to the holder that ended a read: 1 for a contact
     /// of this node's table, 0 without a response.

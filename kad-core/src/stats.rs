@@ -29,7 +29,7 @@ pub struct Stats {
     pub responses_received: u64,
     /// Requests that failed for any reason.
     pub failures: u64,
-    /// Of these, requests that timed out.
+    /// Failed requests that timed out.
     pub timeouts: u64,
     /// Requests that were late, so that another contact was asked as well.
     pub hedges: u64,
@@ -40,7 +40,7 @@ pub struct Stats {
     pub sybil_defences: u64,
     /// Requests of peers.
     pub requests_received: u64,
-    /// Of these, refused requests.
+    /// Requests of peers that were refused.
     pub rejected: u64,
     /// Records sent to peers, from the store.
     pub records_sent: u64,
@@ -56,9 +56,9 @@ pub struct Stats {
     pub contacts_added: u64,
     /// Contacts that left the table: dead, in client mode, or replaced.
     pub contacts_removed: u64,
-    /// Of these, contacts that a faster one replaced.
+    /// Removed contacts that a faster contact replaced.
     pub proximity_swaps: u64,
-    /// Of these, contacts that were replaced to fill a gap in their bucket.
+    /// Removed contacts that were replaced to fill a gap in their bucket.
     pub gap_swaps: u64,
     /// Own records that were republished one by one, as their closest nodes looked like a Sybil
     /// cluster.
@@ -87,11 +87,11 @@ pub struct Stats {
 pub struct Refused {
     /// Malformed, or of an unknown version or kind.
     pub malformed: u64,
-    /// Larger than the network allows.
+    /// Records larger than the network allows.
     pub too_large: u64,
     /// Under a wrong key.
     pub wrong_key: u64,
-    /// Without a valid signature of the owner for this network and key.
+    /// Records without a valid signature of the owner for this network and key.
     pub forged: u64,
     /// Expired.
     pub expired: u64,

@@ -46,42 +46,43 @@ pub struct RoutingTable<A> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub enum InsertResult<A> {
-    /// It was in the table and is refreshed.
+    /// The contact was in the table and is refreshed.
     Updated,
-    /// It is in the table now.
+    /// The contact is in the table now.
     Added,
-    /// It is in the table now. It replaced another contact, which is a replacement from now on.
+    /// The contact is in the table now. It replaced another contact, which is a replacement from
+    /// now on.
     Replaced {
         /// The contact that left the table.
         out: NodeId,
         /// Why it was replaced.
         reason: ReplaceReason,
     },
-    /// Its bucket is full. It is a replacement now.
+    /// The bucket is full, so the contact is a replacement now.
     Waiting {
         /// The contact of the bucket that was idle for longest: PING it, unless it has answered
         /// lately.
         probe: Option<Contact<A>>,
     },
-    /// It may not enter.
+    /// The contact may not enter.
     Refused(RejectReason),
 }
 
 /// Why a contact replaced another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ReplaceReason {
-    /// It is one of the contacts closest to this node's id.
+    /// The new contact is one of the contacts closest to this node's id.
     Closer,
-    /// It answers clearly faster.
+    /// The new contact answers clearly faster.
     Faster,
-    /// It comes from a subrange of the bucket without contacts.
+    /// The new contact comes from a subrange of the bucket without contacts.
     FillsGap,
 }
 
 /// Why a contact may not enter the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RejectReason {
-    /// It is this node itself.
+    /// The contact is this node itself.
     Own,
     /// The table has too many contacts of its address group.
     Diversity,
@@ -91,11 +92,11 @@ pub enum RejectReason {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub enum RemoveResult<A> {
-    /// It was not in the table.
+    /// The contact was not in the table.
     Unknown,
-    /// It stays until it fails again.
+    /// The contact stays until it fails again.
     Kept,
-    /// It was removed.
+    /// The contact was removed.
     Removed {
         /// The replacement that entered instead: PING it. If there is none, there may be a
         /// [candidate](RoutingTable::next_replacement).

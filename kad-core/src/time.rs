@@ -101,9 +101,9 @@ impl Sub<Duration> for UnixTime {
 /// Readings of both clocks at the same time, passed with each input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Now {
-    /// For deadlines and round-trip times. Must not go back.
+    /// The clock for deadlines and round-trip times. It must not go back.
     pub monotonic: Instant,
-    /// For expiries. May jump.
+    /// The clock for expiries. It may jump.
     pub unix: UnixTime,
 }
 

@@ -11,7 +11,8 @@ pub struct TokenBucket {
     tokens: u64,
     period_micros: u64,
     burst: u64,
-    /// In units of 1 / `tokens` microseconds, in which one token takes `period_micros`.
+    /// The time at which the bucket is full, in units of 1 / `tokens` microseconds, in which one
+    /// token takes `period_micros`.
     full_at: u128,
 }
 

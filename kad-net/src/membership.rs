@@ -27,7 +27,7 @@ pub struct Membership {
     authority: PublicKey,
     certificate: Certificate,
     members: watch::Sender<BTreeMap<NodeId, KnownMember>>,
-    /// Only the authority can make entries, and none is ever dropped.
+    /// The known revocations. Only the authority can make entries, and none is ever dropped.
     revocations: watch::Sender<BTreeMap<NodeId, Revocation>>,
 }
 

@@ -32,8 +32,8 @@ pub struct Deadlines {
     /// Workers without a call; at most one for each concurrent caller.
     idle: Mutex<Vec<Worker>>,
     abandoned_reads: Threads,
-    /// Separate from the reads, so that reads which never end do not keep the writer from trying
-    /// again.
+    /// The threads of writes that timed out. They count apart from the reads, so that reads which
+    /// never end do not keep the writer from trying again.
     abandoned_writes: Threads,
 }
 

@@ -200,9 +200,9 @@ impl Default for Limits {
 /// Bytes by which a store may grow before its disk is nearly full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskBudget {
-    /// For any record.
+    /// The budget for any record.
     pub data: u64,
-    /// For signed records of at most [`MIN_COUNTED_BYTES`]; at least `data`.
+    /// The budget for signed records of at most [`MIN_COUNTED_BYTES`]; at least `data`.
     pub small_signed: u64,
 }
 

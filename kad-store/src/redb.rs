@@ -125,7 +125,7 @@ struct Writer {
 
 /// The database as of one commit.
 struct Tables {
-    /// In the order of [`Table::ALL`].
+    /// The tables in the order of [`Table::ALL`].
     rows: Vec<Rows>,
     extents: Rows,
     version: u64,

@@ -76,7 +76,7 @@ pub struct Store {
     shared: Arc<Shared>,
     put_rule: PutRule,
     limits: Limits,
-    /// Includes the changes since the last flush.
+    /// The sums of all records, including the changes since the last flush.
     totals: Totals,
     disk: DiskBudget,
     refusals: Refusals,

@@ -49,8 +49,8 @@ const MAX_SAMPLES: usize = 32;
 /// The growth of the list of samples: most nodes of a simulated network take few.
 const GROWTH: usize = 4;
 
-/// With fewer samples, every check of the buckets takes one more. Those from joining are as old as
-/// the node, and a young network may have grown since.
+/// The number of samples below which every check of the buckets takes one more. Samples from
+/// joining are as old as the node, and a young network may have grown since.
 const MIN_SAMPLES: usize = 12;
 
 /// An estimate of the number of nodes, including this one. See

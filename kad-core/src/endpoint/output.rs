@@ -21,7 +21,7 @@ pub enum Output<A> {
     Transmit {
         /// The destination.
         to: A,
-        /// At most [`max_frame`](super::ConfigBuilder::max_frame) bytes.
+        /// The frame; at most [`max_frame`](super::ConfigBuilder::max_frame) bytes.
         bytes: Bytes,
     },
     /// An event for the application.

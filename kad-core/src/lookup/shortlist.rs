@@ -37,10 +37,10 @@ impl State {
 
 #[derive(Debug, Clone)]
 pub(super) struct Candidate<A> {
-    /// From the target; the id is `target XOR distance`.
+    /// The distance from the target; the id is `target XOR distance`.
     pub(super) distance: Distance,
-    /// In the order in which peers returned them. Failed ones stay, so that they are not tried
-    /// again.
+    /// The addresses, in the order in which peers returned them. Failed addresses stay, so that
+    /// they are not tried again.
     addresses: [Option<(A, Referrers)>; MAX_ADDRESSES],
     /// The index of the address in use.
     in_use: u8,

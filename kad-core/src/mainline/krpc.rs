@@ -12,8 +12,8 @@ use super::item::{Item, Signed, string};
 use crate::PublicKey;
 use crate::crypto::SIGNATURE_BYTES;
 
-/// Larger datagrams are ignored. BEP 32 asks for 1,024 bytes at most, but a signed item with nodes
-/// has some 1,500.
+/// The size limit of a response; larger datagrams are ignored. BEP 32 asks for 1,024 bytes at most,
+/// but a signed item with nodes has some 1,500.
 const MAX_RESPONSE_BYTES: usize = 2048;
 
 /// Nesting of lists and dictionaries, of which a response needs three levels, and its item the
@@ -26,7 +26,7 @@ const MAX_NODES: usize = 16;
 /// Peers read of a response; libtorrent sends up to 100.
 const MAX_PEERS: usize = 128;
 
-/// Longer tokens are ignored; known clients use 4 to 20 bytes.
+/// The length limit of a token; longer tokens are ignored. Known clients use 4 to 20 bytes.
 const MAX_TOKEN: usize = 64;
 
 /// Matches a response to its query.

@@ -13,7 +13,7 @@ const MIN_RESPONSES: usize = 8;
 /// A peer is slow if it takes 10 times as long as the others.
 const STRAGGLER_FACTOR: u32 = 10;
 
-/// No peer is slow before this time: its disk may have been busy.
+/// The shortest delay after which a peer counts as slow, as its disk may have been busy.
 const STRAGGLER_MIN_DELAY: Duration = Duration::from_secs(1);
 
 /// The latest transfers of records: when each request was sent, and its response time.

@@ -92,7 +92,7 @@ struct Session<A> {
     listed: Vec<(Segment, Vec<u128>)>,
     /// Records to ask for at once: twice as many as fitted into the last response.
     fetch_size: usize,
-    /// Since when no record was transferred; `None` until the first check.
+    /// The time since which no record was transferred; `None` until the first check.
     idle_since: Option<Instant>,
     /// Whether that is longer than [`IDLE_TIMEOUT`].
     is_idle: bool,

@@ -11,7 +11,7 @@ use crate::Duration;
 /// do not, because a few slow links are no change.
 #[derive(Debug, Default)]
 pub(super) struct Percentile<const PERCENT: u32> {
-    /// In microseconds, 0 before the first sample.
+    /// The estimate in microseconds; 0 before the first sample.
     estimate: u32,
     /// Consecutive samples that were not larger.
     run: u32,

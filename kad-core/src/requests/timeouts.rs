@@ -90,7 +90,7 @@ const INITIAL_LARGE_READ: Duration = Duration::from_secs(4);
 /// each other, dialling included.
 #[derive(Debug, Default)]
 pub(crate) struct TimeoutEstimator {
-    /// By how much responses of known contacts exceeded their smoothed round trip.
+    /// The time by which responses of known contacts exceeded their smoothed round trip.
     excess: Percentile<95>,
     /// The largest recent excess, and when it expires. A percentile takes a hundred responses to
     /// notice an overload.

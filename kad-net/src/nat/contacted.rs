@@ -28,7 +28,7 @@ pub struct ContactedHosts {
     current: BTreeSet<IpAddr>,
     last: BTreeSet<IpAddr>,
     last_until: Instant,
-    /// Until then, hosts may be missing.
+    /// The time until which hosts may be missing from the sets.
     overflow_until: Instant,
 }
 

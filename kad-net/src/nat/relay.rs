@@ -80,9 +80,9 @@ pub struct RelayStats {
 pub enum DropReason {
     /// The circuit does not exist.
     NoCircuit,
-    /// It comes from neither end.
+    /// The packet comes from neither end.
     UnknownSender,
-    /// It is empty or too large.
+    /// The packet is empty or too large.
     Size,
     /// The circuit has reached its limit of time or bytes.
     Exhausted,

@@ -75,7 +75,8 @@ pub(crate) struct AcceptedConnection {
 pub(crate) struct Sideband {
     counters: Arc<SocketCounters>,
     clock: Clock,
-    /// For IPv4 and IPv6. The transport owns them, so that the port is free when it closes.
+    /// The sockets for IPv4 and IPv6. The transport owns them, so that the port is free when it
+    /// closes.
     sockets: [OnceLock<Weak<SendNow>>; 2],
     /// The IPv4 and IPv6 sockets as quinn uses them, for QUIC packets.
     quic_sockets: [OnceLock<Weak<dyn AsyncUdpSocket>>; 2],

@@ -227,7 +227,8 @@ pub(crate) const CONNECTION_WINDOW: u32 = MAX_FRAME as u32 + 48 * 1024;
 /// Unacknowledged bytes kept for one peer at first.
 pub(crate) const SEND_WINDOW: u64 = 2 * CONNECTION_WINDOW as u64;
 
-/// More than half of the range from 1200 to 1452 bytes, so that quinn probes only its upper end.
+/// The smallest step of MTU discovery: more than half of the range from 1200 to 1452 bytes, so that
+/// quinn probes only its upper end.
 const MTU_STEP: u16 = 200;
 
 /// Queued datagram bytes in each direction: about 40 of the largest. Full: the oldest is dropped.

@@ -69,7 +69,7 @@ pub(crate) struct PooledConnection {
     pub(super) incomplete_requests: Gauge,
     /// Inbound requests that wait for their answer.
     pub(super) pending_requests: Gauge,
-    /// Of these, requests about NAT traversal.
+    /// Pending requests about NAT traversal.
     pub(super) nat_requests: Gauge,
     /// The pool's logical clock at the last use.
     last_used: AtomicU64,

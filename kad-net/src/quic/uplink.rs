@@ -65,7 +65,7 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// candidate gets the record.
 const SLOW_FACTOR: u32 = 10;
 
-/// No frame is abandoned as slow before this time.
+/// The shortest time after which a frame is abandoned as slow.
 pub(super) const MIN_SLOW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval of reports that the uplink makes progress: a third of the time for which the state

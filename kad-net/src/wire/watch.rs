@@ -44,7 +44,7 @@ pub struct Watch {
     /// The cursor of the holder's previous answer. Without a cursor, the holder answers at once and
     /// without records.
     pub cursor: Option<u64>,
-    /// At most [`MAX_FILTERS`].
+    /// The filters; at most [`MAX_FILTERS`].
     pub filters: Vec<Filter>,
 }
 

@@ -13,7 +13,7 @@ use crate::{Change, Table};
 /// flight.
 const MAX_ROWS: usize = 8192;
 
-/// Longer values are not cached, so the cache stays below 4 MB.
+/// The size limit of a cached value, which keeps the cache below 4 MB.
 const MAX_VALUE_BYTES: usize = 256;
 
 /// Committed rows; `None` for a row that is known to be absent.

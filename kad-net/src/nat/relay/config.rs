@@ -18,11 +18,11 @@ pub struct RelayConfig {
     /// Concurrent circuits. Full: the address group that opened the most loses the one that was
     /// idle longest.
     pub circuits: usize,
-    /// Of these, circuits that one peer has opened to one other.
+    /// Concurrent circuits that one peer has opened to one other peer.
     pub circuits_per_pair: usize,
-    /// Of these, circuits that one peer has opened.
+    /// Concurrent circuits that one peer has opened.
     pub circuits_per_opener: usize,
-    /// Of these, circuits to one peer. Full: as for all circuits.
+    /// Concurrent circuits to one peer. Full: as for all circuits.
     pub circuits_per_target: usize,
     /// Longest duration of a circuit. After that, peers open another one.
     pub circuit_duration: Duration,

@@ -59,7 +59,7 @@ impl SearchInput {
 
 #[derive(Default)]
 struct FailedSearch {
-    /// That of its input.
+    /// The generation of the search's input.
     generation: u64,
     reason: String,
 }

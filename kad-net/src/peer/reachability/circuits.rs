@@ -299,7 +299,7 @@ pub(crate) type Closing = (ConnectionGuard, CircuitId);
 
 /// All circuits of this node.
 pub(crate) struct CircuitTable {
-    /// By the virtual address of the other end, so at most one for each route.
+    /// The open circuits by the virtual address of the other end, so at most one for each route.
     open: Mutex<BTreeMap<SocketAddr, Weak<Circuit>>>,
     closing: mpsc::Sender<Closing>,
     refused_peers: Mutex<RateLimiter<()>>,

@@ -28,7 +28,7 @@ pub(crate) struct Path {
     opened: Instant,
     /// Connections that use it.
     users: AtomicUsize,
-    /// Since when it is unused beside a better one.
+    /// The time since which the path is unused beside a better path.
     idle_since: Mutex<Option<Instant>>,
     suspect: AtomicBool,
     /// Datagrams received when it became suspect.
@@ -73,7 +73,7 @@ struct Silence {
     received_at: Instant,
     /// Ack-eliciting frames sent by then.
     ack_eliciting: u64,
-    /// Since when more of them were sent without any answer.
+    /// The time since which further ack-eliciting frames were sent without any answer.
     unanswered_since: Option<Instant>,
     /// Stream frames of applications at the last ping.
     stream_frames: u64,

@@ -3,7 +3,7 @@
 /// Queued datagrams. Full: dropped and counted, like a loss in the network.
 pub(super) const MAX_KRPC_QUEUED: usize = 256;
 
-/// Larger datagrams are no KRPC messages.
+/// The size limit of a KRPC message.
 const MAX_KRPC_BYTES: usize = 2048;
 
 /// Whether a datagram starts as a bencoded dictionary with a short key: `d1:` or `d2:`.

@@ -13,7 +13,7 @@ use crate::wire::body::{BodyReader, BodyWriter};
 use crate::wire::peer_record::{read_candidates, write_candidates};
 use crate::wire::{DecodeError, EncodeError, Scope, read_known_socket, read_socket, write_socket};
 
-/// Enough for all answers except CANDIDATES.
+/// The initial size of the buffer: enough for all answers except CANDIDATES.
 const SIZE_HINT: usize = 64;
 
 /// Number of the extension with the other address in the answer to HELLO.

@@ -14,7 +14,8 @@ use crate::wire::body::{BodyReader, BodyWriter};
 use crate::wire::peer_record::{read_candidates, write_candidates};
 use crate::wire::{DecodeError, EncodeError, Scope, read_socket, write_socket};
 
-/// Enough for all requests; the padded ones are the largest.
+/// The initial size of the buffer: enough for all requests, of which the padded requests are the
+/// largest.
 const SIZE_HINT: usize = CHECK_BYTES;
 
 pub(super) const fn kind(request: &NatRequest) -> u8 {
