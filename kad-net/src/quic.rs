@@ -528,7 +528,9 @@ impl Transport for QuicTransport {
                 endpoint.wait_idle().await;
             }
             // Queued requests keep their connections and so the sockets open.
-            while self.accept().await.is_some() {}
+            while let Some(request) = self.accept().await {
+                drop(request);
+            }
             self.state.tasks.wait().await;
         };
         if tokio::time::timeout(CLOSE_TIMEOUT, all).await.is_err() {

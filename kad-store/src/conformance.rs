@@ -331,7 +331,9 @@ fn sizes(backend: &Tested) {
 
 fn replaced(backend: &Tested) {
     let table = Table::Bodies;
-    let [small, large, other] = [vec![1; 10], vec![2; 100_000], vec![3; 100_000]];
+    let small = vec![1; 10];
+    let large = vec![2; 100_000];
+    let other = vec![3; 100_000];
     backend.commit(&[set(table, &key(0), &other), set(table, &key(2), &small)]);
     for value in [
         Some(&small),

@@ -132,8 +132,8 @@ impl Trees {
 impl Index {
     /// Replaces the record of a slot.
     pub(crate) fn replace(&mut self, slot: &Slot, before: Option<Entry>, after: Option<Entry>) {
-        let [before, after] =
-            [before, after].map(|entry| entry.map(|entry| Indexed::new(slot, &entry)));
+        let before = before.map(|entry| Indexed::new(slot, &entry));
+        let after = after.map(|entry| Indexed::new(slot, &entry));
         if before == after {
             return;
         }

@@ -232,8 +232,8 @@ impl<B: AsyncBackend> AsyncBackend for ObjectBackend<B> {
         // The database is read first, so that no orphans are written while it is down.
         changes.extend(self.queue_replaced(commit.changes).await?);
         try_join_all(uploads).await?;
-        let [expected, next] =
-            [commit.expected, commit.next].map(|version| (version + 1) & VERSION_MASK);
+        let expected = (commit.expected + 1) & VERSION_MASK;
+        let next = (commit.next + 1) & VERSION_MASK;
         self.database
             .commit(Commit {
                 expected,

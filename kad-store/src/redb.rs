@@ -471,12 +471,17 @@ impl RedbBackend {
             .committed
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        let is_unused = |tables: &mut Arc<Tables>| Arc::strong_count(tables) == 1;
-        // Pages cannot move while a read is in progress. The next call tries again.
-        let (Some(database), true) = (database.as_mut(), committed.take_if(is_unused).is_some())
-        else {
+        let Some(database) = database.as_mut() else {
             return Ok(());
         };
+        // Pages cannot move while a read is in progress. The next call tries again.
+        let is_unused = committed
+            .as_ref()
+            .is_some_and(|tables| Arc::strong_count(tables) == 1);
+        if !is_unused {
+            return Ok(());
+        }
+        *committed = None;
         let shrunk = catch_panic(|| {
             database.compact().map_err(store_error)?;
             // The transactions of the compaction have no `quick_repair`.

@@ -305,7 +305,9 @@ impl<A: Address> RegionPlacement<A> {
     /// The next OFFER or STORE, with as many records of one node as fit. No node gets two at a
     /// time, and all STOREs in flight have [`PlacementPolicy::bytes_in_flight`] together.
     pub(super) fn next(&mut self) -> Option<(Contact<A>, Request)> {
-        while self.give_up_renewal() {}
+        while let Some((node, position)) = self.impossible_renewal() {
+            self.give_up_renewal(node, position);
+        }
         let may_store = self.bytes_in_flight() < self.policy.bytes_in_flight;
         let is_ready = |node: &&mut Recipient<A>| !node.has_failed && node.sent.is_none();
         self.nodes.iter_mut().filter(is_ready).find_map(|node| {
@@ -332,10 +334,10 @@ impl<A: Address> RegionPlacement<A> {
         })
     }
 
-    /// Replaces a node that needs the bytes of a renewed value, because no holder could send them.
-    /// False if there is no such node.
-    fn give_up_renewal(&mut self) -> bool {
-        let found = self.nodes.iter().enumerate().find_map(|(node, recipient)| {
+    /// A node that needs the bytes of a renewed value, because no holder could send them, and the
+    /// position of that value among the node's waiting records.
+    fn impossible_renewal(&self) -> Option<(usize, usize)> {
+        self.nodes.iter().enumerate().find_map(|(node, recipient)| {
             let needs_bytes = |&index: &usize| {
                 let PlacedRecord {
                     payload, replicas, ..
@@ -344,17 +346,17 @@ impl<A: Address> RegionPlacement<A> {
             };
             let position = recipient.waiting.iter().position(needs_bytes)?;
             (!recipient.has_failed).then_some((node, position))
-        });
-        let Some((node, position)) = found else {
-            return false;
-        };
+        })
+    }
+
+    /// Assigns a waiting record of a node to the next candidate instead.
+    fn give_up_renewal(&mut self, node: usize, position: usize) {
         let id = self.nodes[node].contact.id;
         let index = self.nodes[node].waiting.remove(position);
         let replicas = &mut self.records[index].replicas;
         replicas.on_sent(id, &Next::Store);
         replicas.on_verdict(id, Verdict::Wanted);
         self.assign_to_next(index);
-        true
     }
 
     /// Bytes of the records in STOREs in flight.

@@ -305,7 +305,8 @@ impl<F: Factory> Fixture<'_, F> {
             Ok(delay)
         };
         let both = async { tokio::try_join!(client, server) };
-        let ((answer, total), delay) = self.with_timeout("an exchange", both).await??;
+        let (exchange, delay) = self.with_timeout("an exchange", both).await??;
+        let (answer, total) = exchange;
         let rtt = answer.rtt;
         let reused = answer.reused;
         ensure(

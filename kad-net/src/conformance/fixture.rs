@@ -94,7 +94,11 @@ impl Keys {
 }
 
 pub(super) fn ensure(holds: bool, violation: impl Display) -> Outcome {
-    holds.then_some(()).ok_or_else(|| violation.to_string())
+    if holds {
+        Ok(())
+    } else {
+        Err(violation.to_string())
+    }
 }
 
 /// Checks that the request `what` failed in the expected way.

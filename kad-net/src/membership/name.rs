@@ -37,9 +37,10 @@ impl FromStr for MemberName {
             && text
                 .bytes()
                 .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'));
-        is_valid
-            .then(|| Self(text.to_owned()))
-            .ok_or(InvalidMemberName)
+        if !is_valid {
+            return Err(InvalidMemberName);
+        }
+        Ok(Self(text.to_owned()))
     }
 }
 

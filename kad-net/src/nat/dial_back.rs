@@ -248,8 +248,11 @@ impl DialBack {
         if !self.scope.admits(probe.to) {
             return Err(NatRefusal::BadAddress);
         }
-        let is_allowed = self.helpers.allows(now, MAX_PER_PEER, |id| *id == helper);
-        if !is_allowed || !self.probed.take(now, probe.to.ip(), self.scope) {
+        if !self.helpers.allows(now, MAX_PER_PEER, |id| *id == helper) {
+            return Err(NatRefusal::Busy);
+        }
+        let may_probe = self.probed.take(now, probe.to.ip(), self.scope);
+        if !may_probe {
             return Err(NatRefusal::Busy);
         }
         self.helpers.take(now, helper);

@@ -143,7 +143,12 @@ impl Duplicates {
         let has_dialled = connection.side().is_client();
         tasks.spawn(async move {
             sleep(OTHER_END_TIMEOUT).await;
-            if duplicates.take(&material) && !duplicates.is_reported.swap(true, Relaxed) {
+            let is_unmatched = duplicates.take(&material);
+            if !is_unmatched {
+                return;
+            }
+            let was_reported = duplicates.is_reported.swap(true, Relaxed);
+            if !was_reported {
                 tracing::warn!(
                     id = %local,
                     %address,

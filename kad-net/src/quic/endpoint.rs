@@ -159,9 +159,10 @@ impl HmacKey for ResetKey {
 
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
         // Compares only tokens of this node that arrived over an authenticated connection.
-        (self.mac(data) == signature)
-            .then_some(())
-            .ok_or(CryptoError)
+        if self.mac(data) != signature {
+            return Err(CryptoError);
+        }
+        Ok(())
     }
 }
 

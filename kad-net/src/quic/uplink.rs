@@ -340,7 +340,8 @@ impl SendPermit<'_> {
                 Some(written) => written?,
                 None => {
                     // The peer grants no credit, so these bytes are not on the uplink.
-                    if let (Some(_), Some(ActiveFrame(flow))) = (permit.take(), &active) {
+                    let had_permit = permit.take().is_some();
+                    if had_permit && let Some(ActiveFrame(flow)) = &active {
                         flow.release(granted as u64);
                     }
                     timeout(MIN_SLOW_TIMEOUT, write)

@@ -74,7 +74,11 @@ impl Store {
                     bytes,
                     self.limits.max_bytes,
                 );
-                is_admitted.then_some(()).ok_or(Full::Share)
+                if is_admitted {
+                    Ok(())
+                } else {
+                    Err(Full::Share)
+                }
             }
             _ => self.admit_growth(slot.kind, new.source, new.counted_bytes(), growth),
         };
@@ -110,11 +114,10 @@ impl Store {
             Err(Full::Store)
         } else if growth > disk {
             Err(Full::Disk)
+        } else if !shares.admits(source, bytes, capacity) {
+            Err(Full::Share)
         } else {
-            shares
-                .admits(source, bytes, capacity)
-                .then_some(())
-                .ok_or(Full::Share)
+            Ok(())
         }
     }
 

@@ -50,10 +50,11 @@ pub(crate) async fn dial(
     let winner = race(targets, ATTEMPT_DELAY, dialling).await;
     let (target, connection) = winner.map_err(|failures| most_specific(&failures))?;
     let path = PathInfo::direct(target.kind, target.address, true, target.reason);
-    session
-        .add_path(connection, path)
-        .then_some(())
-        .ok_or(DialError::TooMany)
+    let is_added = session.add_path(connection, path);
+    if !is_added {
+        return Err(DialError::TooMany);
+    }
+    Ok(())
 }
 
 /// The failure that says most about the peer.
@@ -223,7 +224,8 @@ fn hosts_of_both(hints: &AddressHints, scope: Scope, own: &[Candidate]) -> PeerP
     });
 
     // Two different hosts: without observations they are not in one network.
-    let [own_host, peer_host] = [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from);
+    let own_host = IpAddr::from([192, 0, 2, 1]);
+    let peer_host = IpAddr::from([192, 0, 2, 2]);
     pairs.find(PeerPair::is_same_network).unwrap_or(PeerPair {
         scope,
         own_host,

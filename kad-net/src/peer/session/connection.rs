@@ -102,9 +102,11 @@ impl Connection {
         let opening = async {
             let permit = state.stream_permits.clone().acquire_owned().await;
             let permit = permit.expect("the semaphore is never closed");
-            quic.open_bi().await.map(|halves| (halves, permit))
+            quic.open_bi()
+                .await
+                .map(|(send, recv)| (send, recv, permit))
         };
-        let ((send, recv), permit) = tokio::select! {
+        let (send, recv, permit) = tokio::select! {
             biased;
             error = state.closed() => return Err(error),
             opened = opening => opened.map_err(|error| state.on_quic_error(&error))?,

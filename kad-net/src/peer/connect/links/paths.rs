@@ -84,7 +84,8 @@ pub(super) async fn search(network: &Arc<PeerNetwork>, link: &Arc<Link>) {
                     (Attempt::Relay(relay.connection.stable_id()), open_circuit(network, link, relay, rank).boxed())
                 });
                 for (id, attempt) in direct.chain(relayed) {
-                    if running.len() < MAX_ATTEMPTS && running.insert(id) {
+                    if running.len() < MAX_ATTEMPTS && !running.contains(&id) {
+                        running.insert(id);
                         attempts.push(attempt.map(move |()| id));
                     }
                 }

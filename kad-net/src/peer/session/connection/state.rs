@@ -355,7 +355,10 @@ impl ConnectionState {
     pub(crate) fn stream_opened(&self) {
         // Held until quinn has the window, so that the latest value counts.
         let mut window = self.window.lock();
-        if let (Some(size), Some(quic)) = (window.stream_opened(), &*self.quic.borrow()) {
+        let new_size = window.stream_opened();
+        if let Some(size) = new_size
+            && let Some(quic) = &*self.quic.borrow()
+        {
             quic.set_receive_window(size);
         }
     }
