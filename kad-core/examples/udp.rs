@@ -119,7 +119,7 @@ pub(crate) fn main() -> Result<()> {
     reader.dht.get(reader.now(), key, Kind::Immutable);
     match reader.next_event()? {
         Event::Got(_, records) => {
-            println!("read {:?}", records?.first().ok_or("not found")?.value())
+            println!("read {:?}", records?.first().ok_or("not found")?.value());
         }
         event => return Err(format!("not read: {event:?}").into()),
     }

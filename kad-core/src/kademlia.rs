@@ -183,7 +183,7 @@ impl<A: Address> Kademlia<A> {
             }
             Input::Progress { id, sent } => self.on_progress(Handle::from_u64(id.0), sent),
             Input::Response { id, response, rtt } => {
-                self.on_response(Handle::from_u64(id.0), response, rtt)
+                self.on_response(Handle::from_u64(id.0), response, rtt);
             }
             Input::Failure { id, failure } => self.on_failure(Handle::from_u64(id.0), failure),
             Input::Store { id, reply } => self.on_store_reply(Handle::from_u64(id.0), reply),

@@ -71,7 +71,7 @@ fn execute_as(
     store.set_time(now);
     match &op {
         StoreOp::Put { entries, origin } => {
-            store.prefetch(&Prefetch::for_puts(entries, *origin))?
+            store.prefetch(&Prefetch::for_puts(entries, *origin))?;
         }
         StoreOp::Renew { values, .. } | StoreOp::Reschedule { values, .. } => {
             store.prefetch(&Prefetch::for_values(values.iter().map(|(key, _)| *key)))?;
@@ -111,7 +111,7 @@ fn execute_as(
         op => {
             let mut unreadable = Vec::new();
             let damaged = |slot: &Slot, damage| {
-                unreadable.extend((damage == Damage::Unreadable).then_some(*slot))
+                unreadable.extend((damage == Damage::Unreadable).then_some(*slot));
             };
             let reply = read(&store.reader(), &op, owner, rules, now, damaged)?;
             if unreadable.is_empty() {

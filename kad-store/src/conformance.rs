@@ -68,7 +68,7 @@ pub fn run<B: Backend>(
     }
     if durability == Durability::Persistent {
         test("commits survive reopening", &mut || {
-            reopened(|| open("reopened"))
+            reopened(|| open("reopened"));
         });
         test("all tables survive reopening", &mut || {
             reopened_often(|| open("reopened_often"));

@@ -525,7 +525,7 @@ impl Store {
         for ((time, slot), entry) in committed.into_iter().zip(self.tables.entries(&slots)?) {
             match entry {
                 Some(entry) if entry.expiry == time && !entry.is_permanent() => {
-                    expired.push((slot, entry))
+                    expired.push((slot, entry));
                 }
                 // The entry was damaged.
                 _ => orphans.push(unindex(Table::ByExpiry, time, &slot)),

@@ -274,7 +274,7 @@ fn flip(path: &Path, bytes: &[u8]) -> usize {
         .position(|window| window == bytes)
     {
         file[from + at + bytes.len() / 2] ^= 0x10;
-        flipped = flipped + 1;
+        flipped += 1;
         from = from + at + bytes.len();
     }
     std::fs::write(path, file).unwrap();

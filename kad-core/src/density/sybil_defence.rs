@@ -90,7 +90,7 @@ impl SybilDefence {
         let mut nodes = 0;
         let mut farthest = Distance::ZERO;
         distances.any(|distance| {
-            nodes = nodes + 1;
+            nodes += 1;
             farthest = farthest.max(distance);
             self.is_cluster(nodes, farthest)
         })

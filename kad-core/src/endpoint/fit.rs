@@ -50,7 +50,7 @@ pub(super) fn shorten<A: EncodeAddress>(
 fn remove_some<A>(response: &mut Response<A>, target: Option<Key>, excess: usize) -> Option<()> {
     match response {
         Response::Values { found, closer, .. } if !found.is_empty() && !closer.is_empty() => {
-            closer.clear()
+            closer.clear();
         }
         Response::Values { found, next, .. } if found.len() > 1 => {
             found.pop();

@@ -99,9 +99,9 @@ impl<A: Address> Kademlia<A> {
         if request.state == RequestState::Sending {
             request.last_progress = request.last_progress.max(self.uplink_progress);
             if request.next_deadline() > now {
-                self.set_request_timer(handle)
+                self.set_request_timer(handle);
             } else {
-                self.end_request(handle, RequestEnd::UplinkStalled)
+                self.end_request(handle, RequestEnd::UplinkStalled);
             }
         } else if request.next_deadline() > now {
             // Other responses of the peer have made progress.

@@ -496,7 +496,7 @@ impl World {
                     continue;
                 }
                 Step::Wait => {
-                    prop_assert!(!in_flight.is_empty(), "waits without a request in flight")
+                    prop_assert!(!in_flight.is_empty(), "waits without a request in flight");
                 }
                 Step::Done => break,
             }
@@ -512,10 +512,10 @@ impl World {
                 .map(|place| self.fates[place])
             {
                 Some(0) => {
-                    lookup.on_response(&contact(&id), alive.iter().take(self.k).map(contact))
+                    lookup.on_response(&contact(&id), alive.iter().take(self.k).map(contact));
                 }
                 Some(2) => {
-                    lookup.on_response(&contact(&id), self.liars_answer(roll, id).into_iter())
+                    lookup.on_response(&contact(&id), self.liars_answer(roll, id).into_iter());
                 }
                 _ => lookup.on_failure(id),
             }

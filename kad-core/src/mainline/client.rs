@@ -319,7 +319,7 @@ impl Client {
         while let Some(output) = self.outbox.pop() {
             match output {
                 crate::raw::Output::Request { id, to, request } => {
-                    self.on_request(now, id, to, &request)
+                    self.on_request(now, id, to, &request);
                 }
                 crate::raw::Output::Cancel { id } => {
                     let is_cancelled =

@@ -194,7 +194,7 @@ impl Response {
             match (key, value) {
                 (b"id", Object::Bytes(bytes)) => self.id = bytes.try_into().ok().map(Id),
                 (b"k", Object::Bytes(bytes)) => {
-                    self.key = bytes.try_into().ok().map(PublicKey::from_bytes)
+                    self.key = bytes.try_into().ok().map(PublicKey::from_bytes);
                 }
                 (key, Object::Bytes(bytes)) if key == nodes_key => {
                     let nodes = bytes.chunks_exact(node_bytes).take(MAX_NODES);

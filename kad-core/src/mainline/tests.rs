@@ -152,7 +152,7 @@ impl Dht {
         results.extend((!node.is_full).then(|| ("token", string(&compact(to)))));
         match &query["q"][..] {
             b"get_peers" => {
-                results.push(("values", [&b"l"[..], &node.peers.concat(), b"e"].concat()))
+                results.push(("values", [&b"l"[..], &node.peers.concat(), b"e"].concat()));
             }
             b"get" => results.extend(node.item.clone()),
             b"announce_peer" => {

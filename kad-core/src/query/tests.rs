@@ -130,7 +130,7 @@ impl World {
                     query.on_store_reply(StoreReply::Found {
                         found: Vec::new(),
                         next: None,
-                    })
+                    });
                 }
                 QueryAction::ProbePart(defence) => {
                     activity.parts += 1;

@@ -390,7 +390,7 @@ impl<A: Address> QueryTask<A> for Census<A> {
         }
         match (self.take_awaited(from.id), response) {
             (Some((_, peer)), Response::Space(space)) => {
-                peer.has_space = space.free >= MAX_RECORD as u64
+                peer.has_space = space.free >= MAX_RECORD as u64;
             }
             (Some((_, peer)), Response::Compared { differences }) => peer.differences = differences,
             (Some((index, _)), Response::Stored { verdicts, .. }) => {

@@ -154,7 +154,7 @@ impl Medium {
     pub(super) fn deliver(&mut self, Datagram { from, to, bytes }: &Datagram) {
         if self.nodes.contains_key(to) {
             self.call(*to, |node, now| {
-                node.handle_datagram(now, address(*from), bytes)
+                node.handle_datagram(now, address(*from), bytes);
             });
         }
     }

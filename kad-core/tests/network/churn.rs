@@ -38,8 +38,8 @@ fn lookups_survive_the_sudden_death_of_a_quarter() {
         for requester in (0..120).step_by(4) {
             let (found, elapsed) = found_of_closest(&mut world, requester);
             assert!(elapsed < Duration::from_secs(20), "{elapsed:?}");
-            right = right + found;
-            all = all + 20;
+            right += found;
+            all += 20;
         }
     }
     eprintln!("{right} of {all} true neighbours found after the death of a quarter");

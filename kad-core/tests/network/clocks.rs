@@ -86,9 +86,9 @@ fn a_node_whose_clock_is_a_quarter_of_an_hour_off_stores_and_reads_values() {
         let signed = version(3, 1, b"signed", its_now);
         let verified = Record::verify(signed.as_raw().clone(), &rules(), world.unix());
         if ahead > 0 {
-            assert_eq!(verified, Err(RecordError::FromTheFuture))
+            assert_eq!(verified, Err(RecordError::FromTheFuture));
         } else {
-            assert_eq!(verified, Ok(signed))
+            assert_eq!(verified, Ok(signed));
         }
     }
 }
@@ -191,9 +191,9 @@ fn a_clock_that_jumps_back_is_noticed_within_a_minute_or_so_and_one_that_jumps_a
             assert!(
                 matches!(clock_events[..], [Event::ClockSkewed { .. }]),
                 "{ahead}: {clock_events:?}"
-            )
+            );
         } else {
-            assert_eq!(clock_events, [Event::ClockRecovered], "{ahead}")
+            assert_eq!(clock_events, [Event::ClockRecovered], "{ahead}");
         }
     }
 }

@@ -213,9 +213,9 @@ impl Reachability {
             return;
         };
         if delegated {
-            candidate.on_delegated(now)
+            candidate.on_delegated(now);
         } else {
-            candidate.on_refused(now, &mut self.rng)
+            candidate.on_refused(now, &mut self.rng);
         }
         if let Some(helper) = self.helper_mut(check.helper) {
             if !delegated {

@@ -224,7 +224,7 @@ impl Reservations {
             let idle = (0..self.relays.len()).filter(|&index| self.relays[index].is_idle());
             match idle.max_by_key(|&index| self.relays[index].rtt) {
                 Some(slowest) if rtt < self.relays[slowest].rtt => {
-                    drop(self.relays.swap_remove(slowest))
+                    self.relays.swap_remove(slowest);
                 }
                 _ => return,
             }

@@ -171,7 +171,7 @@ pub(super) async fn request_with_progress(
     let elapsed = started.elapsed();
     if let Some(limit) = limit_for(&state.setup.max_download, answer.len()) {
         report_while(limit.pay(&pooled.download_turn, answer.len()), || {
-            progress(true)
+            progress(true);
         })
         .await;
     }

@@ -73,9 +73,9 @@ proptest! {
         let is_refusal = matches!(answer, NatResponse::Refused(_));
         let read = NatResponse::decode(&frame, &other, Scope::Any);
         if fits || is_refusal {
-prop_assert_eq!(read, Ok(answer))
+prop_assert_eq!(read, Ok(answer));
 } else {
-prop_assert_eq!(read, Err(DecodeError::UnexpectedResponse(frame[1])))
+prop_assert_eq!(read, Err(DecodeError::UnexpectedResponse(frame[1])));
 }
     }
 }

@@ -275,9 +275,9 @@ mod tests {
                     }
                     let position = Position::new(bits, mark << 32);
                     if insert {
-    prop_assert_eq!(tree.insert(position), oracle.insert(position))
+    prop_assert_eq!(tree.insert(position), oracle.insert(position));
     } else {
-    prop_assert_eq!(tree.remove(position), oracle.remove(&position))
+    prop_assert_eq!(tree.remove(position), oracle.remove(&position));
     }
                 }
                 for (bits, length) in parts {

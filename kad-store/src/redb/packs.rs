@@ -271,9 +271,9 @@ impl Packs {
     /// Marks blocks of a pack as garbage, or deletes the pack if it has no bodies.
     fn free(&mut self, number: u64, blocks: impl IntoIterator<Item = Range<u64>>) {
         if self.usage.get(&number).is_some_and(|usage| usage.live > 0) {
-            self.garbage.entry(number).or_default().extend(blocks)
+            self.garbage.entry(number).or_default().extend(blocks);
         } else {
-            self.delete(number)
+            self.delete(number);
         }
     }
 

@@ -143,9 +143,9 @@ impl Store {
             match item? {
                 (other, Some(entry)) if other != *slot && entry.own.is_none() => {
                     if entry.has_expired(self.totals.now()) {
-                        expired.push((other, entry))
+                        expired.push((other, entry));
                     } else {
-                        others.push((other, entry))
+                        others.push((other, entry));
                     }
                 }
                 _ => {}

@@ -119,7 +119,7 @@ pub(super) fn usage(samples: &Samples, open: Open<'_>) {
             rule(
                 store.put(&large) != Verdict::Stored,
                 "the same is not stored",
-            )
+            );
         },
         of(&[&large]),
     );

@@ -14,7 +14,7 @@ const PLANTED: &str = "KAD_SIM_PLANTED";
 fn planted() {
     let planted = env::var_os(PLANTED).is_some();
     check(1..=5, |seed| {
-        assert!(!planted || seed != 3, "the planted fault")
+        assert!(!planted || seed != 3, "the planted fault");
     });
 }
 

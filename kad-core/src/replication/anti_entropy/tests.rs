@@ -131,7 +131,7 @@ fn a_peer_is_asked_for_as_long_as_it_sends_records() {
                 task.on_fetched(peer.id, vec![by_mark[&marks[0]].clone()]);
             }
             QueryAction::PutOthers { .. } => {
-                task.on_store_reply(StoreReply::Put(vec![Verdict::Stored]))
+                task.on_store_reply(StoreReply::Put(vec![Verdict::Stored]));
             }
             QueryAction::Finish => break,
             other => panic!("{other:?}"),
@@ -176,13 +176,13 @@ fn peers_that_send_no_records_are_replaced_by_the_next_ones_whatever_they_answer
                     task.on_compared(peer.id, vec![Difference::Listed(marks(&all))]);
                 }
                 QueryAction::Ask(peer, Request::Fetch { .. }) => {
-                    task.on_fetched(peer.id, all.clone())
+                    task.on_fetched(peer.id, all.clone());
                 }
                 QueryAction::PutOthers { entries, .. } => {
                     task.on_store_reply(StoreReply::Put(vec![Verdict::Stored; entries.len()]));
                 }
                 QueryAction::Ask(peer, Request::Compare { parts }) => {
-                    asked.push((peer.id, parts.len()))
+                    asked.push((peer.id, parts.len()));
                 }
                 QueryAction::Wait => break,
                 QueryAction::Finish => {

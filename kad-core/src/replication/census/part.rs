@@ -364,9 +364,9 @@ impl Listing {
             let same = |record: &&mut ListedRecord| is_same_record(record.mark, mark);
             for record in self.records.iter_mut().filter(same) {
                 if verdict.needs_other_holder() {
-                    record.refused_by.insert(index)
+                    record.refused_by.insert(index);
                 } else {
-                    record.holders.insert(index)
+                    record.holders.insert(index);
                 }
             }
         }

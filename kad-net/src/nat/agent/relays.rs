@@ -61,7 +61,7 @@ impl Agent {
     ) {
         match answer {
             Ok(NatResponse::Reserved { lifetime, .. }) => {
-                self.reservations.on_granted(now, relay, lifetime)
+                self.reservations.on_granted(now, relay, lifetime);
             }
             // A missing answer may be due to a short outage of this node's network.
             Ok(_) | Err(NoAnswer::Refused(NatRefusal::Busy) | NoAnswer::NoResponse) => {

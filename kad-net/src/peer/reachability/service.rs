@@ -294,7 +294,7 @@ impl Service {
                     self.network.connector.enter_global_scope();
                 }
                 Action::Mode(mode) => {
-                    tracing::info!(?mode, "the reachability checks have chosen the mode")
+                    tracing::info!(?mode, "the reachability checks have chosen the mode");
                 }
             }
         }

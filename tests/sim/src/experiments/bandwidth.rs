@@ -198,7 +198,7 @@ impl Load {
                 }
                 // Discards the lookups of the stopped node.
                 Notification::Down { node: down } => {
-                    self.pending.retain(|_, (node, _)| *node != down)
+                    self.pending.retain(|_, (node, _)| *node != down);
                 }
                 Notification::Up { .. } | Notification::Wakeup { .. } => {}
             }

@@ -188,7 +188,7 @@ fn join(
         }
         match first {
             Some((asked, duration)) if !is_bootstrap_node => {
-                world.join_after(number, asked, duration)
+                world.join_after(number, asked, duration);
             }
             _ => world.join(number),
         }
@@ -263,7 +263,7 @@ fn read(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
         (random_client(world), command, slot)
     };
     drive(world, count, PER_SECOND, put, |_, done| {
-        slots.push(done.note)
+        slots.push(done.note);
     });
     let mut found = Samples::default();
     let mut next = 0;

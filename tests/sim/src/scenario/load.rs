@@ -77,7 +77,7 @@ impl Tally {
             return;
         }
         let mut row = |what: &str, unit, result| {
-            report.push(Row::new(format!("{name}, {what}"), unit, result))
+            report.push(Row::new(format!("{name}, {what}"), unit, result));
         };
         row("ended", "", self.ended as f64);
         row("asker went down", "", self.abandoned as f64);

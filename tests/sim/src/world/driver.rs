@@ -19,9 +19,9 @@ impl World {
         }
         node.timer = Instant::MAX;
         if node.deadline <= now {
-            self.feed(number, Input::Timeout)
+            self.feed(number, Input::Timeout);
         } else {
-            self.arm(number)
+            self.arm(number);
         }
     }
 

@@ -141,7 +141,7 @@ async fn dial(network: &Arc<PeerNetwork>, link: &Link, address: SocketAddr) {
             drop(get_or_dial(&network.transport, &Contact::new(found, address.into())).await);
         }
         Err(error) => {
-            tracing::debug!(peer = %session.peer, %address, %error, "a path could not be opened")
+            tracing::debug!(peer = %session.peer, %address, %error, "a path could not be opened");
         }
     }
 }

@@ -146,7 +146,7 @@ impl World {
         for action in actions {
             match action {
                 Action::Request { peer, request } => {
-                    self.request(number, peer, request, Requester::Agent)
+                    self.request(number, peer, request, Requester::Agent);
                 }
                 Action::Reserve { relay, .. } => {
                     self.request(number, relay, NatRequest::Reserve, Requester::Agent);

@@ -321,7 +321,7 @@ impl World {
                 }
             }
             Packet::Punch { meeting } => {
-                self.feed_punch(to, meeting, Event::PunchReceived { from: source })
+                self.feed_punch(to, meeting, Event::PunchReceived { from: source });
             }
             Packet::Initial { meeting } => {
                 self.feed_punch(to, meeting, Event::HandshakeReceived);

@@ -136,7 +136,7 @@ impl World {
         let observed = SocketAddr::from((host(from), source));
         match packet {
             Packet::Request { id, request } => {
-                self.on_request_for_agent(from, observed, to, id, &request)
+                self.on_request_for_agent(from, observed, to, id, &request);
             }
             Packet::Response { id, answer } => {
                 self.record_dialled(to, from);
