@@ -11,7 +11,7 @@ use kad_core::raw::{
 use kad_core::{Duration, Key, Record, Verdict, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put, version};
-use crate::network::simulation::Simulation;
+use crate::network::simulation::{Node, Simulation};
 
 fn values(world: &Simulation, count: usize) -> Vec<Record> {
     let value = |n: usize| immutable(format!("one of many: {n}").as_bytes(), world.unix(), DAY);
@@ -357,19 +357,20 @@ fn in_a_network_that_has_grown_since_all_holders_are_found_nevertheless() {
 #[ignore = "slow: .ci/long slow"]
 fn republishing_in_a_network_that_has_grown_since_reaches_all_holders() {
     let mut world = Simulation::joined(609, 500, &Config::default());
-    let reported = world.nodes[3]
-        .machine
-        .machine()
-        .network_size()
-        .map(|found| found.nodes);
-    assert!(reported < Some(250), "{reported:?}");
+    // Some early nodes have measured the network again while the later nodes joined.
+    let is_outdated = |node: &Node| {
+        let size = node.machine.machine().network_size();
+        size.is_some_and(|size| size.nodes < 250)
+    };
+    let early = world.nodes.iter().position(is_outdated);
+    let early = early.expect("a node underestimates the network by half");
     let records = values(&world, 60);
     let now = world.unix();
     let op = StoreOp::Put {
         entries: records.iter().cloned().map(Into::into).collect(),
         origin: Origin::Pin { due: now },
     };
-    world.nodes[3].store.carry_out(op, now);
+    world.nodes[early].store.carry_out(op, now);
     // Due records are checked once a minute, and apparent Sybil clusters need some more lookups
     // after that.
     world.run_for(Duration::from_secs(240));
@@ -377,7 +378,7 @@ fn republishing_in_a_network_that_has_grown_since_reaches_all_holders() {
         .iter()
         .map(|record| well_placed(&world, record))
         .sum();
-    let stats = world.nodes[3].machine.machine().stats();
+    let stats = world.nodes[early].machine.machine().stats();
     assert!(copies >= 60 * 19, "{copies} copies, {stats:?}");
     assert!(
         stats.regions_republished < 60,
