@@ -1,4 +1,4 @@
-"""Files, signed records and services in a Kademlia network.
+"""A Kademlia DHT with signed records, files and services.
 
     async with Node.start() as node:
         stored = await node.put(b"hello")

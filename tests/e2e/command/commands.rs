@@ -517,7 +517,9 @@ fn help_and_completions_are_printed() {
         run(&["completions", "bash", "--json"]).json()["shell"],
         "bash"
     );
-    assert!(run(&["--help"]).text().contains("Exit status"));
+    let help = run(&["--help"]).text();
+    assert!(help.lines().next().unwrap().contains("Kademlia"), "{help}");
+    assert!(help.contains("Exit status"));
     assert!(run(&["put", "--help"]).text().contains("Example"));
     assert!(run(&["--version"]).text().starts_with("kad-node "));
 }

@@ -66,7 +66,7 @@ use self::log::Log;
 use self::output::{CommandResult, GlobalFlags, Output};
 use self::signals::Signals;
 
-/// Keep files on several machines, and reach their ports by name
+/// A node of a Kademlia distributed hash table (DHT), and its client
 #[derive(Debug, Parser)]
 #[command(name = "kad-node", version, propagate_version = true)]
 struct Cli {
