@@ -1,12 +1,12 @@
 //! Tests of the `kad-node` command: real processes and sockets on loopback.
 //!
-//! No test sleeps to synchronise. Tests wait for output of a process, up to a deadline.
+//! Tests wait for output of a process, up to a deadline. `command/commands.rs` is the smoke set,
+//! and belongs to the target `e2e`.
 
 mod addresses;
 mod churn;
 mod clients;
 mod clocks;
-mod commands;
 mod crawl;
 mod data_directory;
 mod directories;

@@ -1,7 +1,14 @@
-//! The integration tests of `kad-node`. They share one program, as each program compiles the node
-//! again.
+//! The integration tests of `kad-node` that `cargo test` runs. They share one program, as each
+//! program compiles the node again.
 
-mod command;
+/// A smoke test of each common command. `command_main.rs` has all other tests of the command.
+mod command {
+    mod commands;
+    #[allow(dead_code, reason = "the target `command` uses the rest")]
+    mod outcome;
+    #[allow(dead_code, reason = "the target `command` uses the rest")]
+    mod process;
+}
 mod history;
 mod library;
 mod members;

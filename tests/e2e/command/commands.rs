@@ -1,4 +1,5 @@
-//! The commands in general, with text and with JSON.
+//! The smoke set: the common commands, with text and with JSON. `cargo test` runs these tests, so
+//! each of them must be quick.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
