@@ -6,20 +6,21 @@
 //! in seconds; the default is 60.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use kad_core::{Key, Keypair, Parameters};
+use kad_core::{Key, Keypair};
 use kad_net::quic::QuicAddress;
+use kad_node::Node;
 use kad_node::files::{GetFileOptions, PutFileOptions};
-use kad_node::{ModePolicy, Node, Peer};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::command::process::{DEADLINE, Daemon, http, text};
+use crate::command::machines::Machines;
+use crate::command::process::{DEADLINE, http, text};
 use crate::history::check::{Guarantee, History, check, tally};
 use crate::history::client::Client;
 
@@ -35,8 +36,7 @@ const REPUBLISH: f64 = 60.0;
 const DOWNTIME: std::ops::Range<f64> = 3.0..15.0;
 
 const CONFIG: &str = "\
-[parameters]
-k = 8
+metrics = \"127.0.0.1:0\"
 [intervals]
 refresh = \"1s\"
 repair = \"2s\"
@@ -65,19 +65,19 @@ impl Rng {
     }
 }
 
-/// A daemon that is killed and restarted with the same data directory.
-struct Member {
-    disk: PathBuf,
-    daemon: Option<Daemon>,
-    /// When it is killed or restarted next.
+/// The state of a machine that is killed and restarted with the same data directory.
+#[derive(Clone)]
+struct Session {
+    /// When the machine is killed or restarted next.
     next: Instant,
     /// Its last report of repair traffic since its start.
     reported: u64,
 }
 
 struct Network {
-    config: PathBuf,
-    members: Vec<Member>,
+    machines: Machines,
+    /// One for each machine.
+    sessions: Vec<Session>,
     rng: Rng,
     kills: usize,
     short: usize,
@@ -86,90 +86,56 @@ struct Network {
 }
 
 impl Network {
-    fn new(directory: &Path) -> Self {
-        let config = directory.join("kad-node.toml");
-        std::fs::write(&config, CONFIG).unwrap();
-        let mut network = Self {
-            config,
-            members: Vec::new(),
+    fn new() -> Self {
+        let mut machines = Machines::with_config(K, CONFIG, 3);
+        for _ in 0..DAEMONS {
+            machines.add(None);
+        }
+        let session = Session {
+            next: Instant::now(),
+            reported: 0,
+        };
+        Self {
+            machines,
+            sessions: vec![session; DAEMONS],
             rng: Rng(7),
             kills: 0,
             short: 0,
             repaired: 0,
-        };
-        for number in 0..DAEMONS {
-            let disk = directory.join(number.to_string());
-            let mut daemon = network.start(&disk);
-            if number > 0 {
-                daemon.wait_for_log("joined the network");
-            }
-            network.members.push(Member {
-                disk,
-                daemon: Some(daemon),
-                next: Instant::now(),
-                reported: 0,
-            });
         }
-        network
-    }
-
-    fn start(&self, disk: &Path) -> Daemon {
-        let mut arguments = vec![
-            format!("--config={}", self.config.display()),
-            format!("--data={}", disk.display()),
-            "--metrics=127.0.0.1:0".to_owned(),
-        ];
-        arguments.extend(
-            self.entry_points()
-                .take(3)
-                .map(|address| format!("--bootstrap={address}")),
-        );
-        Daemon::start(&arguments)
-    }
-
-    /// The addresses of running daemons.
-    fn entry_points(&self) -> impl Iterator<Item = String> + '_ {
-        let running = self
-            .members
-            .iter()
-            .filter_map(|member| member.daemon.as_ref());
-        running.map(|daemon| daemon.address.clone())
     }
 
     fn schedule(&mut self) {
         let now = Instant::now();
-        for member in &mut self.members {
-            member.next = now + self.rng.session();
+        for session in &mut self.sessions {
+            session.next = now + self.rng.session();
         }
     }
 
     /// Kills and restarts daemons that are due.
     fn tick(&mut self) {
-        for number in 0..self.members.len() {
-            if self.members[number].next > Instant::now() {
+        for number in 0..DAEMONS {
+            if self.sessions[number].next > Instant::now() {
                 continue;
             }
-            if self.members[number].daemon.is_some() {
+            let duration = if self.machines.all[number].daemon.is_some() {
                 self.note_repair(number);
-                let member = &mut self.members[number];
-                member.daemon.take().unwrap().kill();
-                member.next = Instant::now() + self.rng.absence();
-                self.repaired += std::mem::take(&mut member.reported);
+                self.machines.all[number].stop(Signal::SIGKILL);
+                self.repaired += std::mem::take(&mut self.sessions[number].reported);
                 self.kills += 1;
+                self.rng.absence()
             } else {
-                let daemon = self.start(&self.members[number].disk);
+                self.machines.launch(number);
                 let session = self.rng.session();
                 self.short += usize::from(session.as_secs_f64() < REPUBLISH);
-                let member = &mut self.members[number];
-                member.daemon = Some(daemon);
-                member.next = Instant::now() + session;
-            }
+                session
+            };
+            self.sessions[number].next = Instant::now() + duration;
         }
     }
 
     fn note_repair(&mut self, number: usize) {
-        let member = &mut self.members[number];
-        if let Some(daemon) = &member.daemon {
+        if let Some(daemon) = &self.machines.all[number].daemon {
             // Unlike `status`, a scrape waits at most 2 s for a health check.
             let metrics = http(
                 &text(&daemon.started["metrics"]),
@@ -179,53 +145,22 @@ impl Network {
             let bytes = metrics
                 .lines()
                 .find_map(|line| line.strip_prefix("kad_repair_bytes_total "));
-            member.reported = bytes.unwrap().parse::<f64>().unwrap() as u64;
+            self.sessions[number].reported = bytes.unwrap().parse::<f64>().unwrap() as u64;
         }
     }
 
     /// Repair traffic of all daemons in bytes.
     fn repair_bytes(&mut self) -> u64 {
-        (0..self.members.len()).for_each(|number| self.note_repair(number));
-        self.repaired
-            + self
-                .members
-                .iter()
-                .map(|member| member.reported)
-                .sum::<u64>()
+        (0..DAEMONS).for_each(|number| self.note_repair(number));
+        let reported = self.sessions.iter().map(|session| session.reported);
+        self.repaired + reported.sum::<u64>()
     }
 
     /// Bytes of records on running daemons.
-    fn stored_bytes(&mut self) -> u64 {
-        let running = self
-            .members
-            .iter_mut()
-            .filter_map(|member| member.daemon.as_mut());
-        let bytes = running.map(|daemon| {
-            daemon.run(&["status", "--alive", "--json"]).json()["record_bytes"]
-                .as_u64()
-                .unwrap()
-        });
-        bytes.sum()
+    fn stored_bytes(&self) -> u64 {
+        let running = self.machines.running();
+        running.map(|machine| machine.figure("record_bytes")).sum()
     }
-}
-
-async fn client(entry_points: Vec<String>) -> Node {
-    let parameters = Parameters {
-        k: K,
-        ..Parameters::default()
-    };
-    let mut builder = Node::builder()
-        .parameters(parameters)
-        .mode(ModePolicy::Client);
-    for entry_point in entry_points {
-        builder = builder.bootstrap(entry_point.parse::<Peer>().unwrap());
-    }
-    let node = builder.spawn().await.unwrap();
-    tokio::time::timeout(DEADLINE, node.joined())
-        .await
-        .unwrap()
-        .unwrap();
-    node
 }
 
 /// The bytes of a file: a few hundred to a few thousand, of every tenth several chunks.
@@ -316,10 +251,9 @@ async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
     let seconds = std::env::var("KAD_CHURN").map_or(60, |seconds| {
         seconds.parse().expect("KAD_CHURN is in seconds")
     });
-    let directory = tempfile::tempdir().unwrap();
-    let mut network = Network::new(directory.path());
-    let writer = client(network.entry_points().collect()).await;
-    let reader = client(network.entry_points().collect()).await;
+    let mut network = Network::new();
+    let writer = network.machines.client().await;
+    let reader = network.machines.client().await;
     let mut files = BTreeMap::new();
     for number in 0..FILES {
         files.insert(
@@ -375,11 +309,10 @@ async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
         .unwrap();
 
     // Killed nodes stay down. New clients read all records.
-    let entry_points = |network: &Network| network.entry_points().collect::<Vec<_>>();
     let nodes = [
-        client(entry_points(&network)).await,
-        client(entry_points(&network)).await,
-        client(entry_points(&network)).await,
+        network.machines.client().await,
+        network.machines.client().await,
+        network.machines.client().await,
     ];
     let mut missing = files.clone();
     let deadline = Instant::now() + DEADLINE;

@@ -1,5 +1,4 @@
-//! The machines of one operator: daemons with a data directory, a fixed address and a limit on
-//! their space.
+//! Networks of daemons that have a data directory each, and can be stopped and started again.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kad_node::{Key, Kind, ModePolicy, Node, Peer, UnixTime};
+use kad_node::{Key, Kind, ModePolicy, Node, Parameters, Peer, UnixTime};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -88,23 +87,49 @@ pub(crate) struct Machines {
     /// The keys and paths of the files whose put has succeeded.
     pub(crate) acknowledged: Vec<(String, PathBuf)>,
     directory: tempfile::TempDir,
-    subnet: u8,
+    /// Flags for every start.
+    options: Vec<String>,
+    parameters: Parameters,
+    /// The number of running machines that a starting node gets as bootstrap nodes.
+    bootstrap_nodes: usize,
+    /// The third byte of the fixed addresses; `None` if each start takes a free port.
+    subnet: Option<u8>,
     added: u8,
     files: u64,
 }
 
 impl Machines {
-    /// Starts a machine for each limit, and waits until they know each other.
-    pub(crate) fn start(limits: &[Option<u64>]) -> Self {
-        static SUBNETS: AtomicU8 = AtomicU8::new(1);
-        let mut machines = Self {
+    fn new() -> Self {
+        Self {
             all: Vec::new(),
             acknowledged: Vec::new(),
             directory: tempfile::tempdir().unwrap(),
-            subnet: SUBNETS.fetch_add(1, Ordering::Relaxed),
+            options: Vec::new(),
+            parameters: Parameters::default(),
+            bootstrap_nodes: usize::MAX,
+            subnet: None,
             added: 0,
             files: 0,
-        };
+        }
+    }
+
+    /// An empty network with this `k` and further lines of the config file. Each start of a machine
+    /// takes a free port, and gets the first `bootstrap_nodes` running machines.
+    pub(crate) fn with_config(k: u16, config: &str, bootstrap_nodes: usize) -> Self {
+        let mut machines = Self::new();
+        let file = machines.directory().join("kad-node.toml");
+        fs::write(&file, format!("parameters.k = {k}\n{config}")).unwrap();
+        machines.options.push(format!("--config={}", path(&file)));
+        machines.parameters.k = k;
+        machines.bootstrap_nodes = bootstrap_nodes;
+        machines
+    }
+
+    /// Starts a machine with a fixed address for each limit, and waits until they know each other.
+    pub(crate) fn start(limits: &[Option<u64>]) -> Self {
+        static SUBNETS: AtomicU8 = AtomicU8::new(1);
+        let mut machines = Self::new();
+        machines.subnet = Some(SUBNETS.fetch_add(1, Ordering::Relaxed));
         for limit in limits {
             machines.add(*limit);
         }
@@ -121,36 +146,54 @@ impl Machines {
         // Port 0 never yields a port below 32,768, so the address stays free while the machine is
         // stopped.
         let port = 20_000 + std::process::id() % 10_000;
+        let fixed = self
+            .subnet
+            .map(|subnet| format!("127.27.{subnet}.{}:{port}", self.added));
         self.all.push(Machine {
             daemon: None,
             id: String::new(),
             data: self.directory.path().join(self.added.to_string()),
-            address: format!("127.27.{}.{}:{port}", self.subnet, self.added),
+            address: fixed.unwrap_or_default(),
             limit,
         });
         self.boot(self.all.len() - 1);
         self.all.len() - 1
     }
 
-    /// Starts a stopped machine, with the running ones as its bootstrap nodes.
-    pub(crate) fn boot(&mut self, index: usize) {
-        let mut arguments: Vec<String> = self
-            .running()
-            .map(|other| format!("--bootstrap={}", other.address))
-            .collect();
-        let has_peers = !arguments.is_empty();
+    /// Starts a stopped machine, and does not wait for it to join.
+    pub(crate) fn launch(&mut self, index: usize) {
+        let mut arguments = self.options.clone();
+        let peers = self.bootstrap_addresses();
+        arguments.extend(peers.map(|address| format!("--bootstrap={address}")));
         let machine = &mut self.all[index];
         arguments.push(format!("--data={}", path(&machine.data)));
         arguments.extend(machine.limit.map(|limit| format!("--max-storage={limit}")));
-        let mut daemon = Daemon::start_at(&machine.address, &arguments);
+        let daemon = match self.subnet {
+            Some(_) => Daemon::start_at(&machine.address, &arguments),
+            None => Daemon::start(&arguments),
+        };
+        machine.id.clone_from(&daemon.id);
+        machine.address.clone_from(&daemon.address);
+        machine.daemon = Some(daemon);
+    }
+
+    /// Starts a stopped machine, and waits until it has joined the running machines.
+    pub(crate) fn boot(&mut self, index: usize) {
+        let has_peers = self.running().next().is_some();
+        self.launch(index);
+        let machine = &mut self.all[index];
         if has_peers {
+            let daemon = machine.daemon.as_mut().unwrap();
             daemon.wait_for_log("joined the network");
         }
-        machine.id.clone_from(&daemon.id);
-        machine.daemon = Some(daemon);
         until("the node answers commands", || {
             machine.run(&["status", "--alive"]).status.success()
         });
+    }
+
+    fn bootstrap_addresses(&self) -> impl Iterator<Item = &str> {
+        let machines = self.running().take(self.bootstrap_nodes);
+        machines.map(|machine| machine.address.as_str())
     }
 
     pub(crate) fn restart_with(&mut self, index: usize, limit: Option<u64>) {
@@ -286,16 +329,23 @@ impl Machines {
         })
     }
 
+    /// A new node in client mode that has joined the network.
+    pub(crate) async fn client(&self) -> Node {
+        let mut builder = Node::builder()
+            .parameters(self.parameters)
+            .mode(ModePolicy::Client);
+        for address in self.bootstrap_addresses() {
+            builder = builder.bootstrap(address.parse::<Peer>().unwrap());
+        }
+        let node = builder.spawn().await.unwrap();
+        let joined = tokio::time::timeout(DEADLINE, node.joined()).await;
+        joined.unwrap().unwrap();
+        node
+    }
+
     pub(crate) fn with_client<T>(&self, read: impl AsyncFnOnce(&Node) -> T) -> T {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
-            let peer: Peer = self.running().next().unwrap().address.parse().unwrap();
-            let node = Node::builder()
-                .mode(ModePolicy::Client)
-                .bootstrap(peer)
-                .spawn()
-                .await
-                .unwrap();
-            node.joined().await.unwrap();
+            let node = self.client().await;
             let result = read(&node).await;
             node.shutdown().await.unwrap();
             result

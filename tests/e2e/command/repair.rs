@@ -3,98 +3,35 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use kad_core::{Key, Kind, NodeId, Parameters};
-use kad_node::{ModePolicy, Node, PutOptions};
+use kad_core::{Key, Kind, NodeId};
+use kad_node::PutOptions;
+use nix::sys::signal::Signal;
 
-use crate::command::process::{DEADLINE, Daemon, path, run};
+use crate::command::machines::{Machine, Machines};
+use crate::command::process::DEADLINE;
 
 /// Replicas of a value, fewer than there are daemons.
 const K: usize = 4;
 const VALUES: usize = 60;
 
-/// The delay of a repair after the arrival of a node, as in `kad-core`.
-const ARRIVAL_DELAY: Duration = Duration::from_secs(1);
-
-/// Daemons with a data directory each, which all know the first.
+/// Machines that all join through the first machine.
 struct Network {
-    disks: tempfile::TempDir,
-    /// Interval of repair.
-    interval: &'static str,
-    daemons: Vec<Daemon>,
-    started: usize,
+    machines: Machines,
 }
 
 impl Network {
-    fn new(count: usize, interval: &'static str) -> Self {
-        let mut network = Self {
-            disks: tempfile::tempdir().unwrap(),
-            interval,
-            daemons: Vec::new(),
-            started: 0,
-        };
-        let text = format!(
-            "[parameters]\nk = {K}\n[intervals]\nrefresh = \"1s\"\nrepair = \"{interval}\"\n",
-            interval = network.interval
-        );
-        std::fs::write(network.config(), text).unwrap();
-        (0..count).for_each(|_| network.start());
-        network
-    }
-
-    fn config(&self) -> std::path::PathBuf {
-        self.disks.path().join("kad-node.toml")
-    }
-
-    /// Starts another daemon with an empty data directory.
-    fn start(&mut self) {
-        let disk = self.disks.path().join(self.started.to_string());
-        self.started += 1;
-        let mut arguments = vec![
-            format!("--config={}", path(&self.config())),
-            format!("--data={}", path(&disk)),
-        ];
-        let first = self.daemons.first().map(|first| first.address.clone());
-        arguments.extend(first.map(|address| format!("--bootstrap={address}")));
-        let mut daemon = Daemon::start(&arguments);
-        if !self.daemons.is_empty() {
-            daemon.wait_for_log("joined the network");
+    fn new(count: usize, repair_interval: &str) -> Self {
+        let config = format!("[intervals]\nrefresh = '1s'\nrepair = '{repair_interval}'");
+        let mut machines = Machines::with_config(K as u16, &config, 1);
+        for _ in 0..count {
+            machines.add(None);
         }
-        self.daemons.push(daemon);
-    }
-
-    /// Waits for the repairs that the arrival of a daemon has caused. They would hand over the
-    /// records of a leaving daemon before that daemon sends any.
-    fn finish_repairs_after_arrivals(&self) {
-        // No event shows that a repair is scheduled.
-        std::thread::sleep(ARRIVAL_DELAY);
-        for index in 0..self.started {
-            // This waits for a repair that begins after any running repair.
-            let data = self.disks.path().join(index.to_string());
-            run(&["status", "--wait", "--json", "--data", path(&data)]).json();
-        }
-    }
-
-    async fn client(&self) -> Node {
-        let parameters = Parameters {
-            k: K as u16,
-            ..Parameters::default()
-        };
-        let peer = self.daemons[0].address.parse::<kad_node::Peer>().unwrap();
-        let builder = Node::builder()
-            .parameters(parameters)
-            .mode(ModePolicy::Client)
-            .bootstrap(peer);
-        let node = builder.spawn().await.unwrap();
-        tokio::time::timeout(DEADLINE, node.joined())
-            .await
-            .unwrap()
-            .unwrap();
-        node
+        Self { machines }
     }
 
     /// Stores values, and returns their keys.
     async fn filled(&self) -> Vec<Key> {
-        let node = self.client().await;
+        let node = self.machines.client().await;
         let mut keys = Vec::new();
         for n in 0..VALUES {
             let options = PutOptions::default().wait_for_all(true);
@@ -105,7 +42,7 @@ impl Network {
     }
 
     async fn reads_back(&self, keys: &[Key]) {
-        let node = self.client().await;
+        let node = self.machines.client().await;
         for (n, key) in keys.iter().enumerate() {
             let found = node.get(*key).await.unwrap().expect("it is there");
             assert_eq!(found.bytes, format!("value {n}"));
@@ -115,8 +52,8 @@ impl Network {
 
     /// The daemons closest to a key.
     fn closest(&self, key: Key) -> BTreeSet<NodeId> {
-        let id = |daemon: &Daemon| daemon.id.parse::<NodeId>().unwrap();
-        let mut ids: Vec<_> = self.daemons.iter().map(id).collect();
+        let id = |machine: &Machine| machine.id.parse::<NodeId>().unwrap();
+        let mut ids: Vec<_> = self.machines.running().map(id).collect();
         ids.sort_by_key(|id| id.distance(key));
         ids.into_iter().take(K).collect()
     }
@@ -124,7 +61,7 @@ impl Network {
     /// Number of values that are missing on one of their closest daemons. The client is a new one,
     /// since a client avoids slow nodes for minutes.
     async fn lacking(&self, keys: &[Key]) -> usize {
-        let node = self.client().await;
+        let node = self.machines.client().await;
         let mut lacking = 0;
         for &key in keys {
             let holders = node.holders(key, Kind::Immutable).await.unwrap();
@@ -161,11 +98,13 @@ impl Network {
 async fn replicas_lost_with_killed_nodes_are_restored_on_the_next_closest_and_on_new_nodes() {
     let mut network = Network::new(10, "1s");
     let keys = network.filled().await;
-    for mut daemon in network.daemons.split_off(7) {
-        daemon.kill();
+    for machine in &mut network.machines.all[7..] {
+        machine.stop(Signal::SIGKILL);
     }
     network.until_most_are_whole(&keys).await;
-    (0..3).for_each(|_| network.start());
+    for _ in 0..3 {
+        network.machines.add(None);
+    }
     network.until_most_are_whole(&keys).await;
     network.reads_back(&keys).await;
 }
@@ -178,16 +117,15 @@ async fn a_daemon_that_leaves_hands_its_records_over_to_the_next_closest() {
     let keys = network.filled().await;
     // Ids are random, and some daemons hold few values.
     let held = |index: &usize| {
-        let id = network.daemons[*index].id.parse().unwrap();
+        let id = network.machines.all[*index].id.parse().unwrap();
         keys.iter()
             .filter(|key| network.closest(**key).contains(&id))
             .count()
     };
-    let index = (1..network.daemons.len()).max_by_key(held).unwrap();
-    let data = network.disks.path().join(index.to_string());
-    let leaving = network.daemons.remove(index);
+    let index = (1..network.machines.all.len()).max_by_key(held).unwrap();
+    let leaving = network.machines.all[index].daemon.take().unwrap();
     let before = network.lacking(&keys).await;
-    let left = run(&["leave", "--json", "--data", path(&data)]).json();
+    let left = leaving.run(&["leave", "--json"]).json();
     assert!(left["sent"].as_u64() > Some(0), "{left}");
     let (code, last) = leaving.wait();
     assert_eq!((code, last["left"].as_bool()), (Some(0), Some(true)));
