@@ -11,7 +11,7 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from network import SECONDS
+from processes import SECONDS
 
 # Root cannot use the sandbox of Chromium's processes. The sandbox of pages does not depend on it.
 CHROMIUM = ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-background-networking"]

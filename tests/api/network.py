@@ -13,10 +13,9 @@ from pathlib import Path
 
 import pytest
 
-MB, MIB, CHUNK = 10**6, 1 << 20, 256 << 10
+from processes import SECONDS, Daemon, until
 
-# The deadline for an outcome.
-SECONDS = 120
+MB, MIB, CHUNK = 10**6, 1 << 20, 256 << 10
 
 LISTENERS = ("api", "gateway", "metrics")
 
@@ -36,13 +35,6 @@ def run(*command: object, status: int = 0, **options) -> subprocess.CompletedPro
     output = (done.stdout[-20_000:] + done.stderr[-5000:]).decode(errors="replace")
     assert done.returncode == status, f"{command} exited with {done.returncode}: {output}"
     return done
-
-
-def until(what: str, holds: Callable[[], object]) -> None:
-    deadline = time.monotonic() + SECONDS
-    while not holds():
-        assert time.monotonic() < deadline, f"not within {SECONDS} s: {what}"
-        time.sleep(0.05)
 
 
 def timed(action: Callable, *arguments: object) -> tuple:
@@ -96,8 +88,9 @@ def host_and_port(address: str) -> tuple[str, int]:
 class Node:
     """A running daemon. `address`, `api`, `gateway` and `metrics` are HOST:PORT."""
 
-    def __init__(self, process: subprocess.Popen, data: Path, started: dict) -> None:
-        self.process, self.data, self.id, self.address = process, data, started["id"], started["addresses"][0]
+    def __init__(self, daemon: Daemon, data: Path) -> None:
+        self.process, self.data, self.id, self.address = daemon.process, data, daemon.id, daemon.address
+        started = daemon.started
         self.api, self.gateway, self.metrics = started["api"], started["gateway"], started["metrics"]
         self.token = (data / "token").read_text().strip() if self.api else None
         self.authorization = {"Authorization": f"Bearer {self.token}"}
@@ -177,14 +170,11 @@ class Network(ExitStack):
 
     def launch(self, program: str, data: Path, *options: str, listeners: tuple = LISTENERS) -> Node:
         """Starts a daemon in a new or an existing data directory."""
-        command = [program, "run", "--json", "--no-mdns", "--no-port-mapping", "--data", data, *options]
-        command += [f"--{listener}=127.0.0.1:0" for listener in listeners]
-        with data.with_suffix(".log").open("wb") as log:
-            process = self.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log))
-        self.callback(process.kill)
-        started = json.loads(process.stdout.readline() or "{}")
-        assert "id" in started, f"{started} {data.with_suffix('.log').read_text()}"
-        return Node(process, data, started)
+        flags = ["--no-mdns", "--no-port-mapping", "--data", data, *options]
+        flags += [f"--{listener}=127.0.0.1:0" for listener in listeners]
+        daemon = self.enter_context(Daemon(None, [program], *flags, log_file=data.with_suffix(".log")))
+        self.callback(daemon.kill)
+        return Node(daemon, data)
 
     def servers(self, count: int) -> list[Node]:
         """Starts the first nodes, and waits until each knows all others."""

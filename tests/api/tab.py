@@ -5,7 +5,7 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, Locator, expect
 
-from network import SECONDS
+from processes import SECONDS
 
 AXE = files("axe_playwright_python").joinpath("axe.min.js").read_text()
 VIOLATIONS = """async () => (await axe.run({ preload: false, resultTypes: ["violations"] })).violations

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from browser import Browser
-from network import CLIENT, MB, Network, request, run, until, write_tree
+from network import CLIENT, MB, Network, request, run, write_tree
+from processes import until
 
 FILES = {
     "data/large.bin": os.urandom(2 * MB),

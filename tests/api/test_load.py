@@ -12,7 +12,8 @@ from statistics import median
 
 import pytest
 
-from network import CHUNK, CLIENT, MB, SECONDS, Network, Node, host_and_port, request, sizes, timed
+from network import CHUNK, CLIENT, MB, Network, Node, host_and_port, request, sizes, timed
+from processes import SECONDS
 
 FULL_CLIENTS, FULL_PINS = 1000, 100_000
 

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, expect, sync_playwright
 
-from network import MB, Network, Node, random_file, request, run, sizes, until, write_tree
+from network import MB, Network, Node, random_file, request, run, sizes, write_tree
+from processes import until
 from tab import NARROW, WIDE, Tab
 
 MARKUP = "<img src=x onerror=alert(1)>"

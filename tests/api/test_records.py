@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from network import SECONDS, Network, Node
+from network import Network, Node
+from processes import SECONDS
 
 
 @contextmanager

@@ -10,7 +10,8 @@ from statistics import median
 
 import pytest
 
-from network import CHUNK, CLIENT, MB, Network, host_and_port, random_file, request, run, sizes, timed, until
+from network import CHUNK, CLIENT, MB, Network, host_and_port, random_file, request, run, sizes, timed
+from processes import until
 
 # The exit status of curl for a body that is shorter than announced.
 PARTIAL_FILE = 18

@@ -3,7 +3,8 @@
 import subprocess
 from pathlib import Path
 
-from network import SECONDS, Network, Node, run
+from network import Network, Node, run
+from processes import SECONDS
 from servers import PASSWORD, SECRET_KEY
 
 BUCKET = "s3://kad/records"

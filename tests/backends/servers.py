@@ -15,7 +15,11 @@ import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
-from network import run, until
+# This file also runs as a script.
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from network import run
+from processes import until
 
 PASSWORD, KEY_ID, SECRET_KEY = "correct-horse-battery", "GK" + "12" * 12, "5ec2e7" * 10 + "abcd"
 

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from hosts import BUCKET, OBJECTS, is_alive, pins, read, without_passwords
-from network import CHUNK, MB, run, timed, until
+from network import CHUNK, MB, run, timed
+from processes import until
 from proxy import Proxy
 from servers import SECRET_KEY
 

@@ -10,7 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from hosts import Hosts, is_alive, log, read
-from network import SECONDS, timed, until
+from network import timed
+from processes import SECONDS, until
 from proxy import Proxy
 from servers import PASSWORD, make_certificate
 

@@ -7,32 +7,32 @@ from __future__ import annotations
 
 import asyncio
 import json
-import select
 import subprocess
 import tempfile
-from dataclasses import dataclass
 from pathlib import Path
 
 from nkad.wire import Contact, Socket
+from processes import Daemon
 
-START_SECONDS = 60
-STOP_SECONDS = 10
 COMMAND_SECONDS = 60
 
 
-@dataclass
-class Daemon:
-    process: subprocess.Popen
-    contact: Contact
+class Node(Daemon):
+    """A daemon, with its address in the types of `nkad`."""
+
+    @property
+    def contact(self) -> Contact:
+        return Contact(bytes.fromhex(self.id), (self.socket,))
 
     @property
     def socket(self) -> Socket:
-        return self.contact.address[0]
+        host, port = self.address.rsplit(":", 1)
+        return Socket.of(host, int(port))
 
     @property
     def bootstrap(self) -> str:
         """Its bootstrap address: ID@HOST:PORT."""
-        return f"{self.contact.id.hex()}@{self.socket.ip}:{self.socket.port}"
+        return f"{self.id}@{self.address}"
 
 
 class Daemons:
@@ -42,32 +42,16 @@ class Daemons:
         self.program = program
         self._directory = tempfile.TemporaryDirectory(prefix="nkad-")
         self.directory = Path(self._directory.name)
-        self.nodes: list[Daemon] = []
+        self.nodes: list[Node] = []
 
     def start(self, count: int, *options: str) -> None:
         for _ in range(count):
-            self.nodes.append(self._start_one(options))
-
-    def _start_one(self, options: tuple[str, ...]) -> Daemon:
-        command = [self.program, "run", "--listen", "127.0.0.1:0", "--json", *options]
-        if self.nodes:
-            command += ["--bootstrap", self.nodes[0].bootstrap]
-        log = self.directory / f"node-{len(self.nodes)}.log"
-        with log.open("wb") as errors:
-            process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors)
-        try:
-            started = json.loads(_first_line(process, log))
-            host, port = started["addresses"][0].rsplit(":", 1)
-            return Daemon(process, Contact(bytes.fromhex(started["id"]), (Socket.of(host, int(port)),)))
-        except BaseException:
-            _end(process)
-            raise
+            bootstrap = [f"--bootstrap={first.bootstrap}" for first in self.nodes[:1]]
+            self.nodes.append(Node(None, [self.program], "--listen", "127.0.0.1:0", *options, *bootstrap))
 
     def stop(self) -> None:
         for node in self.nodes:
-            node.process.terminate()
-        for node in self.nodes:
-            _end(node.process)
+            node.end()
         self._directory.cleanup()
 
     async def command(self, *arguments: str, status: int = 0, stdin: bytes = b"") -> dict:
@@ -93,20 +77,3 @@ class Daemons:
     async def ask(self, *arguments: str, status: int = 0, stdin: bytes = b"") -> dict:
         """Runs a client command with the first node as its bootstrap node."""
         return await self.command(*arguments, "--bootstrap", self.nodes[0].bootstrap, status=status, stdin=stdin)
-
-
-def _first_line(process: subprocess.Popen, log: Path) -> bytes:
-    ready, _, _ = select.select([process.stdout], [], [], START_SECONDS)
-    line = process.stdout.readline() if ready else b""
-    if not line:
-        raise RuntimeError(f"a node printed nothing within {START_SECONDS} s; its log: {log.read_text()}")
-    return line
-
-
-def _end(process: subprocess.Popen) -> None:
-    try:
-        process.wait(STOP_SECONDS)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.wait()
-    process.stdout.close()

@@ -5,19 +5,19 @@ import json
 import re
 import shutil
 import subprocess
-import time
 import urllib.parse
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from processes import Daemon, Process, until
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 RULES = DOCS / "prometheus-alerts.yml"
 DASHBOARD = DOCS / "grafana-dashboard.json"
 
-SECONDS = 120
 PROMETHEUS = "127.0.0.1:19090"
 NODES = ["127.0.0.1:19101", "127.0.0.1:19102"]
 
@@ -39,14 +39,12 @@ def ask(path: str, **parameters: str):
         return json.load(response)["data"]
 
 
-def wait_for(condition: Callable[[], bool], otherwise: str) -> None:
-    until = time.monotonic() + SECONDS
-    while time.monotonic() < until:
-        with contextlib.suppress(OSError):
-            if condition():
-                return
-        time.sleep(0.5)
-    pytest.fail(f"after {SECONDS} s: {otherwise}")
+def is_listening() -> bool:
+    try:
+        ask("query", query="up")
+    except OSError:
+        return False
+    return True
 
 
 def rules() -> list[dict]:
@@ -59,23 +57,20 @@ def prometheus(kad_node: str, tmp_path_factory: pytest.TempPathFactory) -> Itera
     directory = tmp_path_factory.mktemp("prometheus")
     config = directory / "prometheus.yml"
     config.write_text(CONFIG)
-    node = [kad_node, "run", "--no-mdns", "--no-port-mapping", "--network", "metrics"]
-    commands = [
-        [*node, "--listen", "127.0.0.1:19001", "--metrics", NODES[0], "--data", f"{directory}/one"],
-        [*node, "--listen", "127.0.0.1:19002", "--metrics", NODES[1], "--data", f"{directory}/two"]
-        + ["--bootstrap", "127.0.0.1:19001"],
-        ["prometheus", f"--config.file={config}", f"--storage.tsdb.path={directory}/data"]
-        + [f"--web.listen-address={PROMETHEUS}", "--log.level=warn"],
-    ]
     with contextlib.ExitStack() as stack:
-        for command in commands:
-            process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
-            stack.callback(process.terminate)
-        wait_for(lambda: len(ask("query", query="kad_healthy == 1")["result"]) == 2, "two healthy nodes are not seen")
+        bootstrap = []
+        for name, metrics in zip(["one", "two"], NODES):
+            options = ["--no-mdns", "--no-port-mapping", "--network=metrics", "--listen=127.0.0.1:0", *bootstrap]
+            daemon = Daemon(None, [kad_node], *options, "--metrics", metrics, "--data", directory / name)
+            bootstrap = ["--bootstrap", stack.enter_context(daemon).address]
+        options = [f"--config.file={config}", f"--storage.tsdb.path={directory}/data"]
+        stack.enter_context(Process(None, "prometheus", *options, f"--web.listen-address={PROMETHEUS}"))
+        until("Prometheus answers", is_listening)
+        until("two healthy nodes are seen", lambda: len(ask("query", query="kad_healthy == 1")["result"]) == 2)
         # A histogram appears with its first sample.
         subprocess.run([kad_node, "put", RULES, "--data", directory / "one"], check=True, stdout=subprocess.DEVNULL)
         uploads = 'kad_http_request_duration_seconds_count{route="/v1/files"}'
-        wait_for(lambda: ask("query", query=uploads)["result"], "the upload is not counted")
+        until("the upload is counted", lambda: ask("query", query=uploads)["result"])
         yield
 
 
@@ -96,7 +91,7 @@ def test_all_queries_are_valid_and_name_existing_metrics() -> None:
 
 
 def test_no_alert_is_active_for_healthy_nodes() -> None:
-    wait_for(lambda: all(rule["health"] == "ok" for rule in rules()), "not all rules have been evaluated")
+    until("all rules are evaluated", lambda: all(rule["health"] == "ok" for rule in rules()))
     # The free space of the disk depends on other programs, such as a build.
     active = 'ALERTS{alertname!="KadNodeDiskFillsUp"}'
-    wait_for(lambda: not ask("query", query=active)["result"], "an alert is active")
+    until("no alert is active", lambda: not ask("query", query=active)["result"])

@@ -3,16 +3,17 @@
 import json
 import subprocess
 import time
-from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+import processes
 from lab.namespace import Namespace
-from lab.nodes import NETWORK, PORT, Daemon, Process, ask
+from lab.nodes import NETWORK, PORT, Daemon, ask
 from lab.requirements import program
 from lab.topology import Lab
+from processes import until
 
 # Time limit of each step. It is below the two minutes after which a node of a large network tests its firewall.
 SECONDS = 60
@@ -28,13 +29,6 @@ def status(data: Path) -> dict:
     return json.loads(printed.stdout or "{}")
 
 
-def until(what: str, holds: Callable[[], bool]) -> None:
-    end = time.monotonic() + SECONDS
-    while not holds():
-        assert time.monotonic() < end, f"not within {SECONDS} s: {what}"
-        time.sleep(0.2)
-
-
 def start(stack: ExitStack, where: Namespace, host: str, bootstrap: list[str], data: Path, *options: str) -> Daemon:
     return stack.enter_context(Daemon(where, bootstrap, "--data", str(data), *options, listen=f"{host}:{PORT}"))
 
@@ -43,7 +37,7 @@ def wait_for_copies(where: Namespace, bootstrap: list[str], copies: int) -> None
     def put() -> bool:
         return ask(where, bootstrap, "put", "-", stdin=str(time.monotonic()).encode()).get("copies") == copies
 
-    until(f"a put makes {copies} copies", put)
+    until(f"a put makes {copies} copies", put, SECONDS)
 
 
 @pytest.mark.parametrize(("count", "per_subnet"), [(2, 1), (3, 1), (5, 1), (5, 5)])
@@ -52,7 +46,9 @@ def test_all_public_machines_of_a_small_network_become_servers(count: int, per_s
         hosts = lab.public(count, per_site=per_subnet)
         seed = [f"{hosts[0]}:{PORT}"]
         daemons = [start(stack, lab.internet, host, seed * (host != hosts[0]), tmp_path / host) for host in hosts]
-        until("all are servers", lambda: all(status(tmp_path / host).get("mode") == "server" for host in hosts))
+        until(
+            "all are servers", lambda: all(status(tmp_path / host).get("mode") == "server" for host in hosts), SECONDS
+        )
         assert {status(tmp_path / host)["network_kind"] for host in hosts} == {"open"}
         wait_for_copies(lab.internet, seed, count)
 
@@ -61,7 +57,11 @@ def test_all_public_machines_of_a_small_network_become_servers(count: int, per_s
             daemon.kill()
         for host in hosts:
             start(stack, lab.internet, host, [f"{other}:{PORT}" for other in hosts if other != host], tmp_path / host)
-        until("all are servers again", lambda: all(status(tmp_path / host).get("mode") == "server" for host in hosts))
+        until(
+            "all are servers again",
+            lambda: all(status(tmp_path / host).get("mode") == "server" for host in hosts),
+            SECONDS,
+        )
 
 
 def test_nodes_behind_nats_and_firewalls_stay_clients_of_a_single_server(tmp_path: Path) -> None:
@@ -73,7 +73,7 @@ def test_nodes_behind_nats_and_firewalls_stay_clients_of_a_single_server(tmp_pat
             kind: start(stack, lab.home(kind, kind).client.namespace, "0.0.0.0", [f"{host}:{PORT}"], tmp_path / kind)
             for kind in [*advice, "open"]
         }
-        until("the open machine is a server", lambda: status(tmp_path / "open").get("mode") == "server")
+        until("the open machine is a server", lambda: status(tmp_path / "open").get("mode") == "server", SECONDS)
         time.sleep(CLIENT_SECONDS)
         for kind, words in advice.items():
             assert [mode for _, mode in daemons[kind].modes()] == ["client"], daemons[kind].said()
@@ -107,8 +107,8 @@ def test_a_bootstrap_name_that_resolves_later_works_like_its_address(is_public: 
         seed = lab.public(1)[0] if is_public else first.address
         for client in others:
             options = ["--network", NETWORK, "--listen", f"0.0.0.0:{PORT}", "--bootstrap", f"seed:{PORT}", "--no-mdns"]
-            command = [*with_hosts, "run", "--json", "--data", str(tmp_path / client.name), *options]
-            stack.enter_context(Process(client.namespace, *command)).first_line()
+            options += ["--data", tmp_path / client.name]
+            stack.enter_context(processes.Daemon(client.namespace, with_hosts, *options))
         start(stack, lab.internet if is_public else first.namespace, "0.0.0.0", [], tmp_path / "first", "--no-mdns")
         with hosts_file.open("a") as names:
             names.write(f"{seed} seed\n")
@@ -118,7 +118,7 @@ def test_a_bootstrap_name_that_resolves_later_works_like_its_address(is_public: 
             return shown.get("mode"), shown.get("contacts")
 
         expected = ("client", 1) if is_public else ("server", 2)
-        until(f"both are {expected}", lambda: all(state(client) == expected for client in others))
+        until(f"both are {expected}", lambda: all(state(client) == expected for client in others), SECONDS)
         wait_for_copies(first.namespace, [f"{seed}:{PORT}"], 1 if is_public else 3)
         # These nodes could not know at their start that the network is public.
         assert all(("--network-kind open" in str(status(tmp_path / it.name))) == is_public for it in others)
@@ -133,10 +133,14 @@ def test_status_names_ignored_addresses_and_a_setting_allows_them(tmp_path: Path
             options = ["--mode", "server", "--no-mdns"] + ["--allow-private-addresses"] * (host == trusting)
             start(stack, lab.internet, host, seed * (host != public), tmp_path / host, *options)
             if host == private:
-                until("the first node knows the private one", lambda: status(tmp_path / public).get("contacts") == 1)
-        until("the private node is used", lambda: status(tmp_path / trusting).get("contacts") == 3)
+                until(
+                    "the first node knows the private one",
+                    lambda: status(tmp_path / public).get("contacts") == 1,
+                    SECONDS,
+                )
+        until("the private node is used", lambda: status(tmp_path / trusting).get("contacts") == 3, SECONDS)
         assert status(tmp_path / trusting)["ignored_addresses"] == []
-        until("the address is reported", lambda: status(tmp_path / careful).get("ignored_addresses"))
+        until("the address is reported", lambda: status(tmp_path / careful).get("ignored_addresses"), SECONDS)
         shown = status(tmp_path / careful)
         assert [ignored["address"] for ignored in shown["ignored_addresses"]] == [f"{private}:{PORT}"]
         assert any(private in warning and "--allow-private-addresses" in warning for warning in shown["warnings"])

@@ -21,13 +21,14 @@ from attackers.peers import Answer, Late, Node, Peer, from_each, node
 from attackers.stores import endless_file, held, junk, provider, store, store_large, store_values
 from lab.files import random_file
 from lab.nodes import NETWORK as NAME
-from lab.nodes import SERVER_MODE_LOG, Daemon, Process
+from lab.nodes import SERVER_MODE_LOG, Daemon
 from lab.pairs import GENEROUS_SECONDS, LOG, PEER_RECORD
 from lab.requirements import program
 from lab.topology import Home
 from nkad import wire
 from nkad.records import Identity, Network
 from nkad.wire import Contact, Entry, RecordKind
+from processes import Process
 
 # Time limit for an honest node to join during any attack.
 JOIN_SECONDS = 5

@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 
 from lab import datagrams, punch
-from lab.nodes import Daemon, Process, PublicNetwork, ask
+from lab.nodes import Daemon, PublicNetwork, ask
 from lab.results import median
 from lab.topology import Home, Lab
+from processes import Process
 
 pytestmark = pytest.mark.long
 

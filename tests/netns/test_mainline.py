@@ -17,12 +17,13 @@ from pathlib import Path
 
 import pytest
 
-from lab.nodes import SERVER_MODE_LOG, Process
+from lab.nodes import SERVER_MODE_LOG
 from lab.requirements import program
 from lab.results import median, percentile
 from lab.topology import Home, Lab
 from mainline.liars import Liars, flood, holders_of
 from mainline.swarm import ANY_RATE, PORT, USUAL_RATE, Swarm
+from processes import Process
 
 LOG = "info,kad_node::connectivity::mainline=debug"
 JOINED, ANNOUNCED, LOOKED_UP = "joined the network", "announced this node", "looked for members"

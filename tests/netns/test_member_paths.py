@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from lab.members import Machine, Members, eventually, family, machines
+from lab.members import Machine, Members, family, machines
 from lab.nodes import PORT
+from processes import until
 
 pytestmark = pytest.mark.long
 
@@ -36,7 +37,7 @@ def relay_only(members: Members, *options: str) -> tuple[Machine, Machine]:
     public = members.lab.home("server", "open").client
     members.found(public, public.address, "--no-store", *options)
     home, office = (members.add(name, members.lab.home(name, "sym").client) for name in ("home", "office"))
-    eventually(lambda: has_paths(home, 1, 1))
+    until("home has its paths", lambda: has_paths(home, 1, 1))
     return home, office
 
 
@@ -45,7 +46,7 @@ def test_homes_connect_directly_and_work_without_the_server(kinds: str, tmp_path
     one, other = kinds.split()
     with family("direct", tmp_path, DELAY, home=one, office=other) as members:
         server, home, office = members.values()
-        eventually(lambda: has_paths(home, 2))
+        until("both paths are direct", lambda: has_paths(home, 2))
         print(f"\n{kinds}: direct within {time.monotonic() - office.daemon.began:.1f} s of the start")
         server.kill()
         stored = put(home, MB)
@@ -61,9 +62,9 @@ def test_paths_return_after_restarts_and_new_addresses(kind: str, tmp_path: Path
         server, home, office = members.values()
 
         def recovers(event: str) -> None:
-            seconds = eventually(lambda: put(office)["copies"] == 3, RECOVERY_SECONDS)
+            seconds = until("a put makes 3 copies", lambda: put(office)["copies"] == 3, RECOVERY_SECONDS)
             print(f"\n{kind}: 3 copies {seconds:.1f} s after {event}", end="")
-            eventually(lambda: has_paths(office, 2) if kind == "cone" else has_paths(office, 1, 1))
+            until("office has its paths", lambda: has_paths(office, 2) if kind == "cone" else has_paths(office, 1, 1))
 
         for machine in (home, server):
             for end in (machine.stop, machine.kill):
@@ -87,14 +88,14 @@ def test_paths_return_after_restarts_and_new_addresses(kind: str, tmp_path: Path
 def test_a_large_put_survives_a_new_address(kind: str, tmp_path: Path) -> None:
     with family("bulk", tmp_path, DELAY, home=kind, office=kind) as members:
         home, homes = members["home"], members.lab.homes
-        eventually(lambda: kind == "sym" or has_paths(home, 2))
+        until("home has its paths", lambda: kind == "sym" or has_paths(home, 2))
         began = time.monotonic()
         assert put(home, 20 * MB)["copies"] == 3
         sent = {name: round(it.sent() / MB, 1) for name, it in homes.items()}
         print(f"\n{kind}: 20 MB in {time.monotonic() - began:.1f} s; MB sent: {sent}")
         with ThreadPoolExecutor() as pool:
             before, stored = homes["home"].sent(), pool.submit(put, home, 20 * MB)
-            eventually(lambda: homes["home"].sent() > before + MB)
+            until("the transfer has begun", lambda: homes["home"].sent() > before + MB)
             homes["home"].renumber()
             assert stored.result()["copies"] >= 2, stored.result()
         members.wait_until_healthy()
@@ -132,9 +133,9 @@ def test_five_members_with_a_shared_router_a_laptop_and_a_server_behind_a_nat(tm
         laptop = members.add("laptop", lab.home("cafe", "sym", DELAY).client, "--no-store")
         assert put(laptop, MB)["copies"] == 3
         members.wait_until_healthy()
-        eventually(lambda: has_paths(laptop, 1, 3) and has_paths(desk, 2, 2))
+        until("both machines have their paths", lambda: has_paths(laptop, 1, 3) and has_paths(desk, 2, 2))
         flat.cut()
-        eventually(lambda: has_paths(desk, 1))
+        until("desk has one direct path", lambda: has_paths(desk, 1))
         assert put(desk, MB)["copies"] == 2
 
 
@@ -146,5 +147,9 @@ def test_a_member_still_counts_after_another_member_has_got_its_port_at_the_rout
         home.kill()
         members.lab.homes["home"].routers[0].forget()
         members.add("nas", members.lab.homes["home"].add_client())
-        eventually(lambda: put(server)["copies"] == 2)
-        eventually(lambda: server.json("status", check=False)["unreachable"] == [absent], RECOVERY_SECONDS)
+        until("a put makes 2 copies", lambda: put(server)["copies"] == 2)
+        until(
+            "the absent member is unreachable",
+            lambda: server.json("status", check=False)["unreachable"] == [absent],
+            RECOVERY_SECONDS,
+        )

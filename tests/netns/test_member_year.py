@@ -19,9 +19,10 @@ from pathlib import Path
 
 import pytest
 
-from lab.members import Machine, Members, eventually, machines
+from lab.members import Machine, Members, machines
 from lab.nodes import PORT
 from lab.requirements import program
+from processes import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
@@ -163,7 +164,7 @@ class Operator:
         self.put(machine)
         others = [other for other in self.running() if other is not machine]
         self.random.choice(others).kad("member", "revoke", machine.name, *self.authority)
-        eventually(lambda: all(states(other)[machine.name] == "revoked" for other in others), 10)
+        until("all know the revocation", lambda: all(states(other)[machine.name] == "revoked" for other in others), 10)
         self.discard(machine)
 
     def replace(self) -> None:
@@ -190,7 +191,10 @@ class Operator:
 
     def wait_until_connected(self) -> None:
         running = self.running()
-        eventually(lambda: all(list(states(machine).values()).count("online") == len(running) for machine in running))
+        until(
+            "all members are online",
+            lambda: all(list(states(machine).values()).count("online") == len(running) for machine in running),
+        )
 
     def settle(self) -> None:
         """Waits until at least two members are healthy, and all have the expected pins."""
@@ -242,7 +246,9 @@ def return_later(operator: Operator, seconds: int) -> None:
     # A node deletes nothing in its first hour.
     for machine in before:
         machine.daemon.process.send_signal(signal.SIGUSR1)
-    eventually(lambda: all(used_bytes(machine) < used - 150_000 for machine, used in before.items()), 180)
+    until(
+        "the space is free", lambda: all(used_bytes(machine) < used - 150_000 for machine, used in before.items()), 180
+    )
     operator.settle()
     assert operator.any().json("get", unpinned, "-o", "copy", check=False)["code"] == "not_found"
 

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from lab.members import Machine, Members, eventually, family, machines
+from lab.members import Machine, Members, family, machines
 from lab.requirements import program
+from processes import until
 
 TUTORIAL = (Path(__file__).resolve().parents[2] / "docs/tutorial.md").read_text()
 BLOCKS = re.findall(r"^```sh (\w+)\n(.*?)^```$", TUTORIAL, re.MULTILINE | re.DOTALL)
@@ -75,7 +76,7 @@ def test_the_tutorial_leads_to_three_members_a_stored_folder_and_ssh_by_name(tmp
         assert sum(len(commands.splitlines()) for _, commands in steps) == 10, "the page states this number"
         for machine in members.values():
             type_into(machine, dict(BLOCKS)["source"])
-            eventually((machine.data / "api.sock").exists)
+            until("the socket exists", (machine.data / "api.sock").exists)
         for machine, commands in steps:
             type_into(machine, commands.replace(SERVER, server.client.address))
             carry_join_files(members, machine)
@@ -111,7 +112,7 @@ def test_new_members_restore_a_folder_after_the_server_and_its_home_are_lost(
         shutil.copy(office.directory / "photos.secret", home.directory)
         for new in (server, home):
             new.start("--join", f"{new.name}.join")
-        seconds = eventually(lambda: len(home.json("peers")["peers"]) == 2)
+        seconds = until("home has both peers", lambda: len(home.json("peers")["peers"]) == 2)
         print(f"\n{kind} NATs, {address} address: the new home has met both members after {seconds:.1f} s")
 
         home.kad("get", "photos", *SECRET, "--extract", "photos")

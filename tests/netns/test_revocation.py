@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from lab.members import TIMEOUT_SECONDS, Machine, eventually, family
+from lab.members import TIMEOUT_SECONDS, Machine, family
 from lab.nodes import PORT
 from lab.requirements import program
+from processes import until
 from test_members import set_up_ssh
 
 pytestmark = pytest.mark.long
@@ -38,7 +39,7 @@ def test_a_revoked_member_is_cut_off_and_its_pins_remain(kind: str, tmp_path: Pa
         server.kill()
 
         cloud.start()
-        learned = eventually(lambda: states(cloud)["laptop"] == "revoked")
+        learned = until("cloud knows the revocation", lambda: states(cloud)["laptop"] == "revoked")
         print(f"\n{kind} NATs: ssh was cut within {cut:.1f} s; the returning member knew after {learned:.1f} s")
         assert cut < 10
         assert cloud.kad("get", key) == "remains"
@@ -48,6 +49,6 @@ def test_a_revoked_member_is_cut_off_and_its_pins_remain(kind: str, tmp_path: Pa
         laptop.kill()
         shutil.rmtree(laptop.data)
         laptop.start("--join", "member.join", "--bootstrap", f"{cloud.client.address}:{PORT}")
-        eventually(lambda: states(laptop) == {"laptop": "revoked"})
+        until("laptop knows its revocation", lambda: states(laptop) == {"laptop": "revoked"})
         assert laptop.run(program("kad-node"), "get", key, check=False).returncode == 1
         assert key in [pin["key"] for pin in cloud.json("pin", "ls")["pins"]]

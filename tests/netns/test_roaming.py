@@ -10,9 +10,10 @@ from dataclasses import dataclass
 
 import pytest
 
-from lab.nodes import END_SECONDS, PublicNetwork, public_daemons
+from lab.nodes import PublicNetwork, public_daemons
 from lab.pairs import GENEROUS_SECONDS, READY_SECONDS, Connector, Keys, Listener
 from lab.topology import Home, Lab
+from processes import END_SECONDS
 
 DELAY = 10
 PUBLIC_NODES = 60

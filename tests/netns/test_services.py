@@ -15,13 +15,14 @@ import pytest
 
 from attackers.internet import Internet, scenario
 from attackers.peers import NETWORK, Peer
-from lab.members import TIMEOUT_SECONDS, Machine, Members, eventually, family
-from lab.nodes import PORT, Daemon, Process
+from lab.members import TIMEOUT_SECONDS, Machine, Members, family
+from lab.nodes import PORT, Daemon
 from lab.pairs import Keys
 from lab.requirements import program
 from nkad.records import Identity
 from nkad.transport import Busy, NoAnswer, Unreachable, configuration
 from nkad.wire import Socket
+from processes import Process, until
 
 pytestmark = pytest.mark.long
 
@@ -39,7 +40,9 @@ def forward(machine: Machine, service: str, port: int) -> Process:
 
 def offer(machine: Machine, name: str, port: int, *flags: str) -> None:
     """Adds a service, and waits until its program listens."""
-    eventually(lambda: not machine.json("service", "add", name, str(port), *flags)["warnings"])
+    until(
+        "the service has no warnings", lambda: not machine.json("service", "add", name, str(port), *flags)["warnings"]
+    )
 
 
 def connections(machine: Machine, name: str) -> int:
@@ -91,7 +94,7 @@ def test_twenty_sessions_of_ssh_scp_and_git_work_at_once(members: Members) -> No
 
     with shell(laptop), ThreadPoolExecutor(20) as pool:
         list(pool.map(session, range(20)))
-    eventually(lambda: connections(home, "ssh") == 0, 10)
+    until("no connection is left", lambda: connections(home, "ssh") == 0, 10)
 
 
 def test_pgbench_with_90_clients(members: Members) -> None:
@@ -116,7 +119,7 @@ def test_redis_benchmark_with_500_clients(members: Members) -> None:
         with forward(laptop, "redis", 6379):
             printed = laptop.run("redis-benchmark", "-c", "500", "-n", "5000", "-t", "set,get").stdout
             assert printed.count("5000 requests completed") == 2
-            eventually(lambda: connections(home, "redis") == 0, 10)
+            until("no connection is left", lambda: connections(home, "redis") == 0, 10)
 
 
 def test_twenty_stalled_downloads_block_no_other_connection(members: Members) -> None:
@@ -137,7 +140,7 @@ def test_twenty_stalled_downloads_block_no_other_connection(members: Members) ->
                 time.sleep(3)
                 return before.count("ESTAB") == 20 and before == home.run("ss", "-Htn", "sport = 8000").stdout
 
-            eventually(is_stalled)
+            until("the transfer stalls", is_stalled)
             assert "large" in laptop.run("curl", "-fsS", "-m10", "http://127.0.0.1:8000/").stdout
     for each in stalled:
         each.close()

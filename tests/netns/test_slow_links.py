@@ -21,11 +21,12 @@ import pytest
 
 from lab.files import random_file
 from lab.lines import named
-from lab.nodes import NETWORK, PORT, START_SECONDS, Daemon, Process, PublicNetwork, ask
+from lab.nodes import NETWORK, PORT, Daemon, PublicNetwork, ask
 from lab.pairs import GENEROUS_SECONDS, LOG, PEER_RECORD, READY_SECONDS, RELAYED, Keys
 from lab.requirements import program
 from lab.results import print_table
 from lab.topology import Home, Lab
+from processes import START_SECONDS, Process, until
 
 # Public nodes; replicas of a value or a single-chunk file; replicas of each chunk of a larger file.
 NODES, COPIES, COPIES_OF_CHUNK = 24, 20, 5
@@ -138,9 +139,9 @@ def put(internet: Internet, home: Home, size: int) -> tuple[dict, float, int]:
     assert stored["copies"] >= min(COPIES if stored["chunks"] == 1 else COPIES_OF_CHUNK, len(internet.daemons)), stored
     # The daemons must confirm the publisher's count.
     claimed = stored["stored_bytes"]
-    until = time.monotonic() + GENEROUS_SECONDS
+    deadline = time.monotonic() + GENEROUS_SECONDS
     while (added := internet.stored_bytes() - held) < claimed:
-        assert time.monotonic() < until, f"the publisher counts {claimed} bytes, but the daemons gained {added}"
+        assert time.monotonic() < deadline, f"the publisher counts {claimed} bytes, but the daemons gained {added}"
         time.sleep(0.2)
     return stored, took, sent
 
@@ -201,9 +202,10 @@ class Pipe:
                 connect = [program("kad-node"), "connect", id, *known, "--json"]
                 with Process(self.sender.client.namespace, *connect, stdin=source, stdout=nothing) as connector:
                     slowest = 16 * size * 8 / min(self.sender_rate(), 500_000)
-                    first = wait_for(lambda: files.arrived() > 0 or connector.process.poll() is not None, 60)
+                    until("a byte arrives", lambda: files.arrived() > 0 or connector.process.poll() is not None, 60)
+                    first = time.monotonic()
                     if fault:
-                        wait_for(lambda: files.arrived() >= size // 3, slowest)
+                        until("a third has arrived", lambda: files.arrived() >= size // 3, slowest)
                         assert files.arrived() < size, "all bytes arrived before the fault began"
                         fault()
                     statuses = [ended(connector, slowest + DEAD_SECONDS)]
@@ -236,15 +238,6 @@ def ended(process: Process, seconds: float) -> int | None:
         return process.process.wait(seconds)
     except subprocess.TimeoutExpired:
         return None
-
-
-def wait_for(holds: Callable[[], bool], seconds: float) -> float:
-    """Waits until a condition holds, and returns that time."""
-    until = time.monotonic() + seconds
-    while not holds():
-        assert time.monotonic() < until, f"nothing happened within {seconds:.0f} s"
-        time.sleep(0.02)
-    return time.monotonic()
 
 
 # Faults injected during a transfer.
@@ -316,7 +309,11 @@ def test_transfers_in_a_terminal_end_by_themselves(keys: Keys) -> None:
             with Process(b.client.namespace, *listen, log=LOG, stdin=input, stdout=sink) as listener:
                 wait_until_ready(listener)
                 with Process(a.client.namespace, *connect, stdin=tar.stdout, stdout=output) as connector:
-                    wait_for(lambda: files.arrived() == files.size or connector.process.poll() is not None, 60)
+                    until(
+                        "all has arrived",
+                        lambda: files.arrived() == files.size or connector.process.poll() is not None,
+                        60,
+                    )
                     statuses = ended(connector, END_SECONDS), ended(listener, END_SECONDS)
             tar.stdout.close()
         for end in (keyboard, input, screen, output):
@@ -350,9 +347,9 @@ def test_all_nodes_behind_one_address_join(count: int) -> None:
             for number in range(1, count):
                 at = ["--listen", f"{address}:{PORT + number}", "--bootstrap", f"{address}:{PORT}"]
                 daemons.append(Process(lab.internet, *how, *at, log="info"))
-            until = began + JOIN_SECONDS
+            deadline = began + JOIN_SECONDS
             others = [daemon.errors for daemon in daemons[1:]]
-            joined = [said.wait(lambda line: JOINED in line, until - time.monotonic()) for said in others]
+            joined = [said.wait(lambda line: JOINED in line, deadline - time.monotonic()) for said in others]
         finally:
             with ThreadPoolExecutor(16) as ending:
                 list(ending.map(Process.end, daemons))

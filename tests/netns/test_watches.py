@@ -10,9 +10,10 @@ from statistics import mean, median
 import pytest
 
 from lab.members import family
-from lab.nodes import START_SECONDS, Daemon, Process, PublicNetwork
+from lab.nodes import Daemon, PublicNetwork
 from lab.requirements import program
 from lab.topology import Home, Lab
+from processes import START_SECONDS, Process
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 

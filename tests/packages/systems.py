@@ -7,8 +7,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from lab.members import Machine, eventually
+from lab.members import Machine
 from lab.requirements import program
+from processes import until
 
 PACKAGING = Path(__file__).resolve().parents[2] / "kad-node/packaging"
 DEBIAN = Path(os.environ.get("KAD_DEBIAN", "target/debian")).resolve()
@@ -49,7 +50,7 @@ class System:
         self.run(f"cat >{file.name}", file.read_bytes())
 
     def wait_for(self, script: str) -> None:
-        eventually(lambda: self.run(f"{script}\necho passed", status=None).endswith("passed"), SLOW_SECONDS)
+        until(script, lambda: self.run(f"{script}\necho passed", status=None).endswith("passed"), SLOW_SECONDS)
 
 
 @contextmanager
@@ -60,7 +61,11 @@ def booted(machine: Machine, *command: str) -> Iterator[System]:
         process = subprocess.Popen([*enter, *command], stdin=subprocess.DEVNULL, stdout=console, stderr=console)
     try:
         system = System(machine)
-        eventually(lambda: process.poll() is not None or system.run("echo up", status=None), SLOW_SECONDS)
+        until(
+            "the system has booted or ended",
+            lambda: process.poll() is not None or system.run("echo up", status=None),
+            SLOW_SECONDS,
+        )
         assert process.poll() is None, (machine.directory / "console").read_text()
         yield system
     finally:

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from lab.members import eventually, machines
+from lab.members import machines
+from processes import until
 from systems import PACKAGING, build, output
 
 
@@ -44,9 +45,11 @@ def test_the_compose_file_forms_a_network_without_privileges_on_a_read_only_root
         (root / "etc/hosts").write_text("".join(f"{node.client.address} {name}\n" for name, node in nodes.items()))
         for name, node in nodes.items():
             node.daemon = node.spawn(*inside, *services[name]["command"])
-            eventually((node.directory / "data/api.sock").exists)
+            until("the socket exists", (node.directory / "data/api.sock").exists)
         one, three = nodes["one"], nodes["three"]
-        eventually(lambda: len(json.loads(one.run(*inside, "peers", "--json").stdout)["peers"]) == 2)
+        until(
+            "the node has both peers", lambda: len(json.loads(one.run(*inside, "peers", "--json").stdout)["peers"]) == 2
+        )
         one.run(*inside, "status", "--wait")
         stored = json.loads(one.run("sh", "-c", 'echo hello | "$@"', "-", *inside, "put", "-", "--json").stdout)
         one.stop()

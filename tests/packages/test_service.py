@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from lab.members import eventually, machines
+from lab.members import machines
+from processes import until
 from systems import build, container, output, virtual_machine
 from test_members import BLOCKS, SERVER, TUTORIAL
 
@@ -70,14 +71,17 @@ def test_mdns_port_mapping_and_tokens_work_in_the_sandbox(tmp_path: Path) -> Non
             system.run("sudo tee /etc/kad-node.toml", b'network = "house"\napi = "127.0.0.1:4080"\n')
             system.run("sudo systemctl restart kad-node; kad-node token")
             neighbour.start("--network", "house", "--no-port-mapping")
-            eventually(lambda: system.json("peers")["peers"])
+            until("the system has a peer", lambda: system.json("peers")["peers"])
 
             # A node maps its port once its network has a public address.
             public = nodes.machine("public", nodes.lab.home("public", "open").client)
             public.start("--network", "house")
             system.run("sudo tee -a /etc/kad-node.toml", f'bootstrap = ["{public.client.address}:4000"]'.encode())
             system.run("sudo systemctl restart kad-node")
-            eventually(lambda: "the router forwards a port" in system.run("sudo journalctl -u kad-node", status=None))
+            until(
+                "the router forwards a port",
+                lambda: "the router forwards a port" in system.run("sudo journalctl -u kad-node", status=None),
+            )
 
 
 def test_a_member_keeps_its_id_and_pins_through_upgrade_reboot_and_sigstop(tmp_path: Path) -> None:

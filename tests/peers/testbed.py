@@ -20,8 +20,8 @@ from pathlib import Path
 
 from lab.lines import Line, limit
 from lab.namespace import LabError, Namespace
-from lab.nodes import START_SECONDS, Process
 from lab.topology import IDEAL, Lab
+from processes import START_SECONDS, Daemon, Process
 from usage import COMMAND_SECONDS, Usage
 
 SERVERS = 3
@@ -236,9 +236,8 @@ class Network:
         entry = ["--data", self.directory / f"node{len(self.nodes)}"]
         if role is None:
             role = self.entry if self.nodes else self._name
-        command = ["run", "--json", "--listen", f"{machine.address}:{self._port}", *entry, *role]
-        process = self._stack.enter_context(machine.start(self.program, *command))
-        process.first_line()
+        options = ["--listen", f"{machine.address}:{self._port}", *entry, *role]
+        process = self._stack.enter_context(Daemon(machine.namespace, [self.program], *options))
         self.nodes.append(Node(machine, process, entry))
         return self.nodes[-1]
 

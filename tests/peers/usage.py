@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lab.namespace import LabError, Namespace
-from lab.nodes import Process
+from processes import Process
 
 # Time limit for one command.
 COMMAND_SECONDS = 900

@@ -14,7 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from network import CHUNK, SECONDS, Network, Node, host_and_port, run, until
+from network import CHUNK, Network, Node, host_and_port, run
+from processes import SECONDS, until
 
 pytestmark = pytest.mark.long
 

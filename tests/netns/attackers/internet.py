@@ -12,11 +12,12 @@ from pathlib import Path
 
 from lab.cable import enter, enter_namespace
 from lab.nodes import NETWORK as NAME
-from lab.nodes import PORT, Daemon, Process, ask
+from lab.nodes import PORT, Daemon, ask
 from lab.pairs import GENEROUS_SECONDS
 from lab.requirements import program
 from lab.topology import Home, Lab
 from nkad.wire import Socket
+from processes import Process
 
 JOINED = "joined the network"
 

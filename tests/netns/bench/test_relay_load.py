@@ -6,11 +6,12 @@ import time
 
 import pytest
 
-from lab.nodes import NETWORK, PORT, Daemon, Process, PublicNetwork
+from lab.nodes import NETWORK, PORT, Daemon, PublicNetwork
 from lab.pairs import FIRST_BYTES, MEGABYTE, Connector, Keys, Listener
 from lab.requirements import program
 from lab.results import print_table
 from lab.topology import Home, Lab
+from processes import Process
 
 pytestmark = pytest.mark.long
 

@@ -20,7 +20,7 @@ cable.py         a link with delay, jitter and loss, for kernels without netem
 lines.py         access lines by name, with a rate and a queue in each direction
 router.py        the kinds of NAT as rules of nftables; port mapping by miniupnpd; mappings that expire or are lost
 topology.py      the internet, homes, and moves from one home to another
-nodes.py         kad-node in the lab: the public network, daemons and commands
+nodes.py         kad-node in the lab: the public network, daemons and commands, on top of tests/processes.py
 pairs.py         a node that connects to another one, which echoes a megabyte
 members.py       a network of members: a server, and machines in homes
 requirements.py  the programs and privileges that the lab needs

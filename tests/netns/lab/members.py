@@ -9,27 +9,19 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from processes import Daemon, Process, until
+
 from .namespace import Namespace
-from .nodes import PORT, Process
+from .nodes import PORT
 from .requirements import program
 from .topology import Client, Lab
 
 # Limit on a command or a wait, on a busy machine.
 TIMEOUT_SECONDS = 90
-
-
-def eventually(condition: Callable[[], object], seconds: float = TIMEOUT_SECONDS) -> float:
-    """Waits until a condition holds. Returns the seconds that this took."""
-    began = time.monotonic()
-    while not condition():
-        assert time.monotonic() - began < seconds, f"the condition does not hold after {seconds} s"
-        time.sleep(0.25)
-    return time.monotonic() - began
 
 
 class Machine:
@@ -72,8 +64,7 @@ class Machine:
     def start(self, *options: str) -> None:
         """Starts the daemon, and does not wait for it to join. `NATLAB_LOG` sets its `RUST_LOG`."""
         log = os.environ.get("NATLAB_LOG", "info")
-        self.daemon = self.spawn(program("kad-node"), "run", "--json", *options, log=log)
-        self.daemon.first_line()
+        self.daemon = Daemon(self.namespace, self.here(program("kad-node")), *options, log=log)
 
     def stop(self) -> None:
         """Stops the daemon, if it runs, and appends its log to `daemon.log`."""
@@ -116,7 +107,10 @@ class Members(dict[str, Machine]):
     def wait_until_healthy(self) -> None:
         """Waits until the running members are healthy, and are peers of each other."""
         running = [machine for machine in self.values() if machine.daemon]
-        eventually(lambda: all(len(machine.json("peers")["peers"]) >= len(running) - 1 for machine in running))
+        until(
+            "all members are peers",
+            lambda: all(len(machine.json("peers")["peers"]) >= len(running) - 1 for machine in running),
+        )
         for machine in running:
             machine.kad("status", "--wait")
 

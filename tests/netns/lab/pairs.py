@@ -12,8 +12,10 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from processes import END_SECONDS, Process
+
 from .namespace import Namespace
-from .nodes import END_SECONDS, NETWORK, Process
+from .nodes import NETWORK
 from .requirements import program
 from .topology import Client
 
