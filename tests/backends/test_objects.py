@@ -97,7 +97,11 @@ def test_a_store_is_copied_to_the_servers_and_back(postgres, garage, hosts):
     node = hosts.alone(postgres.url(), *OBJECTS)
     assert pins(node) == {key} and read(node, key) == content
     node.stop()
-    forgotten = subprocess.run([hosts.program, "run", "--data", node.data], capture_output=True, text=True, timeout=30)
+    node = hosts.launch(hosts.program, node.data)
+    assert pins(node) == {key} and read(node, key) == content
+    node.stop()
+    reset = [hosts.program, "run", "--data", node.data, "--reset=store_url,object_store"]
+    forgotten = subprocess.run(reset, capture_output=True, text=True, timeout=30)
     assert forgotten.returncode == 2 and "give --store" in forgotten.stderr
     mistyped = postgres.url() + "&schema=typo"
     assert "no node has used" in store_command(hosts, "copy", mistyped, node.data, status=2)["detail"]

@@ -31,6 +31,7 @@ mod renewals;
 mod repair;
 mod restart;
 mod retiring;
+mod settings;
 mod silence;
 mod space;
 mod status;

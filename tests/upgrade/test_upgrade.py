@@ -149,6 +149,9 @@ def test_a_rolling_upgrade_fails_no_operation_and_loses_nothing(old: str, new: s
                     load.wait(3)
                     if new == NEXT:
                         kill_during_migration(node.data)
+                    if (settings_of_0_4 := node.data / "network.json").exists():
+                        check_refusal(new, node.data, b"version 0.4")
+                        settings_of_0_4.unlink()
                     nodes[index] = network.launch(new, node.data, "--listen", node.address)
                     wait_until_healthy([nodes[index]])
                 assert nodes[index].id == node.id

@@ -86,6 +86,7 @@ class Node(Files, Services):
 
         Args:
             data: The directory for its id, pins and copies. By default a temporary directory, which `close` deletes.
+                It saves the other arguments for later starts; the option `--reset=KEY` returns one to its default.
             listen: UDP addresses such as "0.0.0.0:4000". By default port 4000 with `data`, or else any free port.
             bootstrap: Nodes of the network, as `HOST:PORT`.
             network: The name of the network.

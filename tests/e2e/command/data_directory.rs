@@ -91,7 +91,7 @@ fn a_directory_remembers_its_network_and_refuses_another() {
     for other in [["--network", "nautilus"], ["--config", path(&config)]] {
         let error = finish(kad_node().args(["run", "--data", path(&data)]).args(other)).failure(2);
         assert!(
-            error.contains("belongs to") && error.contains("network.json"),
+            error.contains("belongs to") && error.contains("--reset network,parameters"),
             "{error}"
         );
     }

@@ -167,7 +167,10 @@ impl Machines {
         arguments.extend(peers.map(|address| format!("--bootstrap={address}")));
         let machine = &mut self.all[index];
         arguments.push(format!("--data={}", path(&machine.data)));
-        arguments.extend(machine.limit.map(|limit| format!("--max-storage={limit}")));
+        arguments.push(match machine.limit {
+            Some(limit) => format!("--max-storage={limit}"),
+            None => "--reset=max_storage".to_owned(),
+        });
         let daemon = match self.subnet {
             Some(_) => Daemon::start_at(&machine.address, &arguments),
             None => Daemon::start(&arguments),

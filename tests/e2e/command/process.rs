@@ -201,8 +201,11 @@ impl Daemon {
         Self::start(&arguments)
     }
 
+    /// The daemon has only the given bootstrap nodes, so that a restart without any tests the saved
+    /// contacts.
     pub(crate) fn start_at<S: AsRef<OsStr>>(listen: &str, arguments: &[S]) -> Self {
-        Self::spawn(kad_node().args(["run", "--listen", listen]).args(arguments))
+        let run = ["run", "--reset=bootstrap", "--listen", listen];
+        Self::spawn(kad_node().args(run).args(arguments))
     }
 
     pub(crate) fn start_in(data: &Path, arguments: &[&str]) -> Self {

@@ -47,7 +47,7 @@ class Daemon(processes.Daemon):
 
     def __init__(self, where: Namespace, bootstrap: list[str], *options: str, listen: str = "0.0.0.0:0") -> None:
         known = [word for peer in bootstrap for word in ("--bootstrap", peer)]
-        options = ("--network", NETWORK, "--listen", listen, *known, *options)
+        options = ("--network", NETWORK, "--listen", listen, "--reset=bootstrap", *known, *options)
         super().__init__(where, [program("kad-node")], *options, log="info")
         # With public addresses, nodes start in client mode.
         self.mode: str = self.started.get("mode", "client")

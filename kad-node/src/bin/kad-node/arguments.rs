@@ -9,7 +9,8 @@ use kad_node::api::types::Code;
 use kad_node::files::Parity;
 
 use crate::bootstrap::Bootstrap;
-use crate::config::{KindSetting, Settings, given_or};
+use crate::config::keys::Keys;
+use crate::config::{self, KindSetting, Settings, given_or};
 use crate::data_directory::DataDirectory;
 use crate::failure::{EXIT_USAGE, Failure};
 use crate::parse::{parse_count, parse_parity};
@@ -98,14 +99,13 @@ pub(crate) struct CopiesArgs {
 }
 
 impl NodeArgs {
+    pub(crate) fn config(&self) -> Result<Option<Keys>, Failure> {
+        self.config.as_deref().map(config::read).transpose()
+    }
+
     /// The config file, or the defaults.
     pub(crate) fn settings(&self) -> Result<Settings, Failure> {
-        Ok(self
-            .config
-            .as_deref()
-            .map(Settings::read)
-            .transpose()?
-            .unwrap_or_default())
+        Ok(self.config()?.unwrap_or_default().settings())
     }
 
     pub(crate) fn directory(&self, settings: &Settings) -> Option<DataDirectory> {
@@ -125,12 +125,16 @@ impl NetworkArgs {
     /// The config file, or the defaults, overridden by these flags.
     pub(crate) fn settings(&self) -> Result<Settings, Failure> {
         let mut settings = self.node.settings()?;
-        settings.network = self.network.clone().or(settings.network);
+        self.apply(&mut settings);
+        Ok(settings)
+    }
+
+    fn apply(&self, settings: &mut Settings) {
+        settings.network = self.network.clone().or(settings.network.take());
         settings.network_kind = self.network_kind.or(settings.network_kind);
         settings.allow_private_addresses |= self.allow_private_addresses;
         settings.copies = self.copies.or(settings.copies);
         settings.parity = self.parity.or(settings.parity);
-        Ok(settings)
     }
 }
 
@@ -151,7 +155,13 @@ impl JoinArgs {
 
     /// The config file, or the defaults, overridden by these flags.
     pub(crate) fn settings(&self) -> Result<Settings, Failure> {
-        let mut settings = self.network.settings()?;
+        let mut settings = self.network.node.settings()?;
+        self.apply(&mut settings)?;
+        Ok(settings)
+    }
+
+    pub(crate) fn apply(&self, settings: &mut Settings) -> Result<(), Failure> {
+        self.network.apply(settings);
         settings.bootstrap = given_or(&self.bootstrap()?, &settings.bootstrap);
         settings.mainline |= self.mainline;
         settings.mainline_entry = given_or(&self.mainline_entry, &settings.mainline_entry);
@@ -166,7 +176,7 @@ impl JoinArgs {
                  mainline:PUBLIC_KEY",
             ));
         }
-        Ok(settings)
+        Ok(())
     }
 }
 

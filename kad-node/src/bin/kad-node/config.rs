@@ -2,7 +2,8 @@
 //!
 //! `docs/kad-node.toml` shows every key with its default.
 
-pub(crate) mod values;
+pub(crate) mod keys;
+mod values;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -20,6 +21,7 @@ use kad_node::{Builder, DEFAULT_NETWORK, Mdns, ModePolicy, NetworkKind, Node, Pe
 use kad_store::Limits;
 use serde::{Deserialize, Serialize};
 
+use self::keys::Keys;
 use crate::bootstrap::Bootstrap;
 use crate::failure::Failure;
 use crate::log::LogFormat;
@@ -37,8 +39,9 @@ const REMOVED_LIMITS: [&str; 6] = [
     "own_bytes",
 ];
 
-/// The keys of the config file. The `settings` methods of the arguments apply the flags to them.
-#[derive(Deserialize)]
+/// The keys of the config file. The `apply` methods of the arguments override them with the
+/// flags. A data directory saves all keys that are serialised.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(test, derive(Debug))]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Settings {
@@ -46,18 +49,30 @@ pub(crate) struct Settings {
     #[serde(deserialize_with = "values::external_address")]
     pub(crate) external_address: Option<SocketAddr>,
     pub(crate) allow_private_addresses: bool,
-    #[serde(deserialize_with = "values::parsed_list")]
+    #[serde(
+        serialize_with = "values::texts",
+        deserialize_with = "values::parsed_list"
+    )]
     pub(crate) bootstrap: Vec<Bootstrap>,
     pub(crate) mainline: bool,
-    #[serde(deserialize_with = "values::parsed_list")]
+    #[serde(
+        serialize_with = "values::texts",
+        deserialize_with = "values::parsed_list"
+    )]
     pub(crate) mainline_entry: Vec<Peer>,
+    #[serde(skip_serializing)]
     pub(crate) data: Option<PathBuf>,
     pub(crate) identity: Option<PathBuf>,
     pub(crate) network: Option<String>,
+    /// The data directory saves a copy of the file instead.
+    #[serde(skip_serializing)]
     pub(crate) join: Option<PathBuf>,
     pub(crate) network_kind: Option<KindSetting>,
     pub(crate) copies: Option<usize>,
-    #[serde(deserialize_with = "values::parity")]
+    #[serde(
+        serialize_with = "values::optional_text",
+        deserialize_with = "values::parity"
+    )]
     pub(crate) parity: Option<Parity>,
     /// The content of a daemon's join file.
     #[serde(skip)]
@@ -65,11 +80,20 @@ pub(crate) struct Settings {
     /// The key with which a command joins its standalone node.
     #[serde(skip)]
     pub(crate) standalone_key: Option<Keypair>,
-    #[serde(deserialize_with = "values::max_storage")]
+    #[serde(
+        serialize_with = "values::size_text",
+        deserialize_with = "values::max_storage"
+    )]
     pub(crate) max_storage: Option<u64>,
-    #[serde(deserialize_with = "values::rate")]
+    #[serde(
+        serialize_with = "values::rate_text",
+        deserialize_with = "values::rate"
+    )]
     pub(crate) max_upload: Option<NonZeroU64>,
-    #[serde(deserialize_with = "values::rate")]
+    #[serde(
+        serialize_with = "values::rate_text",
+        deserialize_with = "values::rate"
+    )]
     pub(crate) max_download: Option<NonZeroU64>,
     pub(crate) mode: ModeSetting,
     pub(crate) peer_record: bool,
@@ -77,11 +101,15 @@ pub(crate) struct Settings {
     pub(crate) store: bool,
     pub(crate) store_url: Option<String>,
     pub(crate) object_store: Option<String>,
-    #[serde(deserialize_with = "values::optional_duration")]
+    #[serde(
+        serialize_with = "values::optional_duration_text",
+        deserialize_with = "values::optional_duration"
+    )]
     pub(crate) object_retention: Option<Duration>,
     pub(crate) relay: bool,
     pub(crate) port_mapping: bool,
     pub(crate) mdns: bool,
+    pub(crate) mdns_on_loopback: bool,
     pub(crate) deny: Option<PathBuf>,
     pub(crate) log: String,
     pub(crate) log_format: LogFormat,
@@ -126,6 +154,7 @@ impl Default for Settings {
             relay: true,
             port_mapping: true,
             mdns: true,
+            mdns_on_loopback: false,
             deny: None,
             log: "info".to_owned(),
             log_format: LogFormat::Text,
@@ -141,7 +170,7 @@ impl Default for Settings {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ModeSetting {
     /// Server mode while other nodes can reach this one
@@ -189,7 +218,7 @@ impl From<NetworkKind> for KindSetting {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ContentSetting {
     /// Any file or name of the network
@@ -205,7 +234,7 @@ pub(crate) enum ContentSetting {
     deny_unknown_fields,
     default = "Parameters::default"
 )]
-pub(crate) struct ParametersTable {
+struct ParametersTable {
     k: u16,
     #[serde(
         serialize_with = "values::duration_text",
@@ -215,7 +244,7 @@ pub(crate) struct ParametersTable {
     max_value: u32,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct LimitsTable {
     providers_per_key: u32,
@@ -235,14 +264,23 @@ impl Default for LimitsTable {
     }
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct IntervalsTable {
-    #[serde(deserialize_with = "values::duration")]
+    #[serde(
+        serialize_with = "values::duration_text",
+        deserialize_with = "values::duration"
+    )]
     refresh: Duration,
-    #[serde(deserialize_with = "values::duration")]
+    #[serde(
+        serialize_with = "values::duration_text",
+        deserialize_with = "values::duration"
+    )]
     repair: Duration,
-    #[serde(deserialize_with = "values::duration")]
+    #[serde(
+        serialize_with = "values::duration_text",
+        deserialize_with = "values::duration"
+    )]
     republish: Duration,
 }
 
@@ -262,32 +300,32 @@ pub(crate) fn given_or<T: Clone>(given: &[T], configured: &[T]) -> Vec<T> {
     if given.is_empty() { configured } else { given }.to_vec()
 }
 
-impl Settings {
-    /// Reads and checks a file.
-    pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
-        let name = path.display();
-        let unreadable = |reason: String| {
-            Failure::usage(format!("the config file {name} cannot be used: {reason}"))
-        };
-        let missing = |error| {
-            unreadable(format!(
-                "{error}; give the path of a TOML file with --config"
-            ))
-        };
-        let size = fs::metadata(path).map_err(missing)?.len();
-        if size > MAX_BYTES {
-            return Err(unreadable(format!(
-                "it has {size} bytes, more than {MAX_BYTES}"
-            )));
-        }
-        let text = fs::read_to_string(path).map_err(|e| unreadable(e.to_string()))?;
-        let explain = |error| removed_limit(&text).unwrap_or_else(|| located(&text, &error));
-        let file: Self = toml::from_str(&text).map_err(|error| unreadable(explain(error)))?;
-        file.check().map_err(|e| unreadable(e.to_owned()))?;
-        Ok(file)
+/// Reads and checks a config file.
+pub(crate) fn read(path: &Path) -> Result<Keys, Failure> {
+    let name = path.display();
+    let unreadable =
+        |reason: String| Failure::usage(format!("the config file {name} cannot be used: {reason}"));
+    let missing = |error| {
+        unreadable(format!(
+            "{error}; give the path of a TOML file with --config"
+        ))
+    };
+    let size = fs::metadata(path).map_err(missing)?.len();
+    if size > MAX_BYTES {
+        return Err(unreadable(format!(
+            "it has {size} bytes, more than {MAX_BYTES}"
+        )));
     }
+    let text = fs::read_to_string(path).map_err(|e| unreadable(e.to_string()))?;
+    let explain = |error| removed_limit(&text).unwrap_or_else(|| located(&text, &error));
+    let file: Settings = toml::from_str(&text).map_err(|error| unreadable(explain(error)))?;
+    file.check().map_err(|e| unreadable(e.to_owned()))?;
+    let table = text.parse().map_err(|error| unreadable(explain(error)))?;
+    Ok(Keys::of_table(table))
+}
 
-    fn check(&self) -> Result<(), &'static str> {
+impl Settings {
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
         let parameters = &self.parameters;
         let limits = &self.limits;
         if !(1..=MAX_CLOSER).contains(&usize::from(parameters.k)) {
@@ -324,7 +362,7 @@ impl Settings {
             ),
             (
                 "--network-kind",
-                self.network_kind == Some(KindSetting::Open),
+                self.network_kind.take() == Some(KindSetting::Open),
             ),
             ("--identity", self.identity.take().is_some()),
             (
@@ -577,6 +615,19 @@ mod tests {
                 assert!(shown.contains_key(key), "the example lacks {key}");
             }
         }
+    }
+
+    #[test]
+    fn every_saved_key_is_read_back_with_its_value() {
+        let mut given: Settings = toml::from_str(&all()).unwrap();
+        given.max_storage = Some(1_234_567);
+        given.max_upload = NonZeroU64::new(1_250_001);
+        given.intervals.repair = Duration::from_millis(90_500);
+        given.http_host.push("a \"name\"\n".to_owned());
+        let read = Keys::of_settings(&given).unwrap().settings();
+        given.data = None;
+        given.join = None;
+        assert_eq!(format!("{read:?}"), format!("{given:?}"));
     }
 
     #[test]

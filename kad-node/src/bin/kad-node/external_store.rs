@@ -109,7 +109,8 @@ impl fmt::Display for ExternalStore<'_> {
     }
 }
 
-/// Keeps a node from starting with an empty embedded store because `--store` was forgotten.
+/// Keeps a node from starting with an empty embedded store because its `--store` was reset, or
+/// could not be saved.
 pub(crate) fn check_not_used_by(data: &Path) -> Result<(), Failure> {
     let marker = data.join(MARKER_FILE);
     if marker.exists() {
@@ -134,7 +135,11 @@ pub(crate) fn mark_used_by(data: &Path) {
              copy' moves them"
         );
     }
-    if let Err(error) = std::fs::write(data.join(MARKER_FILE), "") {
+    let marker = data.join(MARKER_FILE);
+    if marker.exists() {
+        return;
+    }
+    if let Err(error) = std::fs::write(marker, "") {
         tracing::warn!(%error, "the data directory could not record that its store is external");
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal as _};
 
 use clap::ValueEnum;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -14,7 +14,7 @@ use crate::output::{GlobalFlags, flags};
 /// Lines in the queue of the log, some 16 MiB. Further ones are lost.
 const MAX_LOG_LINES: usize = 65_536;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogFormat {
     /// Plain lines
@@ -52,7 +52,7 @@ impl Log {
         match (by_flag, from_environment()) {
             (Some(filter), _) => Self::start(format, filter, "--verbose"),
             (None, Some(filter)) => Self::start(format, &filter, "RUST_LOG"),
-            (None, None) => Self::start(format, configured, "log in the config file"),
+            (None, None) => Self::start(format, configured, "the setting log"),
         }
     }
 

@@ -39,7 +39,7 @@ mod put;
 mod record;
 mod resolve;
 mod run;
-mod saved_network;
+mod saved_settings;
 mod secret_file;
 mod service;
 mod session;

@@ -6,6 +6,7 @@ use kad_node::api::MEMBER_FILE;
 use kad_node::api::types::Problem;
 use kad_node::atomic_file::Existing;
 use kad_node::members::{JoinFile, MemberError};
+use zeroize::Zeroizing;
 
 use crate::data_directory::{DataDirectory, user_path};
 use crate::failure::{EXIT_USAGE, Failure};
@@ -77,9 +78,13 @@ pub(crate) fn replace_if_superseded(
     check_not_superseded(file, data)
 }
 
-/// Keeps a copy of the join file for later starts.
+/// Keeps a copy of the join file for later starts, unless the directory has that copy.
 pub(crate) fn save(file: &JoinFile, data: &DataDirectory) -> Result<(), Failure> {
     let path = data.path.join(MEMBER_FILE);
+    let json = |file: &JoinFile| serde_json::to_vec(file).ok().map(Zeroizing::new);
+    if JoinFile::read(&path).is_ok_and(|saved| json(&saved) == json(file)) {
+        return Ok(());
+    }
     file.write(&path, Existing::Replace)
         .map_err(|error| Failure::unwritable(path.display(), error))
 }

@@ -22,7 +22,7 @@ use crate::format::Columns;
 use crate::key::{client_key, read_key};
 use crate::member_files;
 use crate::output::{CommandResult, Output};
-use crate::saved_network::SavedNetwork;
+use crate::saved_settings::{Changes, SavedSettings};
 
 /// The wait for a running node to stop and to open its socket again, and the interval at which that
 /// is checked.
@@ -247,10 +247,13 @@ impl Args {
         authority: &Keypair,
         member: &MemberName,
     ) -> Result<(), Failure> {
-        let mut settings = self.node.settings()?;
-        if let Some(saved) = SavedNetwork::read(data)? {
-            saved.fill(&mut settings);
-        }
+        let changes = Changes {
+            config: self.node.config()?,
+            reset: Vec::new(),
+        };
+        let saved = SavedSettings::read(data)?;
+        let inherited = saved.map(|saved| saved.inherited(&changes, None));
+        let settings = changes.apply(inherited.unwrap_or_default());
         let keypair = match &settings.identity {
             Some(path) => read_key(path)?,
             None => identity::read_or_create(&data.path.join("key")).map_err(SpawnError::from)?,

@@ -15,7 +15,7 @@ use crate::key::client_key;
 use crate::member;
 use crate::output::{CommandResult, Output};
 use crate::own_node::{self, client};
-use crate::saved_network::SavedNetwork;
+use crate::saved_settings::SavedSettings;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  kad-node ping home\n  kad-node ping 192.0.2.7:4000")]
@@ -55,8 +55,8 @@ fn parse_target(text: &str) -> Result<Target, String> {
 pub(crate) async fn execute(Args { target, network }: Args) -> CommandResult {
     let mut settings = network.settings()?;
     if let Some(data) = network.node.directory(&settings)
-        && let Some(saved) = SavedNetwork::read(&data)?
-            .filter(|saved| saved.standalone_key().is_none() && saved.matches(&settings))
+        && let Some(saved) = SavedSettings::read(&data)?
+            .filter(|saved| !saved.is_standalone() && saved.matches(&settings))
     {
         if saved.is_member() {
             return ping_member(&Client::Daemon(data), target).await;

@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use self::announce::announce;
 pub(crate) use self::arguments::Args;
+use self::arguments::Start;
 use self::listeners::Listeners;
 use self::shutdown::shut_down;
 use crate::config::Settings;
@@ -33,7 +34,7 @@ use crate::key::client_key;
 use crate::log::Log;
 use crate::member_files;
 use crate::output::{CommandResult, Output};
-use crate::saved_network::SavedNetwork;
+use crate::saved_settings::{self, SavedSettings};
 use crate::signals::{Signals, catch_signal};
 
 /// Open files for four listeners with 2,048 connections each, the store and tunnels. macOS allows
@@ -57,8 +58,11 @@ enum Stop {
 }
 
 pub(crate) async fn execute(args: Args) -> CommandResult {
-    let mut settings = args.settings()?;
-    let log = Log::for_daemon(settings.log_format, &settings.log)?;
+    let mut start = args.start()?;
+    let log = Log::for_daemon(start.settings.log_format, &start.settings.log)?;
+    log_inherited(&start);
+    start.settings.apply_membership();
+    let settings = &start.settings;
     let mut signals = Signals::for_daemon()?;
     args.parent.map(parent::stop_with).transpose()?;
     let hangup = catch_signal(SignalKind::hangup())?;
@@ -71,25 +75,24 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
 
     // The listeners come first: a port in use is reported at once, and commands wait while the
     // store opens.
-    let data = args.join.network.node.directory(&settings);
-    let data = data.as_ref();
+    let data = start.data.as_ref();
     let (socket, socket_guard) = data.map(DataDirectory::listen).transpose()?.unzip();
-    let listeners = Listeners::bind(&settings, data)?;
-    let start = Box::pin(spawn(&args, &mut settings, data));
+    let listeners = Listeners::bind(settings, data)?;
+    let spawning = Box::pin(spawn(&args, &start));
     let node = signals
-        .interruptible(systemd::while_starting(start))
+        .interruptible(systemd::while_starting(spawning))
         .await?;
 
-    let api = Api::new(node.clone(), api_options(&settings, data));
+    let api = Api::new(node.clone(), api_options(settings, data));
     let mut tasks = JoinSet::new();
     if let Some(socket) = socket {
         tasks.spawn(serve(socket, api.router()));
     }
-    let addresses = listeners.serve(&api, &settings, &mut tasks);
+    let addresses = listeners.serve(&api, settings, &mut tasks);
     tasks.spawn(systemd::report_running(node.clone()));
     tasks.spawn(watch_joining(node.clone()));
     tasks.spawn(reload(node.clone(), settings.deny.clone(), hangup));
-    let first_lines = tokio::spawn(print(announce(&node, &settings, data, addresses)));
+    let first_lines = tokio::spawn(print(announce(&node, settings, data, addresses)));
 
     let stop = async {
         tokio::select! {
@@ -97,7 +100,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             () = api.left() => Stop::Left,
             () = api.membership_saved() => Stop::Restart,
             // This node has taken an external store over, so the other process is about to stop.
-            () = node.refused_as_duplicate(), if ExternalStore::of(&settings).is_none() => Stop::DuplicateKey,
+            () = node.refused_as_duplicate(), if ExternalStore::of(settings).is_none() => Stop::DuplicateKey,
         }
     };
     let stop = wait_for_stop(&node, stop).await?;
@@ -127,7 +130,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             &node,
             has_left,
             data,
-            ExternalStore::of(&settings),
+            ExternalStore::of(settings),
         ))
         .await?;
     drop(socket_guard);
@@ -167,20 +170,29 @@ fn restart() -> Failure {
     .with_hint("start it again")
 }
 
-/// Starts the node in the network of its data directory, and saves that network.
-async fn spawn(
-    args: &Args,
-    settings: &mut Settings,
-    data: Option<&DataDirectory>,
-) -> Result<Node, Failure> {
-    let mut standalone_key = client_key(None)?;
-    if let Some(data) = data
-        && let Some(saved) = SavedNetwork::read(data)?
+/// Logs only the names of the keys, because an edited file may have a password in a URL.
+fn log_inherited(start: &Start) {
+    let keys = start.inherited.names().collect::<Vec<_>>().join(", ");
+    if let Some(data) = &start.data
+        && !keys.is_empty()
     {
-        standalone_key = saved.standalone_key().unwrap_or(standalone_key);
-        saved.apply_to_daemon(settings, data)?;
+        tracing::info!(
+            "{} sets {keys}; flags override these settings, and --reset KEY removes one",
+            saved_settings::path(data).display()
+        );
     }
-    settings.apply_membership();
+}
+
+/// Starts the node, and then saves its settings. A start that fails saves nothing.
+async fn spawn(args: &Args, start: &Start) -> Result<Node, Failure> {
+    let settings = &start.settings;
+    let data = start.data.as_ref();
+    let saved_key = match data {
+        Some(data) => saved_settings::read_standalone_key(data)?,
+        None => None,
+    };
+    let is_new_key = saved_key.is_none();
+    let standalone_key = saved_key.map_or_else(|| client_key(None), Ok)?;
     let mut builder = args
         .builder(settings)?
         .standalone_by_default(standalone_key.clone());
@@ -210,7 +222,10 @@ async fn spawn(
             // A node has to start on a full disk.
             tracing::warn!("{error}; give --join again at the next start");
         }
-        SavedNetwork::of(&node, settings, &standalone_key).write(data);
+        if node.is_standalone() && is_new_key {
+            saved_settings::save_standalone_key(&standalone_key, data);
+        }
+        SavedSettings::save(&node, settings, &start.changes, start.saved.as_ref(), data);
         if store.is_some() {
             external_store::mark_used_by(&data.path);
         }

@@ -27,7 +27,7 @@ use crate::failure::Failure;
 use crate::key::{client_key, read_key};
 use crate::output::{CommandResult, notice};
 use crate::own_node::{client, dht_client, with_own_node};
-use crate::saved_network::SavedNetwork;
+use crate::saved_settings::SavedSettings;
 use crate::signals::Signals;
 
 /// Contacts of a running node through which a temporary node joins, besides the running node.
@@ -133,7 +133,7 @@ impl Session {
             }
         };
         let daemon = Client::Daemon(data.clone());
-        // A node has saved its network by the time it answers. It can still serve reads if its
+        // A node has saved its settings by the time it answers. It can still serve reads if its
         // store fails.
         match daemon.get("/v1/alive").send().await {
             Err(failure) if failure.code() == Some(Code::NotRunning) && data.is_default => {
@@ -142,7 +142,7 @@ impl Session {
             Err(failure) if failure.code() != Some(Code::StoreFailed) => return Err(failure),
             _ => {}
         }
-        if let Some(saved) = SavedNetwork::read(&data)? {
+        if let Some(saved) = SavedSettings::read(&data)? {
             saved.apply_to_command(&mut settings, &data)?;
         }
         Ok(Self {
@@ -249,7 +249,7 @@ async fn is_selected(data: &DataDirectory, settings: &Settings) -> Result<bool, 
     if !data.is_default {
         return Ok(true);
     }
-    match SavedNetwork::read(data) {
+    match SavedSettings::read(data) {
         Ok(Some(saved)) => return Ok(saved.matches(settings)),
         // Users outside the group of the system service can still use temporary nodes.
         Err(failure) if !data.is_reserved() => return Err(failure),

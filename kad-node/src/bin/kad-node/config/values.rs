@@ -86,6 +86,39 @@ pub(crate) fn duration_text<S: Serializer>(
     serializer.collect_str(&humantime::format_duration(*duration))
 }
 
+pub(crate) fn optional_duration_text<S: Serializer>(
+    duration: &Option<Duration>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    optional_text(&duration.map(humantime::format_duration), serializer)
+}
+
+pub(crate) fn size_text<S: Serializer>(
+    bytes: &Option<u64>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    bytes.map(exact_size).serialize(serializer)
+}
+
+pub(crate) fn rate_text<S: Serializer>(
+    rate: &Option<NonZeroU64>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    let text = rate.map(|bytes| format!("{}/s", exact_size(bytes.get())));
+    text.serialize(serializer)
+}
+
+/// A size in the largest decimal unit that needs no rounding, such as `50MB`.
+fn exact_size(bytes: u64) -> String {
+    for (unit, exponent) in [("TB", 12), ("GB", 9), ("MB", 6), ("kB", 3)] {
+        let factor = 10_u64.pow(exponent);
+        if bytes.is_multiple_of(factor) {
+            return format!("{}{unit}", bytes / factor);
+        }
+    }
+    format!("{bytes}B")
+}
+
 pub(crate) fn optional_text<S: Serializer>(
     value: &Option<impl Display>,
     serializer: S,

@@ -1,14 +1,15 @@
-//! The flags of `run`. Each has a config key of the same name; `--no-relay` is `relay = false`, and
-//! `--store` is `store_url`.
+//! The flags of `run`. Each setting has a config key of the same name; `--no-relay` is
+//! `relay = false`, `--store` is `store_url`, and `--mdns` is `mdns_on_loopback`.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
-use std::path::PathBuf;
+use std::path::{self, PathBuf};
 use std::time::Duration;
 
 use kad_node::{Builder, DenyList, Mdns};
 
 use crate::arguments::JoinArgs;
+use crate::config::keys::{Keys, parse_name};
 use crate::config::{ContentSetting, ModeSetting, Settings, given_or};
 use crate::data_directory::DataDirectory;
 use crate::external_store::ExternalStore;
@@ -18,6 +19,7 @@ use crate::log::LogFormat;
 use crate::parse::{
     parse_duration, parse_external_address, parse_listen, parse_max_storage, parse_rate,
 };
+use crate::saved_settings::{Changes, SavedSettings};
 use crate::{member_files, system_service};
 
 /// The UDP port without `--listen`.
@@ -32,9 +34,12 @@ Examples:
   kad-node run --bootstrap 192.0.2.7:4000 --api 127.0.0.1:4080 --gateway 127.0.0.1:8080
   kad-node run --mainline --network NAME
   kad-node run --config kad-node.toml --log-format json
+  kad-node run --reset max_storage,relay
 
-Without --listen, --bootstrap, --network or a membership, a new node serves only the commands of this machine. The data \
-directory remembers the network and its addresses, so a later 'kad-node run' joins it again.
+Without --listen, --bootstrap, --network or a membership, a new node serves only the commands of this machine.
+
+The data directory saves the settings in settings.toml, so a later 'kad-node run' needs no options. Flags and the config \
+file override the saved settings, and are saved in turn.
 
 SIGINT or SIGTERM stops the node, which saves its data and says how many chunks no other node holds; a second signal \
 ends it at once. To retire the node, run 'kad-node leave'. SIGHUP reloads the deny list. With --json, the first line of \
@@ -76,12 +81,15 @@ pub(crate) struct Args {
     /// Do not store records for other nodes; routing continues
     #[arg(long)]
     no_store: bool,
+    /// Return saved settings to their defaults; give keys of settings.toml in the data directory
+    #[arg(long, value_name = "KEY", value_delimiter = ',', value_parser = parse_name)]
+    reset: Vec<String>,
     /// Use a store of another node id or network, and record the new id and network; needed once,
-    /// so it has no config key
+    /// so it is not saved
     #[arg(long)]
     reassign_store: bool,
     /// Stop when the parent process, which has this id, ends; for programs that start a node, so it
-    /// has no config key
+    /// is not saved
     #[arg(long, value_name = "PID")]
     pub(super) parent: Option<u32>,
     /// Deny list: a file of keys and publishers that this node does not serve; reloaded on SIGHUP
@@ -132,23 +140,79 @@ pub(crate) struct Args {
     #[arg(long)]
     no_port_mapping: bool,
     #[command(flatten)]
-    pub(super) join: JoinArgs,
+    join: JoinArgs,
     /// Use mDNS on loopback too [default: only if other machines can reach this node]
     #[arg(long, conflicts_with = "no_mdns", help_heading = "Network")]
     mdns: bool,
 }
 
+/// The settings of one start, and their sources.
+pub(super) struct Start {
+    pub(super) settings: Settings,
+    pub(super) data: Option<DataDirectory>,
+    pub(super) saved: Option<SavedSettings>,
+    pub(super) changes: Changes,
+    /// The saved keys with which this start has begun.
+    pub(super) inherited: Keys,
+}
+
 impl Args {
-    /// The config file, or the defaults, overridden by these flags.
-    pub(super) fn settings(&self) -> Result<Settings, Failure> {
-        let mut settings = self.join.settings()?;
+    /// The saved settings, overridden by the config file, and then by the environment and the flags.
+    pub(super) fn start(&self) -> Result<Start, Failure> {
+        let node = &self.join.network.node;
+        let changes = Changes {
+            config: node.config()?,
+            reset: self.reset.clone(),
+        };
+        let configured = changes.apply(Keys::default());
+        let data = node.directory(&configured);
+        let join = self.join_file.clone().or(configured.join);
+        if data.as_ref().is_some_and(DataDirectory::is_reserved) {
+            return Err(system_service::refuse_run(join.as_deref()));
+        }
+        let mut membership = member_files::read(join.as_deref(), data.as_ref())?;
+        let mut saved = None;
+        if let Some(data) = &data {
+            saved = SavedSettings::read(data)?;
+            if let Some(file) = &mut membership {
+                member_files::replace_if_superseded(file, data)?;
+            }
+        }
+        let inherited = match &saved {
+            Some(saved) => saved.inherited(&changes, membership.as_ref()),
+            None => Keys::default(),
+        };
+
+        let mut settings = changes.apply(inherited.clone());
+        settings.join = join;
+        settings.membership = membership;
+        self.apply(&mut settings)?;
+        if let (Some(saved), Some(data)) = (&saved, &data) {
+            saved.check_daemon(&settings, &changes, data)?;
+        }
+        if settings.membership.is_some() && matches!(settings.mode, ModeSetting::Client) {
+            return Err(Failure::usage("a member cannot run in client mode")
+                .with_hint("give --mode auto; with --no-store, the member holds no copies"));
+        }
+        ExternalStore::check(&settings)?;
+        Ok(Start {
+            settings,
+            data,
+            saved,
+            changes,
+            inherited,
+        })
+    }
+
+    fn apply(&self, settings: &mut Settings) -> Result<(), Failure> {
+        self.join.apply(settings)?;
         settings.listen = given_or(&self.listen, &settings.listen);
         settings.external_address = self.external_address.or(settings.external_address);
         settings.max_storage = self.max_storage.or(settings.max_storage);
         settings.max_upload = self.max_upload.or(settings.max_upload);
         settings.max_download = self.max_download.or(settings.max_download);
-        settings.identity = self.identity.clone().or(settings.identity);
-        settings.deny = self.deny.clone().or(settings.deny);
+        settings.identity = self.identity.clone().or(settings.identity.take());
+        settings.deny = self.deny.clone().or(settings.deny.take());
         settings.api = self.api.or(settings.api);
         settings.gateway = self.gateway.or(settings.gateway);
         settings.gateway_content = self.gateway_content.or(settings.gateway_content);
@@ -160,48 +224,45 @@ impl Args {
         settings.peer_record &= !self.no_peer_record;
         settings.relay &= !self.no_relay;
         settings.port_mapping &= !self.no_port_mapping;
-        settings.store_url = self.store.clone().or(settings.store_url);
-        settings.object_store = self.object_store.clone().or(settings.object_store);
+        settings.store_url = self.store.clone().or(settings.store_url.take());
+        settings.object_store = self.object_store.clone().or(settings.object_store.take());
         settings.object_retention = self.object_retention.or(settings.object_retention);
-        settings.join = self.join_file.clone().or(settings.join);
-        let data = self.join.network.node.directory(&settings);
-        if data.as_ref().is_some_and(DataDirectory::is_reserved) {
-            return Err(system_service::refuse_run(settings.join.as_deref()));
+        settings.mdns |= self.mdns;
+        settings.mdns_on_loopback |= self.mdns;
+        // The next start may have another working directory.
+        for file in [&mut settings.identity, &mut settings.deny]
+            .into_iter()
+            .flatten()
+        {
+            *file = path::absolute(&file)
+                .map_err(|error| Failure::unreadable(file.display(), error))?;
         }
-        settings.membership = member_files::read(settings.join.as_deref(), data.as_ref())?;
-        if let (Some(file), Some(data)) = (&mut settings.membership, &data) {
-            member_files::replace_if_superseded(file, data)?;
-        }
-        if settings.membership.is_some() && matches!(settings.mode, ModeSetting::Client) {
-            return Err(Failure::usage("a member cannot run in client mode")
-                .with_hint("leave out --mode; with --no-store, the member holds no copies"));
-        }
-        ExternalStore::check(&settings)?;
-        Ok(settings)
+        Ok(())
     }
 
     pub(super) fn builder(&self, settings: &Settings) -> Result<Builder, Failure> {
+        let mdns = if settings.mdns_on_loopback {
+            Mdns::Always
+        } else {
+            Mdns::Auto
+        };
         let mut builder = settings
-            .builder(if self.mdns { Mdns::Always } else { Mdns::Auto })?
+            .builder(mdns)?
             .mode(settings.mode.into())
             .default_port(DEFAULT_PORT)
             .stores(settings.store)
             .peer_record(settings.peer_record)
             .relay(settings.relay)
             .port_mapping(settings.port_mapping);
-        builder = settings
-            .listen
-            .iter()
-            .copied()
-            .fold(builder, Builder::listen);
-        builder = settings
-            .external_address
-            .into_iter()
-            .fold(builder, Builder::external_address);
-        builder = settings
-            .max_storage
-            .into_iter()
-            .fold(builder, Builder::max_storage);
+        for address in &settings.listen {
+            builder = builder.listen(*address);
+        }
+        if let Some(address) = settings.external_address {
+            builder = builder.external_address(address);
+        }
+        if let Some(bytes) = settings.max_storage {
+            builder = builder.max_storage(bytes);
+        }
         if let Some(path) = &settings.identity {
             builder = builder.keypair(read_key(path)?);
         }
