@@ -56,10 +56,13 @@ impl Hosts {
                 .iter()
                 .any(|name| name.eq_ignore_ascii_case(host)),
         };
-        is_accepted.then_some(()).ok_or_else(|| {
-            Problem::new(Code::Forbidden, "the Host header does not name this node")
-                .with_hint("use its IP address, or start it with --http-host NAME")
-        })
+        if !is_accepted {
+            return Err(
+                Problem::new(Code::Forbidden, "the Host header does not name this node")
+                    .with_hint("use its IP address, or start it with --http-host NAME"),
+            );
+        }
+        Ok(())
     }
 }
 

@@ -56,15 +56,12 @@ pub(super) async fn measure(
     let method = request.method().clone();
     let began = Instant::now();
     let response = next.run(request).await;
-    if [
-        Method::GET,
-        Method::HEAD,
-        Method::PUT,
-        Method::POST,
-        Method::DELETE,
-    ]
-    .contains(&method)
-    {
+    // A client can invent any number of methods, and each would become a time series.
+    let is_known = matches!(
+        method,
+        Method::GET | Method::HEAD | Method::PUT | Method::POST | Method::DELETE
+    );
+    if is_known {
         let labels = [
             ("method", method.to_string()),
             ("route", route.as_str().to_owned()),

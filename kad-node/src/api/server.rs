@@ -93,7 +93,13 @@ pub async fn serve(listener: impl Into<Listener>, router: Router) {
         } else {
             None
         };
-        while tasks.try_join_next().is_some() {}
+        while let Some(ended) = tasks.try_join_next() {
+            if let Err(error) = ended
+                && error.is_panic()
+            {
+                tracing::error!(%error, "the task of an HTTP connection has panicked");
+            }
+        }
         open.retain(|(_, task)| !task.is_finished());
         match accepted {
             Some(Ok(stream)) => {

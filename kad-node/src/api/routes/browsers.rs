@@ -48,7 +48,8 @@ pub(super) async fn open_page(
             let (address, task) = socket
                 .and_then(|socket| spawn_listener(&api, socket))
                 .map_err(unusable)?;
-            if let Some((_, previous)) = listener.replace((address, task)) {
+            let previous = listener.replace((address, task));
+            if let Some((_, previous)) = previous {
                 previous.abort();
             }
             address

@@ -128,11 +128,13 @@ pub(super) async fn add(
         .stores(!query.no_store)
         .address(address(query.address.as_deref())?);
     let file = node.members().add(&authority, name, options).await?;
-    if let Some(data) = &shared.options.data
-        && let Err(error) = record_other_members(data.join(MEMBER_FILE)).await
-    {
-        // The response has the only copy of the new member's key.
-        tracing::warn!(%error, "{MEMBER_FILE} could not record that the network has other members");
+    if let Some(data) = &shared.options.data {
+        let recorded = record_other_members(data.join(MEMBER_FILE)).await;
+        if let Err(error) = recorded {
+            // The response has the only copy of the new member's key.
+            tracing::warn!(%error, "{MEMBER_FILE} could not record that the network has other \
+                members");
+        }
     }
     Ok(Json(file))
 }

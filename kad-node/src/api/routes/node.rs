@@ -9,6 +9,7 @@ use axum::response::Response;
 use bytesize::ByteSize;
 use futures::stream::{self, StreamExt as _};
 use kad_core::raw::{Event, NetworkKind};
+use tokio::sync::broadcast;
 use tokio::time::sleep;
 
 use super::events::{self, event};
@@ -89,6 +90,16 @@ async fn peers_of(node: &Node) -> Result<Peers, NodeError> {
     })
 }
 
+/// Returns once the routing table may have changed.
+async fn wait_for_contact_change<A: Clone>(events: &mut broadcast::Receiver<Event<A>>) {
+    // An error also ends the wait, because a receiver that lags may have missed a change.
+    while let Ok(event) = events.recv().await {
+        if matches!(event, Event::ContactAdded(_) | Event::ContactRemoved(_)) {
+            return;
+        }
+    }
+}
+
 /// `status` and `peers` are snapshots, so a slow client misses no state.
 pub(super) async fn events(
     State(api): State<Api>,
@@ -98,10 +109,8 @@ pub(super) async fn events(
         sleep(delay).await;
         loop {
             if let Some(health) = api.recent_health().await {
-                return Some((
-                    event("status", &api.status(health).await.ok()?),
-                    (api, STATUS_INTERVAL),
-                ));
+                let status = api.status(health).await.ok()?;
+                return Some((event("status", &status), (api, STATUS_INTERVAL)));
             }
         }
     });
@@ -109,10 +118,7 @@ pub(super) async fn events(
         (api.node.clone(), api.node.events(), true),
         |(node, mut changes, is_first)| async move {
             if !is_first {
-                while !matches!(
-                    changes.recv().await,
-                    Ok(Event::ContactAdded(_) | Event::ContactRemoved(_)) | Err(_)
-                ) {}
+                wait_for_contact_change(&mut changes).await;
                 sleep(PEERS_DELAY).await;
             }
             let changes = node.events();

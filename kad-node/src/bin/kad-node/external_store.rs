@@ -153,7 +153,8 @@ pub(crate) async fn sweep(
     deletes: bool,
 ) -> Result<Orphans, Failure> {
     let database = connect(database).await?;
-    if opening(kad_store::AsyncBackend::version(&database)).await? == 0 {
+    let version = opening(kad_store::AsyncBackend::version(&database)).await?;
+    if version == 0 {
         return Err(Failure::usage("the database contains no store")
             .with_hint("check the schema in its URL"));
     }

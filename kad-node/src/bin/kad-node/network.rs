@@ -166,7 +166,11 @@ async fn wait_for_member(data: &DataDirectory, id: &str) -> Result<(), Failure> 
     let client = Client::Daemon(data.clone());
     let deadline = Instant::now() + RESTART_TIMEOUT;
     let is_member = |alive: Alive| alive.node.id == id && alive.node.name.is_some();
-    while !client.get("/v1/alive").json().await.is_ok_and(is_member) {
+    loop {
+        let alive = client.get("/v1/alive").json().await;
+        if alive.is_ok_and(is_member) {
+            return Ok(());
+        }
         if Instant::now() > deadline {
             return Err(Failure::new(
                 Code::NotRunning,
@@ -179,7 +183,6 @@ async fn wait_for_member(data: &DataDirectory, id: &str) -> Result<(), Failure> 
         }
         sleep(POLL_INTERVAL).await;
     }
-    Ok(())
 }
 
 async fn create(args: Args) -> CommandResult {

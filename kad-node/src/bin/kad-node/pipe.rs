@@ -93,7 +93,8 @@ impl Pipe {
                     read = stdin.read(&mut buffer) => read?,
                     _ = peer_ended.wait(), if is_terminal => 0,
                 };
-                if length == 0 || to_peer.write_all(&buffer[..length]).await.is_err() {
+                let written = to_peer.write_all(&buffer[..length]).await;
+                if length == 0 || written.is_err() {
                     let _ = to_peer.shutdown().await;
                     return Ok::<_, io::Error>(());
                 }

@@ -134,10 +134,8 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         ))
         .await?;
     drop(socket_guard);
-    if timeout(PRINT_TIMEOUT, first_lines.then(|_| print(last_lines)))
-        .await
-        .is_err()
-    {
+    let printed = timeout(PRINT_TIMEOUT, first_lines.then(|_| print(last_lines))).await;
+    if printed.is_err() {
         tracing::warn!("standard output is blocked, so its last lines are lost");
     }
     Ok(Output::default())
@@ -213,14 +211,12 @@ async fn spawn(args: &Args, start: &Start) -> Result<Node, Failure> {
         error => error.into(),
     })?;
     if let Some(data) = data {
-        if let Some(file) = settings
-            .membership
-            .as_ref()
-            .filter(|_| settings.join.is_some())
-            && let Err(error) = member_files::save(file, data)
-        {
-            // A node has to start on a full disk.
-            tracing::warn!("{error}; give --join again at the next start");
+        if let (Some(file), Some(_)) = (&settings.membership, &settings.join) {
+            let saved = member_files::save(file, data);
+            if let Err(error) = saved {
+                // A node has to start on a full disk.
+                tracing::warn!("{error}; give --join again at the next start");
+            }
         }
         if node.is_standalone() && is_new_key {
             saved_settings::save_standalone_key(&standalone_key, data);
@@ -282,7 +278,10 @@ async fn wait_for_stop<T>(node: &Node, stop: impl Future<Output = T>) -> Result<
 async fn watch_joining(node: Node) {
     if node.is_standalone() {
         tracing::info!("{STANDALONE_HINT}");
-    } else if node.joined().await == Err(JoinError::NoBootstrapNodes) {
+        return;
+    }
+    let joined = node.joined().await;
+    if joined == Err(JoinError::NoBootstrapNodes) {
         tracing::info!("no other node is known yet: waiting for connections");
     }
 }
@@ -307,7 +306,8 @@ async fn reload(node: Node, deny: Option<PathBuf>, mut hangup: Signal) {
         match node.set_deny_list(list).await {
             Ok(removed) => tracing::info!(entries, removed, "the deny list was reloaded"),
             Err(error) => {
-                tracing::error!(entries, %error, "the deny list is in effect, but denied records may still be on the disk");
+                tracing::error!(entries, %error, "the deny list is in effect, but denied \
+                    records may still be on the disk");
             }
         }
     }

@@ -151,14 +151,11 @@ impl SavedSettings {
         previous: Option<&Self>,
         data: &DataDirectory,
     ) {
-        let mut configured: Vec<String> = match (&changes.config, previous) {
+        let configured = match (&changes.config, previous) {
             (Some(config), _) => config.names().map(str::to_owned).collect(),
             (None, Some(previous)) => previous.state.configured.clone(),
             (None, None) => Vec::new(),
         };
-        if changes.config.is_none() {
-            configured.retain(|key| !changes.resets(key));
-        }
         let membership = settings.membership.as_ref();
         let state = State {
             authority: membership.map(|file| file.authority().to_string()),
@@ -176,7 +173,8 @@ impl SavedSettings {
             let text = format!("{HEADER}\n{}\n[state]\n{state}", saved.keys);
             data.write_for_commands(&path(data), &text)
         };
-        if let Err(error) = write() {
+        let written = write();
+        if let Err(error) = written {
             tracing::warn!(%error, "the settings could not be saved in {data}; give all options \
                 again at the next start");
         }

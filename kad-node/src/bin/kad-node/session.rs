@@ -115,22 +115,25 @@ impl Session {
         let node = &args.network.node;
         let data = match node.directory(&settings) {
             _ if args.has_bootstrap_flag() && node.data.is_some() => {
+                let hint = "--data selects a running node, and the other flags start a temporary \
+                            node";
                 return Err(
-                    Failure::usage("--data cannot be used with --bootstrap or --mainline").with_hint(
-                        "--data selects a running node, and the other flags start a temporary node",
-                    ),
+                    Failure::usage("--data cannot be used with --bootstrap or --mainline")
+                        .with_hint(hint),
                 );
             }
-            Some(data) if !args.has_bootstrap_flag() && is_selected(&data, &settings).await? => {
-                data
+            Some(data) if !args.has_bootstrap_flag() => {
+                let is_selected = is_selected(&data, &settings).await?;
+                is_selected.then_some(data)
             }
-            _ => {
-                return Ok(Self {
-                    settings,
-                    daemon: None,
-                    signer: None,
-                });
-            }
+            _ => None,
+        };
+        let Some(data) = data else {
+            return Ok(Self {
+                settings,
+                daemon: None,
+                signer: None,
+            });
         };
         let daemon = Client::Daemon(data.clone());
         // A node has saved its settings by the time it answers. It can still serve reads if its
@@ -187,10 +190,11 @@ impl Session {
                 .as_ref()
                 .is_some_and(|alive| alive.node.name.is_some())
             {
-                return Err(Failure::usage("this command needs a temporary node, which a network of \
-                    members does not admit")
-.with_hint("members use 'member ls' instead of 'crawl', and their own key instead of --sign-with \
-            or --identity"));
+                let message = "this command needs a temporary node, which a network of members \
+                               does not admit";
+                let hint = "members use 'member ls' instead of 'crawl', and their own key instead \
+                            of --sign-with or --identity";
+                return Err(Failure::usage(message).with_hint(hint));
             }
             let Peers { peers, .. } = daemon.get("/v1/peers").json().await?;
             let server = alive

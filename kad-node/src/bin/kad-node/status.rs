@@ -206,8 +206,12 @@ fn describe_storage(storage: &Storage) -> String {
         "{used} of {limit} used by {}",
         counted(storage.records, "chunk")
     );
-    text.extend((pinned.0 > 0).then(|| format!(", {pinned} pinned")));
-    text.extend((on_disk.0 > 0).then(|| format!(", {on_disk} on disk")));
+    if pinned.0 > 0 {
+        text += &format!(", {pinned} pinned");
+    }
+    if on_disk.0 > 0 {
+        text += &format!(", {on_disk} on disk");
+    }
     text
 }
 

@@ -67,30 +67,32 @@ pub(super) async fn execute(args: Args) -> CommandResult {
             ..
         })
     );
-    if !is_key
-        && !args.follow
-        && !args.local
-        && args.label.is_none()
-        && let Some(output) = restore(&args).await?
-    {
-        return Ok(output);
+    let may_restore = !is_key && !args.follow && !args.local && args.label.is_none();
+    if may_restore {
+        let restored = restore(&args).await?;
+        if let Some(output) = restored {
+            return Ok(output);
+        }
     }
     let Location { target, path, .. } = location.map_err(Failure::usage)?;
     if !path.is_empty() {
         return Err(Failure::usage("a pin keeps a whole directory").with_hint("leave out the path"));
     }
     let client = running_node(&args.node)?;
-    match (target, args.follow) {
-        (Target::Key(_), true) => Err(Failure::usage("the file of a key never changes")
+    match target {
+        Target::Key(_) if args.follow => Err(Failure::usage("the file of a key never changes")
             .with_hint("give NAME@OWNER_ID, or leave out --follow")),
-        (Target::Name(name), true) => follow(&client, name, &args).await,
-        // A second pin with the name as its label would outlast the name.
-        (Target::Name(name), false)
-            if args.label.is_none() && belongs_to_network(&client, &name).await =>
-        {
-            follow(&client, name, &args).await
+        Target::Key(_) => add(&client, &target, &args).await,
+        Target::Name(name) if args.follow => follow(&client, name, &args).await,
+        Target::Name(name) => {
+            // A second pin with the name as its label would outlast the name.
+            let follows = args.label.is_none() && belongs_to_network(&client, &name).await;
+            if follows {
+                follow(&client, name, &args).await
+            } else {
+                add(&client, &Target::Name(name), &args).await
+            }
         }
-        (target, false) => add(&client, &target, &args).await,
     }
 }
 
@@ -130,7 +132,10 @@ async fn belongs_to_network(client: &Client, name: &Name) -> bool {
         .get(format!("/v1/names/{name}"))
         .json::<NameVersion>()
         .await;
-    current.is_ok_and(|current| !current.name.contains('@'))
+    let name = current
+        .ok()
+        .and_then(|current| current.name.parse::<Name>().ok());
+    name.is_some_and(|name| name.owner().is_none())
 }
 
 async fn add(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use indicatif::DecimalBytes;
 use kad_node::api::types::{Code, Pin, PinKind, RemovePinQuery, Unpinned};
+use kad_node::files::Name;
 
 use super::list::{kind, select};
 use crate::arguments::NodeArgs;
@@ -81,12 +82,10 @@ pub(super) async fn execute(args: Args) -> CommandResult {
         }
     }
     let mut text = format!("removed {}", counted(total.pins, "pin"));
-    text.extend((total.freed_bytes > 0).then(|| {
-        format!(
-            ", and freed {} on this node",
-            DecimalBytes(total.freed_bytes)
-        )
-    }));
+    if total.freed_bytes > 0 {
+        let freed = DecimalBytes(total.freed_bytes);
+        text += &format!(", and freed {freed} on this node");
+    }
     match total.expires {
         Some(time) => {
             text += &format!(
@@ -115,7 +114,7 @@ async fn plan(client: &Client, selector: &str) -> Result<Removal, Failure> {
         [first, ..] if pins.iter().all(|pin| pin.kind == PinKind::Version) => {
             Ok(Removal::Name(first.label.clone()))
         }
-        _ if selector.contains('@') && pins.iter().any(|pin| pin.kind == PinKind::Version) => {
+        _ if has_owner(selector) && pins.iter().any(|pin| pin.kind == PinKind::Version) => {
             Ok(Removal::Name(selector.to_owned()))
         }
         [only] => Ok(Removal::Key {
@@ -124,6 +123,12 @@ async fn plan(client: &Client, selector: &str) -> Result<Removal, Failure> {
         }),
         _ => Err(ambiguous(selector, &pins)),
     }
+}
+
+/// Whether a text is a name of the form `NAME@OWNER_ID`.
+fn has_owner(text: &str) -> bool {
+    text.parse::<Name>()
+        .is_ok_and(|name| name.owner().is_some())
 }
 
 fn ambiguous(selector: &str, pins: &[Pin]) -> Failure {
@@ -139,7 +144,7 @@ fn ambiguous(selector: &str, pins: &[Pin]) -> Failure {
     let version = pins.iter().find(|pin| pin.kind == PinKind::Version);
     listed
         .chain(version.map(|pin| {
-            if pin.label.contains('@') {
+            if has_owner(&pin.label) {
                 format!("or give {} for all versions", pin.label)
             } else {
                 format!(

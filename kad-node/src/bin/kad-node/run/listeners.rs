@@ -103,7 +103,8 @@ impl Port {
                 .with_hint("give a directory with --data")
         })?;
         if !self.address.ip().is_loopback() {
-            tracing::warn!(address = %self.address, "the API has no TLS, so its tokens and data cross the network unencrypted");
+            tracing::warn!(address = %self.address, "the API has no TLS, so its tokens and data \
+                cross the network unencrypted");
         }
         let access = Access::new(self.hosts(settings), &Token::Full.read_or_create(data)?);
         Ok(access.read_token(&Token::ReadOnly.read_or_create(data)?))

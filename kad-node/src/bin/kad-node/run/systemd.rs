@@ -25,7 +25,11 @@ const STARTING: &str = "EXTEND_TIMEOUT_USEC=60000000\nWATCHDOG=1";
 /// Keeps the timeouts of systemd from ending `start`, whose duration grows with the store.
 pub(super) async fn while_starting<T>(start: impl Future<Output = T>) -> T {
     let extend = async {
-        while notify(STARTING) {
+        loop {
+            let is_sent = notify(STARTING);
+            if !is_sent {
+                return;
+            }
             sleep(interval()).await;
         }
     };
@@ -36,7 +40,11 @@ pub(super) async fn while_starting<T>(start: impl Future<Output = T>) -> T {
 /// depends on peers: the first node has none, and a restart does not repair a network.
 pub(super) async fn report_running(node: Node) {
     notify("READY=1");
-    while node.contacts().await.is_ok() && notify("WATCHDOG=1") {
+    while node.contacts().await.is_ok() {
+        let is_sent = notify("WATCHDOG=1");
+        if !is_sent {
+            return;
+        }
         sleep(interval()).await;
     }
 }
