@@ -269,7 +269,14 @@ fn the_first_member_on_an_empty_disk_accepts_no_version_before_it_has_met_a_memb
     let join = format!("--join={}", root.join("server/member.json").display());
     let server = Daemon::start_in(&data, &[&join]);
     let refused = feed(&mut server.command(&["put", "-", "--name=docs"]), b"new");
-    assert!(!refused.status.success() && server.pins().is_empty());
+    assert!(!refused.status.success());
+    let listed = server.run(&["pin", "ls", "--json"]);
+    assert!(listed.status.success(), "{listed:?}");
+    assert!(
+        listed.stderr.contains("no other member answers"),
+        "{listed:?}"
+    );
+    assert_eq!(listed.last_json()["pins"], serde_json::json!([]));
     server.stop(Signal::SIGTERM);
     let server = Daemon::start_in(&data, &[&home.bootstrap()]);
     assert_eq!(server.put(b"new", &["--name=docs"])["version"], 2);
