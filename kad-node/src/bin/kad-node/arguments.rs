@@ -130,7 +130,7 @@ impl NetworkArgs {
     }
 
     fn apply(&self, settings: &mut Settings) {
-        settings.network = self.network.clone().or(settings.network.take());
+        settings.network = self.network.clone().or_else(|| settings.network.take());
         settings.network_kind = self.network_kind.or(settings.network_kind);
         settings.allow_private_addresses |= self.allow_private_addresses;
         settings.copies = self.copies.or(settings.copies);

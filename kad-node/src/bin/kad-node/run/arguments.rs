@@ -211,8 +211,8 @@ impl Args {
         settings.max_storage = self.max_storage.or(settings.max_storage);
         settings.max_upload = self.max_upload.or(settings.max_upload);
         settings.max_download = self.max_download.or(settings.max_download);
-        settings.identity = self.identity.clone().or(settings.identity.take());
-        settings.deny = self.deny.clone().or(settings.deny.take());
+        settings.identity = self.identity.clone().or_else(|| settings.identity.take());
+        settings.deny = self.deny.clone().or_else(|| settings.deny.take());
         settings.api = self.api.or(settings.api);
         settings.gateway = self.gateway.or(settings.gateway);
         settings.gateway_content = self.gateway_content.or(settings.gateway_content);
@@ -224,8 +224,11 @@ impl Args {
         settings.peer_record &= !self.no_peer_record;
         settings.relay &= !self.no_relay;
         settings.port_mapping &= !self.no_port_mapping;
-        settings.store_url = self.store.clone().or(settings.store_url.take());
-        settings.object_store = self.object_store.clone().or(settings.object_store.take());
+        settings.store_url = self.store.clone().or_else(|| settings.store_url.take());
+        settings.object_store = self
+            .object_store
+            .clone()
+            .or_else(|| settings.object_store.take());
         settings.object_retention = self.object_retention.or(settings.object_retention);
         settings.mdns |= self.mdns;
         settings.mdns_on_loopback |= self.mdns;
