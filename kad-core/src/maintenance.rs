@@ -29,14 +29,15 @@ pub(crate) const PINGS_PER_ROUND: usize = 8;
 /// 496 contacts, more than a table with buckets of 20 has in a network of a million nodes.
 const ROUNDS_PER_INTERVAL: u32 = 128;
 
-/// The pause after a lookup is this multiple of its duration. So 1,000 nodes that fill their tables
-/// on one machine have about 110 requests in flight, which one core answers long before they time
-/// out.
-const PAUSE_FACTOR: u32 = 8;
+/// The pause after a lookup is random, up to this multiple of the lookup's duration. So 1,000 nodes
+/// that fill their tables on one machine have about 110 requests in flight, which one core answers
+/// long before they time out. With equal pauses, the nodes that waited in one queue would return
+/// together, in growing waves.
+const MAX_PAUSE_FACTOR: u32 = 16;
 
-/// The longest pause is this part of the refresh interval, 112 s by default, so that all buckets
+/// The longest pause is this part of the refresh interval, 225 s by default, so that all buckets
 /// are refreshed in time.
-const MAX_PAUSE_DIVISOR: u32 = 32;
+const MAX_PAUSE_DIVISOR: u32 = 16;
 
 /// A contact that has answered within this part of the refresh interval is not pinged for a
 /// newcomer to its full bucket: 15 min by default, as in BEP 5.
@@ -128,11 +129,14 @@ impl Maintenance {
 
     /// Pauses after a lookup that ran from `started` until `now`.
     pub(crate) fn pause(&mut self, config: &Config, rng: &mut Rng, now: Instant, started: Instant) {
-        let longest = config.refresh_interval / MAX_PAUSE_DIVISOR;
+        let longest = now
+            .since(started)
+            .saturating_mul(MAX_PAUSE_FACTOR)
+            .min(config.refresh_interval / MAX_PAUSE_DIVISOR);
         self.paused_until = now.after(if self.is_urgent {
             Duration::ZERO
         } else {
-            rng.with_jitter(now.since(started).saturating_mul(PAUSE_FACTOR).min(longest))
+            rng.duration_below(longest)
         });
     }
 

@@ -60,14 +60,18 @@ impl Rng {
         }
     }
 
+    /// A uniformly distributed duration from zero to `limit`.
+    pub(crate) fn duration_below(&mut self, limit: Duration) -> Duration {
+        match u64::try_from(limit.as_micros()).unwrap_or(u64::MAX) {
+            0 => Duration::ZERO,
+            micros => Duration::from_micros(self.next_u64() % micros),
+        }
+    }
+
     /// The duration, shortened at random by up to an eighth, so that timers armed together do not
     /// fire together.
     pub(crate) fn with_jitter(&mut self, duration: Duration) -> Duration {
-        let eighth = u64::try_from(duration.as_micros() / 8).unwrap_or(u64::MAX);
-        match eighth {
-            0 => duration,
-            _ => duration - Duration::from_micros(self.next_u64() % eighth),
-        }
+        duration - self.duration_below(duration / 8)
     }
 }
 

@@ -37,10 +37,11 @@ impl Filling {
             } else {
                 self.unproductive + 1
             };
-            bucket
-                + u32::from(
-                    table.bucket_capacity() <= k || self.unproductive >= UNPRODUCTIVE_LOOKUPS,
-                )
+            // A lookup finds all nodes of a bucket that has fewer than k.
+            let is_done = table.bucket_capacity() <= k
+                || table.bucket_len(bucket) < k
+                || self.unproductive >= UNPRODUCTIVE_LOOKUPS;
+            bucket + u32::from(is_done)
         });
         let bucket = (first..sparse).find(|&bucket| table.has_capacity(bucket))?;
         if self.bucket.replace(bucket) != Some(bucket) {

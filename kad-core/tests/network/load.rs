@@ -43,8 +43,9 @@ fn far_buckets(world: &Simulation, node: u32) -> [usize; 2] {
     [0, 1].map(|bucket| table.bucket_len(bucket))
 }
 
-/// Nodes join 16 at a time on one processor, which needs 2 ms for a handshake.
-fn nodes_join_on_one_processor(seed: u64, nodes: usize, kind: NetworkKind) {
+/// Nodes join 16 at a time on one processor, which needs 2 ms for a handshake. Returns the numbers
+/// of handshakes after which the nodes were usable, ascending.
+fn nodes_join_on_one_processor(seed: u64, nodes: usize, kind: NetworkKind) -> Vec<u32> {
     let mut world = Simulation::new(seed);
     world.longest_way = Duration::from_micros(100);
     world.processor = Some(Processor::new(Duration::from_millis(2)));
@@ -53,7 +54,7 @@ fn nodes_join_on_one_processor(seed: u64, nodes: usize, kind: NetworkKind) {
     let config = Arc::new(config);
     add(&mut world, &config);
     let mut joining = Vec::new();
-    let mut most_handshakes = 0;
+    let mut handshakes_to_join = Vec::new();
     let mut last_join = world.monotonic();
     while world.nodes.len() < nodes || !joining.is_empty() {
         let waited = world.monotonic().since(last_join);
@@ -64,20 +65,12 @@ fn nodes_join_on_one_processor(seed: u64, nodes: usize, kind: NetworkKind) {
         world.run_for(Duration::from_millis(5));
         let handshakes = &world.processor.as_ref().expect("it was set").handshakes;
         for node in joining.extract_if(.., |node| has_joined(&world, *node)) {
-            most_handshakes = most_handshakes.max(handshakes[&node]);
+            handshakes_to_join.push(handshakes[&node]);
             last_join = world.monotonic();
             let timeouts = sum(&world, |stats| stats.timeouts);
             assert_eq!(timeouts, 0, "node {node} at {last_join:?}");
         }
     }
-    eprintln!(
-        "{nodes} nodes after {:?}, {most_handshakes} handshakes",
-        world.monotonic()
-    );
-    assert!(
-        most_handshakes <= 40,
-        "usable after {most_handshakes} handshakes"
-    );
     // The refreshes of young nodes fall into this time.
     for _ in 0..120 {
         let node = world.rng.below(nodes as u64) as u32;
@@ -88,18 +81,31 @@ fn nodes_join_on_one_processor(seed: u64, nodes: usize, kind: NetworkKind) {
     // A storm has hundreds for each node.
     let timeouts = sum(&world, |stats| stats.timeouts);
     assert!(timeouts <= nodes as u64 / 10, "{timeouts} timeouts");
+    handshakes_to_join.sort_unstable();
+    handshakes_to_join
 }
 
 #[test]
 fn nodes_that_overload_their_processor_all_join_and_cause_no_storm() {
-    nodes_join_on_one_processor(901, 350, NetworkKind::Own);
+    let handshakes = nodes_join_on_one_processor(901, 350, NetworkKind::Own);
+    assert!(
+        handshakes.iter().all(|&count| count <= 40),
+        "{handshakes:?}"
+    );
 }
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
 fn a_thousand_nodes_join_sixteen_at_a_time() {
-    nodes_join_on_one_processor(902, 1000, NetworkKind::Own);
-    nodes_join_on_one_processor(903, 1000, NetworkKind::Open);
+    let kinds = [NetworkKind::Own, NetworkKind::Open].into_iter().cycle();
+    for (seed, kind) in (902..910).zip(kinds) {
+        let handshakes = nodes_join_on_one_processor(seed, 1000, kind);
+        // A few lookups ask 20 more nodes after three responses without progress (Kademlia paper,
+        // section 2.3), or while the queue of the processor makes responses late.
+        assert!(handshakes[500] <= 25, "seed {seed}: {handshakes:?}");
+        assert!(handshakes[900] <= 30, "seed {seed}: {handshakes:?}");
+        assert!(handshakes[998] <= 80, "seed {seed}: {handshakes:?}");
+    }
 }
 
 #[test]
