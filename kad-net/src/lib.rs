@@ -31,7 +31,6 @@ pub mod fuzzing;
 pub mod line;
 pub mod membership;
 pub mod memory;
-mod mutex;
 pub mod nat;
 #[cfg(feature = "quic")]
 mod peer;

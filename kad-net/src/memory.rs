@@ -32,6 +32,7 @@ mod member;
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
+use std::fmt;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
@@ -40,12 +41,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::raw::Failure;
 use kad_core::{Contact, NodeId};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use self::member::{Member, State};
 use crate::line::{HANDSHAKE_BYTES, Line};
-use crate::mutex::Mutex;
 use crate::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats};
 
 /// Requests that wait at one node to be accepted. When full, further ones fail with
@@ -83,13 +84,34 @@ impl Default for Conditions {
     }
 }
 
+/// A request or an answer that has reached its recipient.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Delivery<'a> {
+    /// The address of the sender.
+    pub from: SocketAddr,
+    /// The address of the recipient.
+    pub to: SocketAddr,
+    /// The encoded message.
+    pub frame: &'a [u8],
+}
+
+/// The callback of [`Network::observe`].
+struct Observer(Box<dyn Fn(Delivery<'_>) + Send + Sync>);
+
+impl fmt::Debug for Observer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Observer")
+    }
+}
+
 /// A network of nodes in this process. Clones refer to the same network.
 #[derive(Debug, Clone)]
 pub struct Network(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    conditions: Conditions,
+    observer: OnceLock<Observer>,
     inner: Mutex<Inner>,
     /// When the first frame was sent, the origin of all queue times.
     origin: OnceLock<Instant>,
@@ -97,6 +119,7 @@ struct Shared {
 
 #[derive(Debug)]
 struct Inner {
+    conditions: Conditions,
     /// State of the generator of delays and losses.
     random: u64,
     joined: u64,
@@ -117,16 +140,34 @@ impl Network {
     #[must_use]
     pub fn new(seed: u64, conditions: Conditions) -> Self {
         let inner = Inner {
+            conditions,
             random: seed,
             joined: 0,
             members: HashMap::new(),
             partition: HashSet::new(),
         };
         Self(Arc::new(Shared {
-            conditions,
+            observer: OnceLock::new(),
             inner: Mutex::new(inner),
             origin: OnceLock::new(),
         }))
+    }
+
+    /// The current delay and loss.
+    #[must_use]
+    pub fn conditions(&self) -> Conditions {
+        self.0.inner.lock().conditions.clone()
+    }
+
+    /// Sets the delay and loss of the exchanges that begin from now on.
+    pub fn set_conditions(&self, conditions: Conditions) {
+        self.0.inner.lock().conditions = conditions;
+    }
+
+    /// Calls `observer` for each frame that arrives from now on. A network has one observer; later
+    /// calls have no effect.
+    pub fn observe(&self, observer: impl Fn(Delivery<'_>) + Send + Sync + 'static) {
+        self.0.observer.get_or_init(|| Observer(Box::new(observer)));
     }
 
     /// Adds a node. Its id counts as authenticated.
@@ -192,6 +233,16 @@ impl Network {
         self.partition([]);
     }
 
+    fn on_delivery(&self, from: &Member, to: &Member, frame: &[u8]) {
+        if let Some(Observer(observer)) = self.0.observer.get() {
+            observer(Delivery {
+                from: from.contact.address,
+                to: to.contact.address,
+                frame,
+            });
+        }
+    }
+
     fn find(&self, address: SocketAddr) -> Option<Arc<Member>> {
         self.0.inner.lock().members.get(&address).cloned()
     }
@@ -209,13 +260,13 @@ impl Network {
     /// Samples both directions at once, so that random numbers are used in the order in which
     /// requests begin.
     fn sample(&self) -> [Direction; 2] {
-        let Conditions { delay, loss } = &self.0.conditions;
         let mut inner = self.0.inner.lock();
+        let Conditions { delay, loss } = inner.conditions.clone();
         std::array::from_fn(|_| {
             let range = delay.end().saturating_sub(*delay.start());
             Direction {
                 delay: *delay.start() + range.mul_f64(inner.next_f64()),
-                lost: inner.next_f64() < *loss,
+                lost: inner.next_f64() < loss,
             }
         })
     }
@@ -351,6 +402,7 @@ impl MemoryTransport {
             return Err(MemoryError::WrongIdentity);
         }
         let reused = self.connect(&peer);
+        self.network.on_delivery(&self.member, &peer, &frame);
         let (reply, answer) = oneshot::channel();
         let bytes = frame.len() as u64;
         let inbound = Inbound {
@@ -386,6 +438,7 @@ impl MemoryTransport {
             Ok(frame) => {
                 self.member
                     .count(|stats| stats.bytes_received += frame.len() as u64);
+                self.network.on_delivery(&peer, &self.member, &frame);
                 let rtt = started.elapsed();
                 Ok(Answer { frame, reused, rtt })
             }

@@ -63,6 +63,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 
 use kad_core::{Instant, Keypair, NodeId};
+use parking_lot::Mutex;
 use quinn::udp::RecvMeta;
 use quinn::{AsyncUdpSocket, ClientConfig, Endpoint};
 use tokio::sync::mpsc;
@@ -78,7 +79,6 @@ use self::session::header::ConnectionId;
 use self::session::path::{PathKind, PathReport};
 use self::sideband::Sideband;
 use self::virtual_socket::EndpointFactory;
-use crate::mutex::Mutex;
 use crate::nat::NatConfig;
 use crate::nat::relay::RelayStats;
 use crate::quic::address::is_virtual;

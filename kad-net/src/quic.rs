@@ -57,6 +57,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, NetworkId, NodeId};
+use parking_lot::Mutex;
 use quinn::Endpoint;
 use tokio::sync::{Semaphore, broadcast, mpsc};
 
@@ -88,7 +89,6 @@ use self::socket::{DemuxSocket, Socket};
 use self::state::{Queues, Request, TransportState};
 use self::tasks::TaskTracker;
 use crate::membership::Membership;
-use crate::mutex::Mutex;
 use crate::nat::reachability::Mode;
 use crate::nat::relay::RelayStats;
 use crate::peer::{self, PeerExtension, PeerNetwork};

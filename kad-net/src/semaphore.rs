@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::mutex::Mutex;
 use kad_core::raw::{Source, is_within_share};
+use parking_lot::Mutex;
 
 /// Permits for work that cannot be evicted: handshakes, paths, forwarded ports.
 /// [`is_within_share`] decides which hosts get one.

@@ -18,10 +18,9 @@ mod table_dump;
 #[cfg(test)]
 mod tests;
 
-use std::time::Instant;
-
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::QueryError;
+use tokio::time::Instant;
 
 use self::crawler::Crawler;
 pub use self::report::{

@@ -54,10 +54,10 @@
 //!
 //! Chunks expire after their time to live like all records, unless a node republishes them: the one
 //! that stored them ([`PutFileOptions::pin`]), or any other that pins the file
-//! ([`pins`](crate::files::pins)). [`Files::repair`] restores missing replicas on request.
+//! ([`pins`]). [`Files::repair`] restores missing replicas on request.
 
 mod chunk_store;
-pub(crate) mod code;
+mod code;
 pub mod directory;
 mod download;
 mod encryption;
@@ -66,20 +66,21 @@ mod fetcher;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod get;
-pub(crate) mod lease;
+mod hooks;
+mod lease;
 mod maintenance;
 mod name;
 mod open;
 mod options;
 mod partial_file;
 pub mod pins;
-pub(crate) mod purge;
+mod purge;
 mod put;
 mod reference;
 mod repair;
 mod retention;
-pub(crate) mod state;
-pub(crate) mod tables;
+mod state;
+mod tables;
 #[cfg(test)]
 mod tests;
 pub mod tree;
@@ -100,7 +101,8 @@ pub use self::open::OpenFile;
 pub use self::options::{GetFileOptions, PutFileOptions};
 pub use self::partial_file::ResumableFile;
 pub use self::reference::{Reference, ReferenceError};
-use crate::dht::node::{CopyCount, Node, Value};
+pub(crate) use self::state::State;
+use crate::{CopyCount, Node, Value};
 
 /// The default limit on chunks in flight: 12 MiB, and three quarters of the requests that one peer
 /// accepts at a time. A transfer starts with 4 chunks, and adds more while each takes less than a

@@ -7,9 +7,7 @@
 //!
 //! Applications depend on this crate alone, which re-exports the types of the others that its
 //! functions use, and those crates as a whole: a [`Backend`] is written with [`kad_store`], and a
-//! [`Transport`] with [`kad_net`]. Without the default features the library has about half of the
-//! dependencies: `cli` builds the command, `api` the HTTP API, `mdns` finds nodes in the local
-//! network, and `port-mapping` asks the router for a port.
+//! [`Transport`] with [`kad_net`].
 //!
 //! Paths such as `docs/security.md` name documents in the source repository of Nautilus KAD, the
 //! project of this crate.
@@ -43,31 +41,18 @@
 //! # }
 //! ```
 //!
-//! # Modules
-//! ```text
-//!   Node ──commands──► driver ──► kad_core::raw::Kademlia      one task; each turn handles a bounded number of inputs
-//!                        │  ▲
-//!          a task for each  completions
-//!               request  │  │
-//!                        ▼  │
-//!        kad_net::Transport   the store's thread: one flush for all waiting writes
-//! ```
-//! Modules import only those below them:
+//! # Features
+//! Without the default features, this crate is the DHT alone.
 //!
-//! | module | contents |
+//! | feature | adds |
 //! |---|---|
-//! | `api` | the HTTP API, the gateway and the metrics (feature `api`) |
-//! | `builder` | configures a node, starts its tasks, and stops them |
-//! | [`files::pins`] | pins and names, and the task that maintains them |
-//! | [`members`] | networks of members: names, join files, revocations |
-//! | [`files`], [`crawl`] | files of any size; crawls of the network |
-//! | [`files::directory`] | directories as ZIP files |
-//! | `node` | the handle [`Node`] |
-//! | `connectivity` | joining, server or client mode, the peer record, port mapping, mDNS, saved contacts |
-//! | `engine` | the driver of the state machine in `kad-core`, and its handle |
-//! | [`atomic_file`] | replaces files atomically and durably |
-//! | [`secrets`] | the format of files that contain a secret |
-//! | `storage` | the thread that writes records, the [`Validator`], the [`DenyList`], the data directory |
+//! | `testing` | the module `testing`: whole nodes in virtual time, for the tests of an application |
+//! | `mdns`, `port-mapping`, `mainline` | peers from the local network; a port at the router; peers from BitTorrent's DHT |
+//! | `postgres`, `s3` | stores in PostgreSQL, and large records in object storage |
+//! | `members` | the module `members`: networks with certificates, names and revocations |
+//! | `files` | the module `files`: files of any size, directories, pins and names; needs `members` |
+//! | `services` | the module `services`: tunnels to ports by name; needs `members` |
+//! | `api`, `cli` | the HTTP API and the command, with all of the applications |
 //!
 //! `docs/architecture.md` describes the design, and `docs/bounds.md` lists the limits that users
 //! can run into.
@@ -77,44 +62,39 @@
 //! - A slow disk or an unresponsive peer delays only the requests that need it.
 //! - Every channel and queue is bounded, and defines what happens when it is full.
 //! - A record is acknowledged only after it has been flushed to disk.
-//! - Only files can be encrypted, and only the holder of a key can renew what it signed.
+//! - If a task of the node panics or ends, the node [stops](Node::stopped) and
+//!   [says why](Node::failure).
+//! - Only the holder of a key can renew what it signed.
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "api")]
 pub mod api;
+mod applications;
+#[cfg(feature = "files")]
 mod as_text;
+// Only the applications have its types in their signatures.
+#[cfg_attr(not(feature = "members"), doc(hidden))]
 pub mod atomic_file;
 pub mod crawl;
 mod dht;
+#[cfg(feature = "files")]
 pub mod files;
+#[cfg(feature = "members")]
 pub mod members;
 #[cfg(test)]
 #[path = "../../kad-store/tests/backends/observed.rs"]
 mod observed;
 mod private;
 pub mod secrets;
+#[cfg(feature = "services")]
 pub mod services;
+#[cfg(any(feature = "files", feature = "services"))]
+mod table;
+#[cfg(feature = "testing")]
+pub mod testing;
 
 pub use self::crawl::{CrawlOptions, CrawlReport};
-pub use self::dht::builder::{Builder, DEFAULT_NETWORK, Mdns};
-#[cfg(all(fuzzing, feature = "mdns"))]
-pub use self::dht::connectivity::mdns::fuzzing as mdns_fuzzing;
-pub use self::dht::connectivity::mode::{Mode, ModePolicy};
-pub use self::dht::disk::DiskSpace;
-pub use self::dht::engine::address_filter::IgnoredAddress;
-pub use self::dht::engine::join_state::JoinState;
-pub use self::dht::error::{JoinError, NodeError, SpawnError};
-pub use self::dht::identity;
-pub use self::dht::node::{
-    BatchReport, Change, Closest, ConnectError, CopyCount, DEFAULT_LIFETIME, Destination,
-    ForgetError, Health, HealthState, KeyOutcome, LeaveError, LeaveProgress, MutableOptions,
-    MutableValue, Node, NodeAddresses, NodeStats, PeerContacts, PeerInfo, Pong, Problem, Provider,
-    PutOptions, ShutdownReport, Stored, Value, Watch, WatchOptions, topic_key,
-};
-pub use self::dht::peer::Peer;
-pub use self::dht::storage::StorageStats;
-pub use self::dht::storage::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED};
-pub use self::dht::storage::policy::{Refusal, Validator};
+pub use self::dht::*;
 
 // The crates whose types appear in signatures, so that an application needs no matching versions of
 // them.

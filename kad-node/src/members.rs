@@ -22,25 +22,32 @@
 //! # }
 //! ```
 
-pub(crate) mod adoption;
+mod adoption;
 mod authority;
-pub(crate) mod entries;
+mod entries;
+mod hooks;
 pub(crate) mod join_file;
-pub(crate) mod reference;
+mod pin_list;
+mod reference;
 pub(crate) mod shared_set;
 mod status;
-pub(crate) mod upkeep;
+mod upkeep;
 
 use kad_core::NodeId;
 use kad_net::WireAddress;
 use kad_net::membership::Membership;
 pub use kad_net::membership::{Certificate, InvalidMemberName, MAX_MEMBERS, MemberName};
 
+pub use self::adoption::AdoptionError;
 pub use self::authority::{MemberError, MemberOptions, Revoked};
+pub use self::hooks::MemberProblem;
+pub(crate) use self::hooks::State;
 pub use self::join_file::{DEFAULT_COPIES, JoinFile};
+#[cfg(feature = "files")]
+pub(crate) use self::pin_list::PinList;
 pub use self::reference::{NameOrId, ParseNameOrIdError, ResolveError};
 pub use self::status::MemberStatus;
-use crate::{Node, QuicAddress};
+use crate::{Builder, Node, QuicAddress};
 
 /// The members of a node's network; see [`Node::members`]. Methods that are not `async` answer from
 /// memory.
@@ -48,11 +55,42 @@ pub struct Members<'a, A = QuicAddress> {
     node: &'a Node<A>,
 }
 
+impl Builder {
+    /// Makes the node a [member](crate::members): it exchanges data only with nodes that the same
+    /// authority has certified. Default none. Only [`spawn`](Self::spawn) supports it.
+    ///
+    /// The file replaces [`keypair`](Self::keypair), [`network`](Self::network) and
+    /// [`parameters`](Self::parameters), adds bootstrap nodes, and has the defaults of
+    /// [`copies`](Self::copies) and of the parity of files. The kind of network is
+    /// [`NetworkKind::Own`](crate::NetworkKind::Own). The node stores for others only if its
+    /// certificate says so.
+    ///
+    /// Members reach each other by id, also behind NATs. So the [`mode`](Self::mode) is always
+    /// server mode, no peer record is published, the default [`scope`](Self::scope) is
+    /// [`Scope::Any`](crate::Scope::Any), and the node [relays](Self::relay) without limits other
+    /// than `QuicLimits::max_upload`.
+    ///
+    /// A store from before the membership keeps its files and pins, and its pinned records are
+    /// signed again. The store of a member with another name or network needs
+    /// [`reassign_store`](Self::reassign_store).
+    ///
+    /// Without the feature `files`, a member cannot tell which chunks are pinned. Once its network
+    /// has a pin, it deletes no expired record.
+    #[must_use]
+    pub fn membership(self, file: JoinFile) -> Self {
+        self.with_setting(file)
+    }
+}
+
 impl<A: WireAddress> Node<A> {
+    fn members_state(&self) -> &State {
+        self.application().expect("each node has the members")
+    }
+
     /// Whether the node was started with a [membership](crate::Builder::membership).
     #[must_use]
     pub fn is_member(&self) -> bool {
-        self.inner.membership.is_some()
+        self.members().membership().is_some()
     }
 
     /// The members of this node's network. Other networks have no members.
@@ -62,9 +100,13 @@ impl<A: WireAddress> Node<A> {
     }
 }
 
-impl<A: WireAddress> Members<'_, A> {
-    fn membership(&self) -> Option<&Membership> {
-        self.node.inner.membership.as_ref()
+impl<'a, A: WireAddress> Members<'a, A> {
+    fn membership(&self) -> Option<&'a Membership> {
+        Some(&self.node.members_state().member.as_ref()?.membership)
+    }
+
+    fn join_file(&self) -> Option<&'a JoinFile> {
+        Some(&self.node.members_state().member.as_ref()?.file)
     }
 
     /// Whether this member has not reached any other member lately. Its pins, names and services
@@ -77,7 +119,7 @@ impl<A: WireAddress> Members<'_, A> {
     /// The name of the network.
     #[must_use]
     pub fn network(&self) -> Option<&MemberName> {
-        Some(&self.node.inner.join_file.as_ref()?.network)
+        Some(&self.join_file()?.network)
     }
 
     /// The certificates of the members that are not revoked, including this node's.

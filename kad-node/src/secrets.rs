@@ -25,7 +25,7 @@ pub const PREFIX: &str = "KAD-SECRET-";
 /// addresses of members can push the secret fields back; 16 KiB hold about 300 addresses.
 pub const HEAD_BYTES: usize = 16 * 1024;
 
-/// The secret fields of a join file, and of the saved settings of a standalone node.
+/// The secret fields of a join file, and of the `network.json` of version 0.4.
 const JSON_FIELDS: [&str; 2] = ["\"mainline_seed\":", "\"standalone_key\":"];
 
 /// The text of a secret, without a line break.

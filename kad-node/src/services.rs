@@ -37,10 +37,12 @@ mod tunnel;
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::future::pending;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kad_net::WireAddress;
+use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 use tokio::time::sleep;
 
@@ -58,7 +60,8 @@ use self::server::RunningService;
 pub use self::splice::Transferred;
 pub use self::target::Target;
 pub use self::tunnel::Tunnel;
-use crate::dht::storage::table::Table;
+use crate::dht::hooks::{Application, StoreHooks};
+use crate::table::Table;
 use crate::{Node, NodeError};
 
 /// The most services of one node: half of the listeners of its transport.
@@ -142,7 +145,7 @@ impl<'a> Services<'a> {
     async fn add_now(self, service: Service) -> Result<Added, ServiceError> {
         self.restore().await?;
         let _change = self.state().change.lock().await;
-        if !self.is_running(&service.name) && lock(&self.state().running).len() >= MAX_SERVICES {
+        if !self.is_running(&service.name) && self.state().running.lock().len() >= MAX_SERVICES {
             return Err(ServiceError::Limit {
                 what: "the number of services of a node",
                 max: MAX_SERVICES,
@@ -154,7 +157,7 @@ impl<'a> Services<'a> {
         self.claim(&service.name, Some(service.naming)).await?;
         let row = service.clone();
         let target = service.target.clone();
-        let saving = self.node.inner.storage.update_meta(move |meta| {
+        let saving = self.node.storage().update_meta(move |meta| {
             SERVICES.insert(meta, [row.name.key()], &row);
             Ok(())
         });
@@ -187,14 +190,14 @@ impl<'a> Services<'a> {
         }
         let key = name.key();
         // Access must end also if the disk is full.
-        let removing = self.node.inner.storage.shrink(move |store| {
+        let removing = self.node.storage().shrink(move |store| {
             store.update_meta(|meta| {
                 SERVICES.remove(meta, [key]);
                 Ok(())
             })
         });
         removing.await?;
-        let running = lock(&self.state().running).remove(&name);
+        let running = self.state().running.lock().remove(&name);
         if let Some(running) = running {
             running.stop().await;
         }
@@ -229,7 +232,10 @@ impl<'a> Services<'a> {
     /// Claims the names of services that were added before the node became a member.
     async fn claim_saved(self) -> Result<(), ServiceError> {
         let _change = self.state().change.lock().await;
-        let saved: Vec<_> = lock(&self.state().running)
+        let saved: Vec<_> = self
+            .state()
+            .running
+            .lock()
             .values()
             .map(RunningService::service)
             .collect();
@@ -254,7 +260,7 @@ impl<'a> Services<'a> {
     }
 
     fn start(self, service: Service) -> Result<(), ServiceError> {
-        let mut running = lock(&self.state().running);
+        let mut running = self.state().running.lock();
         match running.get(&service.name) {
             Some(running) => running.replace(service),
             None => {
@@ -268,39 +274,42 @@ impl<'a> Services<'a> {
     }
 
     fn is_running(self, name: &ServiceName) -> bool {
-        lock(&self.state().running).contains_key(name)
+        self.state().running.lock().contains_key(name)
     }
 
     fn state(self) -> &'a State {
-        &self.node.inner.services
+        self.node.application().expect("each node has the services")
     }
 }
 
-/// Runs the saved services until the node stops. Only QUIC has tunnels.
-pub(crate) fn run<A: WireAddress>(node: &Node<A>) -> impl Future<Output = ()> + Send + use<A> {
-    let node = (node as &dyn Any)
-        .downcast_ref::<Node>()
-        .cloned()
-        .map(StopServices);
-    async move {
-        let Some(StopServices(node)) = &node else {
-            return;
+impl StoreHooks for State {}
+
+impl<A: WireAddress> Application<A> for State {
+    fn name(&self) -> &'static str {
+        "services"
+    }
+
+    /// Starts the saved services, and closes unused connections. Only QUIC has tunnels.
+    fn run(&self, node: Node<A>) -> BoxFuture<'static, ()> {
+        let Some(node) = (&node as &dyn Any).downcast_ref::<Node>() else {
+            return Box::pin(pending());
         };
-        let services = node.services();
-        let work = async {
-            while let Err(error) =
-                async { services.restore().await.and(services.claim_saved().await) }.await
-            {
+        let guard = StopServices(node.clone());
+        Box::pin(async move {
+            // The task has to own the whole guard.
+            let guard = guard;
+            let services = guard.0.services();
+            loop {
+                let restored = services.restore().await;
+                let claimed = services.claim_saved().await;
+                let Err(error) = restored.and(claimed) else {
+                    break;
+                };
                 tracing::warn!(%error, "the saved services cannot be started; trying again");
                 sleep(RESTORE_DELAY).await;
             }
             services.state().connections.close_unused().await;
-        };
-        tokio::select! {
-            biased;
-            () = node.stopped() => {}
-            () = work => {}
-        }
+        })
     }
 }
 
@@ -310,12 +319,7 @@ struct StopServices(Node);
 
 impl Drop for StopServices {
     fn drop(&mut self) {
-        lock(&self.0.inner.services.running).clear();
-        self.0.inner.services.connections.clear();
+        self.0.services().state().running.lock().clear();
+        self.0.services().state().connections.clear();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics while a lock of this module is held.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -75,13 +75,19 @@ pub trait Backend: Send + Sync + 'static {
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError>;
 
     /// Does a bounded amount of background work, such as returning the space of removed values. No
-    /// value changes, nor does the version. The writing thread calls it about once a second. The
-    /// default does nothing.
+    /// value changes, nor does the version. The writer calls it about once a second while the
+    /// backend [needs it](Self::needs_maintenance). The default does nothing.
     ///
     /// # Errors
     /// As for [`get`](Self::get). The node logs the error, and calls again later.
     fn maintain(&self) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    /// Whether [`maintain`](Self::maintain) may have work. If not, an idle node sleeps until its
+    /// next commit. Must not wait for the database. The default is true.
+    fn needs_maintenance(&self) -> bool {
+        true
     }
 
     /// Whether the database is on this machine, and has a lock that excludes other writers and ends
@@ -212,6 +218,10 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
 
     fn maintain(&self) -> Result<(), StoreError> {
         (**self).maintain()
+    }
+
+    fn needs_maintenance(&self) -> bool {
+        (**self).needs_maintenance()
     }
 
     fn is_exclusive(&self) -> bool {

@@ -2,12 +2,13 @@
 
 use std::ops::Range;
 use std::panic::resume_unwind;
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::backend::time_limit;
 use crate::{Backend, Commit, Pair, StoreError, Table};
@@ -73,19 +74,19 @@ impl CallMonitor {
     #[must_use]
     pub fn is_overdue(&self) -> bool {
         let now = Instant::now();
-        lock(&self.0).overdue_at.iter().any(|at| *at <= now)
+        self.0.lock().overdue_at.iter().any(|at| *at <= now)
     }
 
     /// The time since a commit has last renewed the [claim](crate::Store::claim); `None` before the
     /// first commit, and for an exclusive backend.
     #[must_use]
     pub fn claim_age(&self) -> Option<Duration> {
-        lock(&self.0).last_commit.map(|at| at.elapsed())
+        self.0.lock().last_commit.map(|at| at.elapsed())
     }
 
     fn watch(&self, overdue_after: Duration) -> RunningCall<'_> {
         let overdue_at = Instant::now() + overdue_after;
-        lock(&self.0).overdue_at.push(overdue_at);
+        self.0.lock().overdue_at.push(overdue_at);
         RunningCall {
             monitor: self,
             overdue_at,
@@ -101,7 +102,7 @@ struct RunningCall<'a> {
 
 impl Drop for RunningCall<'_> {
     fn drop(&mut self) {
-        let calls = &mut lock(&self.monitor.0).overdue_at;
+        let calls = &mut self.monitor.0.lock().overdue_at;
         if let Some(position) = calls.iter().position(|at| *at == self.overdue_at) {
             calls.swap_remove(position);
         }
@@ -138,14 +139,14 @@ impl Deadlines {
             let _running = self.monitor.watch(overdue_after * 10);
             return call(&*self.backend);
         }
-        lock(abandoned).retain(|thread| !thread.is_finished());
-        if lock(abandoned).len() >= MAX_ABANDONED {
+        abandoned.lock().retain(|thread| !thread.is_finished());
+        if abandoned.lock().len() >= MAX_ABANDONED {
             return Err(StoreError::Timeout);
         }
         let _running = self.monitor.watch(overdue_after);
         let backend = self.backend.clone();
         let (sender, result) = sync_channel(1);
-        let idle = lock(&self.idle).pop();
+        let idle = self.idle.lock().pop();
         let worker = idle.map_or_else(Worker::spawn, Ok)?;
         let call = move || {
             let result = call(&*backend);
@@ -157,11 +158,11 @@ impl Deadlines {
         sent.expect("only a worker that has returned its result is reused");
         match result.recv_timeout(limit) {
             Ok(result) => {
-                lock(&self.idle).push(worker);
+                self.idle.lock().push(worker);
                 result
             }
             Err(RecvTimeoutError::Timeout) => {
-                lock(abandoned).push(worker.thread);
+                abandoned.lock().push(worker.thread);
                 Err(StoreError::Timeout)
             }
             Err(RecvTimeoutError::Disconnected) => {
@@ -220,12 +221,16 @@ impl Backend for Deadlines {
                 })
             },
         )?;
-        lock(&self.monitor.0).last_commit = (!self.is_exclusive()).then(Instant::now);
+        self.monitor.0.lock().last_commit = (!self.is_exclusive()).then(Instant::now);
         Ok(())
     }
 
     fn maintain(&self) -> Result<(), StoreError> {
         self.call(&self.abandoned_writes, time_limit::BASE, Backend::maintain)
+    }
+
+    fn needs_maintenance(&self) -> bool {
+        self.backend.needs_maintenance()
     }
 
     fn is_exclusive(&self) -> bool {
@@ -239,10 +244,6 @@ impl Backend for Deadlines {
     fn disk_bytes(&self) -> u64 {
         self.backend.disk_bytes()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -271,7 +272,7 @@ mod tests {
         let second = worker();
         assert_ne!(second, first);
         drop(release);
-        lock(&abandoned).pop().unwrap().join().unwrap();
+        abandoned.lock().pop().unwrap().join().unwrap();
 
         let panicking = || deadlines.call::<()>(&abandoned, limit, |_| panic!("a bug"));
         assert!(catch_unwind(AssertUnwindSafe(panicking)).is_err());

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 
 use crate::layout::TIMED_KEY_BYTES;
 use crate::{Backend, Change, Commit, Pair, StoreError, Table};
@@ -44,7 +44,7 @@ impl Key {
 
 impl Backend for MemoryBackend {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        let tables = &self.0.read().unwrap_or_else(PoisonError::into_inner).tables;
+        let tables = &self.0.read().tables;
         let table = &tables[table as usize];
         Ok(keys
             .iter()
@@ -58,22 +58,22 @@ impl Backend for MemoryBackend {
         range: Range<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Pair>, StoreError> {
-        let tables = &self.0.read().unwrap_or_else(PoisonError::into_inner).tables;
+        let tables = &self.0.read().tables;
         let pairs = tables[table as usize].range(Key::new(range.start)..Key::new(range.end));
         let pairs = pairs.map(|(key, value)| (key.to_bytes(), value.clone()));
         Ok(pairs.take(limit).collect())
     }
 
     fn version(&self) -> Result<u64, StoreError> {
-        Ok(self
-            .0
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .version)
+        Ok(self.0.read().version)
+    }
+
+    fn needs_maintenance(&self) -> bool {
+        false
     }
 
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
-        let mut database = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut database = self.0.write();
         if database.version != commit.expected {
             return Err(StoreError::Conflict);
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use kad_core::UnixTime;
 
 pub(crate) use self::cache::RowCache;
 use crate::tables::{Tables, after};
@@ -31,11 +32,18 @@ pub struct Meta<'a> {
     /// `None` for a reader, as the writer may change any row between two reads.
     pub(crate) cache: Option<&'a RowCache>,
     pub(crate) rebuilds: u64,
+    pub(crate) now: UnixTime,
     /// The changes of this update.
     pub(crate) changes: MetaChanges,
 }
 
 impl Meta<'_> {
+    /// In an update, the [time](crate::Store::set_time) of the store. For a reader, the Unix epoch.
+    #[must_use]
+    pub const fn now(&self) -> UnixTime {
+        self.now
+    }
+
     /// The value of a row.
     ///
     /// # Errors

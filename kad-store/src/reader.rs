@@ -1,11 +1,12 @@
 //! Reading a store from any thread, while it is written.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use kad_core::raw::{Fingerprint, Prefix, RawRecord, Segment, Slot};
 use kad_core::summary::{MAX_PREFIX_BITS, Position};
 use kad_core::{Duration, Key, UnixTime};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::index::{Clock, Index};
 use crate::meta::{Meta, MetaChanges};
@@ -170,6 +171,7 @@ impl Reader {
             unflushed: &MetaChanges::new(),
             cache: None,
             rebuilds: 0,
+            now: UnixTime::default(),
             changes: MetaChanges::new(),
         })
     }
@@ -228,16 +230,16 @@ impl Reader {
 
 impl Shared {
     fn tables(&self) -> Result<Tables, StoreError> {
-        let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
+        let tables = self.tables.read();
         tables.clone().ok_or(StoreError::Closed)
     }
 
     fn index(&self) -> RwLockReadGuard<'_, Index> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner)
+        self.index.read()
     }
 
     pub(crate) fn index_mut(&self) -> RwLockWriteGuard<'_, Index> {
-        self.index.write().unwrap_or_else(PoisonError::into_inner)
+        self.index.write()
     }
 
     pub(crate) fn may_hold(&self, key: Key) -> bool {

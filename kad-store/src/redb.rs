@@ -29,8 +29,8 @@ use std::io;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use ::redb::{
     AccessGuard, Builder, Database, DatabaseError, Error as RedbError, ReadOnlyTable,
@@ -38,6 +38,7 @@ use ::redb::{
     TableDefinition, TableError, WriteTransaction,
 };
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use self::marker::Expected;
 use self::packs::{Extent, Packs, loss_detector};
@@ -119,6 +120,8 @@ struct Writer {
     unsettled: Vec<(Bytes, Extent)>,
     /// The database file is shrunk only above this size, after an attempt that did not help.
     shrink_above: u64,
+    /// Whether the last maintenance has left no work, and nothing was committed since.
+    is_maintained: bool,
     /// The keys of the bodies whose packs were missing or too short at the start.
     lost: Vec<Bytes>,
 }
@@ -143,7 +146,7 @@ impl RedbBackend {
     /// a store: [`StoreError::MissingDatabase`], [`StoreError::MissingBodies`] and
     /// [`StoreError::ForeignBodies`].
     pub fn open(path: impl AsRef<Path>, config: &RedbConfig) -> Result<Self, StoreError> {
-        let _opening = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _opening = OPENING.lock();
         let path = path.as_ref().to_owned();
         if is_absent(&path) {
             marker::check_unused(&path)?;
@@ -184,7 +187,7 @@ impl RedbBackend {
     /// [`StoreError::MissingDatabase`], [`StoreError::MissingBodies`] and
     /// [`StoreError::ForeignBodies`]. Only `open` reports other faults.
     pub fn precheck(path: &Path) -> Result<(), StoreError> {
-        let _opening = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _opening = OPENING.lock();
         let checked = catch_panic(|| {
             if is_absent(path) {
                 return marker::check_unused(path);
@@ -230,6 +233,7 @@ impl RedbBackend {
             packs: Packs::open(directory.clone(), extents)?,
             unsettled: Vec::new(),
             shrink_above: 0,
+            is_maintained: false,
             lost,
         };
         let backend = Self {
@@ -252,14 +256,11 @@ impl RedbBackend {
     fn assign_id(&self) -> Result<u64, StoreError> {
         let id = marker::random_id();
         self.attempt(|| {
-            let database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+            let database = self.database.lock();
             let database = database.as_ref().ok_or(StoreError::Closed)?;
             write_id(database, id).map_err(store_error)?;
             // The old tables would keep the pages of their transaction in use.
-            *self
-                .committed
-                .write()
-                .unwrap_or_else(PoisonError::into_inner) = Some(tables_of(database)?);
+            *self.committed.write() = Some(tables_of(database)?);
             Ok(id)
         })
     }
@@ -267,11 +268,8 @@ impl RedbBackend {
     /// Opens the file again after an I/O error, while readers wait. Takes milliseconds for a file
     /// of any size.
     fn reopen(&self) -> Result<(), StoreError> {
-        let mut database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut committed = self
-            .committed
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut database = self.database.lock();
+        let mut committed = self.committed.write();
         if self.has_failed.load(Ordering::Relaxed) {
             // Close it first, as it is locked while it is open.
             *committed = None;
@@ -298,11 +296,7 @@ impl RedbBackend {
 
     fn read<T>(&self, work: impl Fn(&Tables) -> Result<T, RedbError>) -> Result<T, StoreError> {
         let read = || {
-            let committed = self
-                .committed
-                .read()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone();
+            let committed = self.committed.read().clone();
             work(&*committed.ok_or(StoreError::Closed)?).map_err(store_error)
         };
         match self.attempt(read) {
@@ -330,7 +324,7 @@ impl RedbBackend {
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 
     /// The keys and extents of the bodies in packs that these changes replace or remove.
@@ -366,14 +360,11 @@ impl RedbBackend {
             .unsettled
             .extend(keys.into_iter().cloned().zip(extents.iter().copied()));
         let written = self.attempt(|| {
-            let database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+            let database = self.database.lock();
             let database = database.as_ref().ok_or(StoreError::Closed)?;
             write(database, commit, &extents).map_err(store_error)?;
             let committed = Some(tables_of(database)?);
-            *self
-                .committed
-                .write()
-                .unwrap_or_else(PoisonError::into_inner) = committed;
+            *self.committed.write() = committed;
             Ok(())
         });
         // After an error, the tables of the readers may be older than the file.
@@ -416,6 +407,7 @@ impl RedbBackend {
         let Some(pack) = writer.packs.choose_for_compaction() else {
             return Ok(());
         };
+        writer.is_maintained = false;
         let moved = self.read(|tables| {
             let mut moved = Vec::new();
             let mut bytes = 0;
@@ -466,11 +458,8 @@ impl RedbBackend {
         {
             return Ok(());
         }
-        let mut database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut committed = self
-            .committed
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut database = self.database.lock();
+        let mut committed = self.committed.write();
         let Some(database) = database.as_mut() else {
             return Ok(());
         };
@@ -479,6 +468,7 @@ impl RedbBackend {
             .as_ref()
             .is_some_and(|tables| Arc::strong_count(tables) == 1);
         if !is_unused {
+            writer.is_maintained = false;
             return Ok(());
         }
         *committed = None;
@@ -542,6 +532,7 @@ impl Backend for RedbBackend {
 
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
         let writer = &mut *self.writer();
+        writer.is_maintained = false;
         let error = match self.apply(writer, commit) {
             Err(StoreError::Io(error)) if is_full(&error) => error,
             committed => return committed,
@@ -567,8 +558,17 @@ impl Backend for RedbBackend {
         let writer = &mut *self.writer();
         self.settle(writer);
         writer.packs.punch(HOLES_PER_STEP);
-        self.compact_pack(writer)?;
-        self.shrink_database(writer)
+        // The following steps reset this if they leave work.
+        writer.is_maintained = writer.unsettled.is_empty() && !writer.packs.has_garbage();
+        let result = self
+            .compact_pack(writer)
+            .and_then(|()| self.shrink_database(writer));
+        writer.is_maintained &= result.is_ok();
+        result
+    }
+
+    fn needs_maintenance(&self) -> bool {
+        !self.writer().is_maintained
     }
 
     fn is_exclusive(&self) -> bool {

@@ -14,12 +14,13 @@ mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kad_core::raw::{Content, Origin, RawRecord, Slot, Source};
 use kad_core::record::put_status;
 use kad_core::{Duration, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict};
+use parking_lot::RwLock;
 
 use self::admission::Full;
 pub use self::prefetch::Prefetch;
@@ -101,6 +102,7 @@ pub struct Store {
     scrub: Scrub,
     has_shared_set: bool,
     is_deletion_suspended: bool,
+    meta_updates: u64,
 }
 
 /// A replacement for [`put_status`], for tests with nodes that break the rules. It receives the
@@ -180,6 +182,7 @@ impl Store {
             scrub,
             has_shared_set: false,
             is_deletion_suspended: false,
+            meta_updates: 0,
         };
         store.load()?;
         Ok(store)
@@ -588,7 +591,28 @@ impl Store {
         Ok(())
     }
 
-    /// Lets the backend do its [background work](Backend::maintain). Call it about once a second.
+    /// The earliest time for which [`expire`](Self::expire) finds a record, which may be in the
+    /// past.
+    #[must_use]
+    pub fn first_expiry(&self) -> Option<UnixTime> {
+        self.totals.first_expiry()
+    }
+
+    /// The next time at which the [`usage`](Self::usage) changes because a record expires.
+    #[must_use]
+    pub fn next_expiry(&self) -> Option<UnixTime> {
+        self.totals.next_expiry()
+    }
+
+    /// Whether the backend [may have work](Backend::needs_maintenance) for
+    /// [`maintain`](Self::maintain).
+    #[must_use]
+    pub fn needs_maintenance(&self) -> bool {
+        self.tables.0.needs_maintenance()
+    }
+
+    /// Lets the backend do its [background work](Backend::maintain). Call it about once a second
+    /// while the backend [needs it](Self::needs_maintenance).
     ///
     /// # Errors
     /// Errors of the backend.
@@ -796,11 +820,7 @@ impl Store {
 impl Drop for Store {
     fn drop(&mut self) {
         // Remaining readers must not keep the database open.
-        *self
-            .shared
-            .tables
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = None;
+        *self.shared.tables.write() = None;
     }
 }
 

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use kad_core::Contact;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use super::MemoryReply;
 use crate::line::{Line, Queues};
-use crate::mutex::Mutex;
 use crate::{Inbound, TransportStats};
 
 /// Peers that count as connected, as many as in the pool of a real transport. When full, the oldest

@@ -35,6 +35,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use kad_core::{Duration, Instant, NodeId};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::search::update;
@@ -47,7 +48,6 @@ use super::session::connection::Connection;
 use super::session::connection::error::ConnectError;
 use super::session::connection::protocol::Protocol;
 use super::session::path::{PathInfo, PathKind};
-use crate::mutex::Mutex;
 use crate::nat::NatConfig;
 use crate::nat::candidates::Candidate;
 use crate::nat::rate_limit::TargetLimiter;

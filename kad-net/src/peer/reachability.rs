@@ -18,11 +18,11 @@ pub(crate) mod service;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 pub use self::report::NetworkReport;
 
-use crate::mutex::Mutex;
 use crate::nat::agent::LocalNetwork;
 use crate::nat::reachability::Mode;
 use crate::wire::Scope;

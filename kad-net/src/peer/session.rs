@@ -34,6 +34,7 @@ use std::time::Duration;
 
 use kad_core::NodeId;
 use kad_core::raw::Source;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -42,7 +43,6 @@ use self::connection::{ConnectError, Connection, ConnectionError, ConnectionStat
 use self::header::{Answer, ConnectionId, Header};
 use self::path::{PathInfo, PathReport};
 use self::windows::Windows;
-use crate::mutex::Mutex;
 use crate::quic::duplicate;
 use crate::quic::error::code;
 

@@ -29,6 +29,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock, Weak};
 
 use kad_core::Instant;
+use parking_lot::Mutex;
 use quinn::AsyncUdpSocket;
 use quinn::udp::{RecvMeta, Transmit};
 use tokio::sync::{mpsc, oneshot};
@@ -41,7 +42,6 @@ use self::krpc::{MAX_KRPC_QUEUED, is_krpc};
 use self::packet::FIXED_BIT;
 use self::punches::PunchTable;
 use self::routes::RouteTable;
-use crate::mutex::Mutex;
 use crate::nat::contacted::ContactedHosts;
 use crate::nat::relay::{CircuitId, MAX_DATAGRAM, Relay};
 use crate::quic::address::{canonical, is_virtual};

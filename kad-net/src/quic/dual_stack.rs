@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use kad_core::{Duration, Instant, NodeId};
+use parking_lot::Mutex;
 
 use super::address::QuicAddress;
-use crate::mutex::Mutex;
 use crate::nat::prefix::Family;
 
 /// Peers whose addresses are remembered, several times the size of a routing table. Full: the one

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::NodeId;
+use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::broadcast;
@@ -25,7 +26,6 @@ use tokio::time::{Instant, sleep};
 use super::address::canonical;
 use super::error::code;
 use super::tasks::TaskTracker;
-use crate::mutex::Mutex;
 
 /// Handshakes with this node's key that are checked at once; further ones are not.
 const MAX_PENDING: usize = 16;

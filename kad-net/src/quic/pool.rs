@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use kad_core::raw::{Source, eviction_victim};
 use kad_core::{Contact, NodeId};
+use parking_lot::Mutex;
 use tokio::sync::{SetOnce, watch};
 
 use super::address::{QuicAddress, canonical, is_virtual};
@@ -29,7 +30,6 @@ use super::error::{QuicError, code};
 use super::gauge::Gauge;
 use super::rate_limit::Turn;
 use super::window_growth::Windows;
-use crate::mutex::Mutex;
 
 /// One connection in this many is reserved for outbound ones.
 const OUTBOUND_RESERVE_DIVISOR: usize = 4;

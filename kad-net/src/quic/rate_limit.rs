@@ -8,10 +8,10 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::uplink::LARGE_FRAME;
-use crate::mutex::Mutex;
 
 /// Unused time that may be made up for, so that late timers do not lower the rate.
 const BURST: Duration = Duration::from_millis(100);

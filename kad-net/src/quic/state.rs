@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU64;
 
 use kad_core::NodeId;
 use kad_core::raw::Source;
+use parking_lot::Mutex;
 use quinn::Endpoint;
 use tokio::sync::mpsc;
 
@@ -26,7 +27,6 @@ use super::gauge::{Gauge, GaugeGuard};
 use super::pool::{ConnectionGuard, Pool, PooledConnection};
 use super::tasks::TaskTracker;
 use crate::membership::Membership;
-use crate::mutex::Mutex;
 use crate::semaphore::FairSemaphore;
 use crate::transport::{Inbound, WireAddress as _};
 

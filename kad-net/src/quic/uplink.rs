@@ -21,13 +21,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn::{Connection, SendStream, StoppedError, VarInt, WriteError};
 use quinn_proto::RttEstimator;
 use tokio::sync::Notify;
 use tokio::time::timeout;
-
-use crate::mutex::Mutex;
 
 /// Frames with more bytes are paced. Two packets: messages of lookups have one or two.
 pub(super) const LARGE_FRAME: usize = 2400;

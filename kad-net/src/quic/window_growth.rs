@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quinn::Connection;
 use tokio::time::timeout;
 
@@ -15,7 +16,6 @@ use super::endpoint::{CONNECTION_WINDOW, SEND_WINDOW};
 use super::gauge::{Gauge, GaugeGuard};
 use super::tasks::TaskTracker;
 use super::uplink::LARGE_FRAME;
-use crate::mutex::Mutex;
 
 /// Bytes by which the windows grow at once.
 const STEP: usize = 256 * 1024;

@@ -170,7 +170,8 @@ async fn any_number_of_nodes_behind_one_address_are_answered() {
     serve_echo(&a);
     let peers: Vec<_> = (2..62).map(node).collect();
     let to = a.local();
-    // Each group fills half of the pool, so the pool can always evict connections of earlier groups.
+    // Each group fills half of the pool, so the pool can always evict connections of earlier
+    // groups.
     for group in peers.chunks(SMALL_POOL / 2) {
         let answers = join_all(group.iter().map(|peer| ask(peer, &to, b"x"))).await;
         for answer in answers {

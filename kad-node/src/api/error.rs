@@ -148,6 +148,7 @@ impl From<NodeError> for Problem {
             NodeError::StoreFull => problem(Code::NoSpace).with_hint(LOCAL_SPACE_REMEDY),
             NodeError::Conflict { .. } => problem(Code::VersionConflict),
             NodeError::RateLimited { .. } => problem(Code::RateLimited),
+            NodeError::Panicked(_) => problem(Code::Internal),
             NodeError::Store(_) => problem(Code::StoreFailed).with_hint(STORE_REMEDY),
         }
     }
@@ -164,7 +165,7 @@ pub(super) const fn join_remedy(error: &JoinError) -> &'static str {
         JoinError::NoBootstrapNodes => {
             "give --bootstrap HOST:PORT, or find members with --mainline"
         }
-        JoinError::Unreachable(_) => {
+        JoinError::Unreachable { .. } => {
             "check that its bootstrap nodes run, and that no firewall blocks UDP"
         }
         JoinError::MainlineUnreachable(_) => {
@@ -200,7 +201,6 @@ impl From<PutFileError> for Problem {
             PutFileError::MaxValueTooSmall { .. } => Self::new(Code::NetworkLimit, detail),
             PutFileError::Lost { .. } => Self::new(Code::TooFewCopies, detail),
             PutFileError::TooLarge => Self::new(Code::TooLarge, detail),
-            PutFileError::Entropy(_) => Self::new(Code::Internal, detail),
         }
     }
 }

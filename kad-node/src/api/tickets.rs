@@ -2,10 +2,10 @@
 //! links.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kad_core::Key;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::types::{Code, Problem};
@@ -66,7 +66,7 @@ impl<T> Tickets<T> {
     }
 
     fn valid(&self) -> MutexGuard<'_, VecDeque<Ticket<T>>> {
-        let mut issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut issued = self.issued.lock();
         issued.retain(|ticket| ticket.issued.elapsed() < self.lifetime);
         issued
     }

@@ -1,8 +1,9 @@
 //! The states of the tunnels that clients of the API have opened.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, watch};
 
 use super::types::Tunnel;
@@ -68,6 +69,6 @@ impl Tunnels {
 
     fn states(&self) -> MutexGuard<'_, BTreeMap<u64, Entry>> {
         // Nothing panics while it is locked.
-        self.states.lock().unwrap_or_else(PoisonError::into_inner)
+        self.states.lock()
     }
 }

@@ -303,7 +303,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
                 match pending.referrer {
                     _ if is_new => pending.referrer = Referrer::One(referrer),
                     Referrer::One(first) if first != referrer => {
-                        pending.referrer = Referrer::Trusted
+                        pending.referrer = Referrer::Trusted;
                     }
                     Referrer::Malicious(first) if first != referrer => {
                         pending.referrer = Referrer::Trusted;

@@ -99,7 +99,7 @@ impl World {
             }
             let dump: TableDump<u32> = in_flight.swap_remove(self.rng.below(in_flight.len()));
             if self.dead.contains(&dump.contact.address) {
-                crawler.on_failed(dump, QueryError::Unanswered)
+                crawler.on_failed(dump, QueryError::Unanswered);
             } else {
                 let closer = self.closer(&dump);
                 crawler.on_contacts(dump, closer, Duration::from_millis(3));

@@ -2,21 +2,22 @@
 
 mod assemble;
 mod bootstrap;
+mod closed_network;
+mod connectivity;
 mod local_network;
 mod mainline;
-mod membership;
 mod network_kind;
 mod open_store;
 mod recorded;
 mod shutdown;
 
+use std::any::Any;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use kad_core::raw::{Config, NetworkKind};
 use kad_core::{Keypair, NetworkId, Parameters};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
@@ -29,6 +30,7 @@ use kad_store::store::PutRule;
 use kad_store::{Backend, Limits};
 
 use self::bootstrap::BootstrapAddresses;
+pub(crate) use self::closed_network::ClosedNetwork;
 pub use self::local_network::Mdns;
 use self::local_network::is_loopback;
 use self::mainline::MainlineSettings;
@@ -36,12 +38,13 @@ use self::recorded::Recorded;
 use crate::dht::connectivity::join::CHECK_TIMEOUT;
 use crate::dht::connectivity::mode::Reachability;
 use crate::dht::connectivity::saved_contacts;
+use crate::dht::environment::Environment;
 use crate::dht::memory;
+use crate::dht::node::Applications;
 use crate::dht::storage::data_directory::DataDirectory;
 use crate::dht::storage::policy::OptionalValidator;
-use crate::dht::storage::saved_state::Document;
-use crate::files::Parity;
-use crate::members::join_file::JoinFile;
+use crate::dht::storage::saved_state::{Document, SavedState};
+
 use crate::{DenyList, ModePolicy, Node, Peer, SpawnError, Validator, identity};
 
 /// The name of the default network.
@@ -52,6 +55,9 @@ const DEFAULT_LISTEN: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
     SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0),
 ];
+
+/// The function of [`Builder::tune`].
+type Tune = Arc<dyn Fn(&mut Config) + Send + Sync>;
 
 /// Implements `Debug` for a value that does not.
 #[derive(Clone)]
@@ -68,7 +74,7 @@ impl<T> fmt::Debug for Opaque<T> {
 pub struct Builder {
     keypair: Option<Keypair>,
     network: String,
-    membership: Option<JoinFile>,
+    closed_network: Option<ClosedNetwork>,
     /// The key of the standalone node that this node is, or joins.
     local_authority: Option<Keypair>,
     network_kind: Option<NetworkKind>,
@@ -76,7 +82,7 @@ pub struct Builder {
     standalone_key: Option<Keypair>,
     parameters: Parameters,
     copies: Option<usize>,
-    parity: Option<Parity>,
+
     listen: Vec<SocketAddr>,
     default_port: u16,
     external_address: Option<SocketAddr>,
@@ -91,19 +97,22 @@ pub struct Builder {
     validator: OptionalValidator,
     deny_list: Option<DenyList>,
     scope: Option<Scope>,
-    limits: Limits,
+    max_providers_per_key: u32,
     max_storage: Option<u64>,
     store: Opaque<Arc<dyn Backend>>,
     reassign_store: bool,
     put_rule: Opaque<PutRule>,
     quic: QuicLimits,
-    config: Option<Config>,
+    tune: Opaque<Tune>,
     port_mapping: bool,
     mdns: Mdns,
     mainline: MainlineSettings,
     /// How long a node waits for the check of its reachability before it joins; only tests change
     /// it.
-    pub(crate) reachability_timeout: Duration,
+    pub(super) reachability_timeout: Duration,
+    environment: Environment,
+    /// The settings of applications, the latest first.
+    application_settings: Vec<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Default for Builder {
@@ -111,13 +120,13 @@ impl Default for Builder {
         Self {
             keypair: None,
             network: DEFAULT_NETWORK.to_owned(),
-            membership: None,
+            closed_network: None,
             local_authority: None,
             network_kind: None,
             standalone_key: None,
             parameters: Parameters::default(),
             copies: None,
-            parity: None,
+
             listen: Vec::new(),
             default_port: 0,
             external_address: None,
@@ -132,17 +141,19 @@ impl Default for Builder {
             validator: OptionalValidator::default(),
             deny_list: None,
             scope: None,
-            limits: Limits::default(),
+            max_providers_per_key: Limits::default().max_providers_per_key,
             max_storage: None,
             store: Opaque(None),
             reassign_store: false,
             put_rule: Opaque(None),
             quic: Self::default_quic_limits(),
-            config: None,
+            tune: Opaque(None),
             port_mapping: true,
             mdns: Mdns::default(),
             mainline: MainlineSettings::default(),
             reachability_timeout: CHECK_TIMEOUT,
+            environment: Environment::default(),
+            application_settings: Vec::new(),
         }
     }
 }
@@ -176,7 +187,7 @@ impl Builder {
     /// get shares. A data directory records the kind at the first start, and only this setting
     /// changes it.
     ///
-    /// Default: [`NetworkKind::Own`] with a [membership](Self::membership), or if the network has a
+    /// Default: [`NetworkKind::Own`] with a membership, or if the network has a
     /// name, a bootstrap node or a listening address, and all its addresses are private. A wildcard
     /// address counts as the addresses of the machine. Otherwise, and with
     /// [`spawn_with`](Self::spawn_with), [`NetworkKind::Open`].
@@ -212,20 +223,13 @@ impl Builder {
         self
     }
 
-    /// The copies of each chunk of a file, from 1 to k. Default: a quarter of k, so 5. Give all
-    /// nodes of a network the same number. Keys do not depend on it: after an increase, repair
-    /// makes the missing copies, and after a decrease, the surplus copies expire.
+    /// The copies of each record of the class [`Chunk`](crate::ReplicaClass::Chunk), such as the
+    /// chunks of files, from 1 to k. Default: a quarter of k, so 5. Give all nodes of a network the
+    /// same number. Keys do not depend on it: after an increase, repair makes the missing copies,
+    /// and after a decrease, the surplus copies expire.
     #[must_use]
     pub fn copies(mut self, copies: usize) -> Self {
         self.copies = Some(copies);
-        self
-    }
-
-    /// The parity of the files that this node stores. Default 20+5. Give all nodes of a network the
-    /// same parity, so that a file has one key. Any node reads files with any parity.
-    #[must_use]
-    pub fn parity(mut self, parity: impl Into<Parity>) -> Self {
-        self.parity = Some(parity.into());
         self
     }
 
@@ -317,9 +321,8 @@ impl Builder {
         self
     }
 
-    /// Whether the node stores records for others, if `stores` of [`config`](Self::config) is set
-    /// too. Default true. Otherwise it still routes, and stores its own records. A network of such
-    /// nodes stores nothing (`docs/security.md`).
+    /// Whether the node stores records for others. Default true. Otherwise it still routes, and
+    /// stores its own records. A network of such nodes stores nothing (`docs/security.md`).
     #[must_use]
     pub fn stores(mut self, stores: bool) -> Self {
         self.stores = stores;
@@ -353,17 +356,8 @@ impl Builder {
     /// The providers that the store accepts for one key. Default 256.
     #[must_use]
     pub fn max_providers_per_key(mut self, providers: u32) -> Self {
-        self.limits.max_providers_per_key = providers;
+        self.max_providers_per_key = providers;
         self
-    }
-
-    /// Sets [`max_storage`](Self::max_storage) and
-    /// [`max_providers_per_key`](Self::max_providers_per_key). The store has shares exactly if the
-    /// [kind of network](Self::network_kind) is open.
-    #[must_use]
-    pub fn limits(self, limits: Limits) -> Self {
-        self.max_storage(limits.max_bytes)
-            .max_providers_per_key(limits.max_providers_per_key)
     }
 
     /// The space for all records, pinned ones included, in bytes. The default is recorded when the
@@ -395,7 +389,7 @@ impl Builder {
     /// Whether to accept a store of another node or network, and to record this node and network in
     /// it: after the loss of a key, or to move to another network. Pinned files stay. Signed
     /// records of the old key are no longer renewed, and signed records of the old network are
-    /// invalid. The store of a member always needs a [membership](Self::membership), and brings its
+    /// invalid. The store of a member always needs a membership, and brings its
     /// pins and names into that network. Default false.
     #[must_use]
     pub fn reassign_store(mut self, reassign: bool) -> Self {
@@ -405,6 +399,7 @@ impl Builder {
 
     /// Another rule for which records the store accepts, for tests with nodes that violate the
     /// protocol.
+    #[cfg(feature = "testing")]
     #[doc(hidden)]
     #[must_use]
     pub fn put_rule(mut self, rule: PutRule) -> Self {
@@ -430,12 +425,22 @@ impl Builder {
         self
     }
 
-    /// The configuration of the state machine; start from [`Config::for_network`] with the same
-    /// parameters. Its `client_mode` is replaced by [`mode`](Self::mode), and its `network_kind` by
-    /// [`network_kind`](Self::network_kind).
+    /// Changes intervals, limits and timeouts of the state machine. `tune` gets the [`Config`] that
+    /// the other settings have selected, and may be called more than once. A later call replaces
+    /// it.
+    ///
+    /// The start fails if `tune` changes what has a setter of its own: `k`, `chunk_replicas`,
+    /// `stores`, `client_mode` or `network_kind`.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// let builder = kad_node::Node::builder().tune(|config| {
+    ///     config.republish_interval = Duration::from_secs(600);
+    /// });
+    /// ```
     #[must_use]
-    pub fn config(mut self, config: Config) -> Self {
-        self.config = Some(config);
+    pub fn tune(mut self, tune: impl Fn(&mut Config) + Send + Sync + 'static) -> Self {
+        self.tune = Opaque(Some(Arc::new(tune)));
         self
     }
 
@@ -485,34 +490,25 @@ impl Builder {
         self
     }
 
-    /// Starts a node with the QUIC transport, and returns while it joins the network. Queries wait
-    /// for the first contact, and [`Node::joined`] until the closest nodes know this one.
-    ///
-    /// # Errors
-    /// [`SpawnError`]; no file was overwritten.
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
-    pub async fn spawn(self) -> Result<Node, SpawnError> {
-        self.spawn_boxed().await
-    }
-
-    /// The body of an `async fn` is compiled in each crate that awaits it. Boxed, the whole node is
-    /// compiled here once.
-    #[inline(never)]
-    fn spawn_boxed(self) -> BoxFuture<'static, Result<Node, SpawnError>> {
-        Box::pin(self.spawn_quic())
-    }
-
-    async fn spawn_quic(mut self) -> Result<Node, SpawnError> {
-        self.apply_membership();
-        let files = self.data.as_deref().map(DataDirectory::open).transpose()?;
-        let has_lasting_key = self.keypair.is_some() || files.is_some();
-        let keypair = match (self.keypair.take(), &files) {
-            (Some(keypair), _) => keypair,
-            (None, Some(files)) => identity::read_or_create(&files.path("key"))?,
-            (None, None) => identity::generate()?,
+    /// Starts a node with the QUIC transport.
+    pub(crate) async fn start_quic(
+        mut self,
+        applications: Applications<QuicAddress>,
+    ) -> Result<Node, SpawnError> {
+        self.apply_closed_network();
+        let has_lasting_key = self.keypair.is_some() || self.data.is_some();
+        let data = self.data.clone();
+        let given_keypair = self.keypair.take();
+        let open_directory = move || {
+            let files = data.as_deref().map(DataDirectory::open).transpose()?;
+            let keypair = match (given_keypair, &files) {
+                (Some(keypair), _) => keypair,
+                (None, Some(files)) => identity::read_or_create(&files.path("key"))?,
+                (None, None) => identity::generate()?,
+            };
+            Ok::<_, SpawnError>((files, keypair))
         };
+        let (files, keypair) = self.environment.blocking(open_directory).await??;
         if let Some(socket) = &self.socket {
             self.listen = vec![socket.local_addr()];
             self.mdns = Mdns::Off;
@@ -521,14 +517,18 @@ impl Builder {
         }
         let network = self.network_id();
         let saved = self.saved_state(files).await?;
-        let contacts = saved_contacts::load::<QuicAddress>(&saved, &network);
+        let contacts = self
+            .with_saved(&saved, move |saved| {
+                saved_contacts::load::<QuicAddress>(saved, &network)
+            })
+            .await?;
         let contacts: Vec<_> = contacts
             .iter()
             .flat_map(|contact| contact.address.sockets())
             .copied()
             .collect();
         let bootstrap = BootstrapAddresses::resolve(&self.peers, &self.mainline).await;
-        let mut recorded = Recorded::open(&saved)?;
+        let mut recorded = self.with_saved(&saved, Recorded::open).await??;
         let kind_to_record = self.choose_network_kind(recorded, &bootstrap, &contacts);
         if let (Some(kind), None, None) = (self.network_kind, self.max_storage, &self.store.0) {
             self.max_storage = recorded.max_storage(kind);
@@ -558,12 +558,13 @@ impl Builder {
         };
         // Only the owner of the store may use its id in the network.
         let store = self
-            .open_store(has_lasting_key.then(|| keypair.node_id()), saved)
+            .open_store(
+                has_lasting_key.then(|| keypair.node_id()),
+                saved,
+                &applications,
+            )
             .await?;
-        config.membership = store
-            .membership
-            .clone()
-            .or_else(|| self.local_membership(&keypair));
+        config.membership = self.transport_membership(&keypair);
         let bound = if has_default_listen {
             bind_default(&mut config, self.default_port)
         } else {
@@ -573,30 +574,33 @@ impl Builder {
             Ok(transport) => Arc::new(transport),
             Err(error) => {
                 // The next start should find the store released.
-                let _ = tokio::task::spawn_blocking(move || store.storage.close()).await;
+                store.storage.close().await;
                 return Err(error);
             }
         };
         self.listen = config.listen;
         // A start that fails at a wrong listening address records nothing.
         if let Some(kind) = kind_to_record {
-            recorded.record_network_kind(&store.saved, kind);
-            store
-                .saved
-                .write_row(&store.storage, Document::Defaults, &recorded);
+            let storage = store.storage.clone();
+            let record = move |saved: &SavedState| {
+                recorded.record_network_kind(saved, kind);
+                saved.write_row(&storage, Document::Defaults, &recorded);
+            };
+            self.with_saved(&store.saved, record).await?;
         }
         if let Some(address) = self.external_address {
             transport.reachability().set_mapped(vec![address]);
         }
         let reachability = self
             .nat
-            .then(|| Reachability::follow(transport.reachability().network_report()));
+            .then(|| Reachability::follow(transport.reachability().network_report(), &store.tasks));
         self.assemble(
             keypair,
             transport.clone(),
             store,
             reachability,
             Some(transport),
+            applications,
         )
         .await
     }
@@ -613,7 +617,7 @@ impl Builder {
         if self.has_chosen_network(contacts) {
             self.standalone_key = None;
         }
-        if self.membership.is_some() {
+        if self.closed_network.is_some() {
             // A later start without the membership must not trust strangers.
             return None;
         }
@@ -632,22 +636,14 @@ impl Builder {
         is_final.then_some(kind)
     }
 
-    /// Starts a node with another transport, which must belong to `keypair` and to the network of
-    /// this builder. The listening addresses, the data directory and everything else that concerns
-    /// QUIC and the local network have no effect.
-    ///
-    /// # Errors
-    /// [`SpawnError::OtherIdentity`] and [`SpawnError::OtherNetwork`] if it does not,
-    /// [`SpawnError::Store`] if the store cannot be read, [`SpawnError::System`].
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
-    pub async fn spawn_with<T: Transport>(
+    /// Starts a node with another transport.
+    pub(crate) async fn start_with<T: Transport>(
         mut self,
         keypair: Keypair,
         transport: T,
+        applications: Applications<T::Address>,
     ) -> Result<Node<T::Address>, SpawnError> {
-        if self.membership.is_some() {
+        if self.closed_network.is_some() {
             return Err(SpawnError::Parameters(
                 "a member needs the node's own QUIC transport",
             ));
@@ -667,12 +663,13 @@ impl Builder {
             return Err(SpawnError::OtherNetwork);
         }
         self.standalone_key = None;
-        self.spawn_on(keypair, Arc::new(transport), None).await
+        self.spawn_on(keypair, Arc::new(transport), None, applications)
+            .await
     }
 
     fn network_id(&self) -> NetworkId {
-        match &self.membership {
-            Some(file) => file.network_id(),
+        match &self.closed_network {
+            Some(network) => network.id,
             None => NetworkId::new(&self.network, &self.parameters),
         }
     }
@@ -691,10 +688,55 @@ impl Builder {
                 && !has_contacts
                 && self.mainline.entry_points().is_empty(),
             // Members need neither proofs nor reservations.
-            is_passive: !self.nat || self.membership.is_some(),
-            links_members: self.membership.is_some(),
+            is_passive: !self.nat || self.closed_network.is_some(),
+            links_members: self.closed_network.is_some(),
             ..NatConfig::default()
         }
+    }
+}
+
+/// The hooks of applications in the builder.
+#[cfg_attr(
+    not(feature = "members"),
+    allow(dead_code, reason = "applications use them")
+)]
+impl Builder {
+    /// Adds a setting of an application. It replaces an earlier setting of its type.
+    pub(crate) fn with_setting(mut self, setting: impl Any + Send + Sync) -> Self {
+        self.application_settings.insert(0, Arc::new(setting));
+        self
+    }
+
+    pub(crate) fn setting<T: Any>(&self) -> Option<&T> {
+        let mut settings = self.application_settings.iter();
+        settings.find_map(|setting| setting.downcast_ref())
+    }
+
+    pub(crate) const fn environment(&self) -> &Environment {
+        &self.environment
+    }
+}
+
+/// The hooks for nodes in virtual time.
+#[cfg(feature = "testing")]
+impl Builder {
+    pub(crate) fn with_environment(self, environment: Environment) -> Self {
+        Self {
+            environment,
+            ..self
+        }
+    }
+
+    pub(crate) const fn given_keypair(&self) -> Option<&Keypair> {
+        self.keypair.as_ref()
+    }
+
+    pub(crate) fn given_backend(&self) -> Option<Arc<dyn Backend>> {
+        self.store.0.clone()
+    }
+
+    pub(crate) const fn has_bootstrap_nodes(&self) -> bool {
+        !self.peers.is_empty()
     }
 }
 

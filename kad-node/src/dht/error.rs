@@ -1,13 +1,16 @@
 //! Errors of a node, one enum for each kind of operation. Their messages are sentences for the
 //! user.
 
+use std::any::Any;
+use std::error::Error;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use kad_core::{NodeId, QueryError, RecordError};
 use kad_net::quic::BindError;
 use kad_store::StoreError;
 
-use crate::{CopyCount, Refusal};
+use crate::{CopyCount, PeerError, Refusal};
 
 /// Why a node could not be started. No task is left running.
 #[derive(Debug, thiserror::Error)]
@@ -61,26 +64,15 @@ pub enum SpawnError {
          builder"
     )]
     OtherNetwork,
-    /// The store belongs to a member with another name or network.
-    #[error("the store belongs to the member {recorded}")]
-    OtherMember {
-        /// The name of that member, and the id of its network.
-        recorded: String,
-    },
-    /// The store belongs to a member, and the node has no membership. Such a store has only a share
-    /// of each pinned file, and would show the members, pins and services of its network to any
-    /// peer.
-    #[error("the store belongs to the member {recorded}, and cannot be used without a join file")]
-    NeedsMembership {
-        /// The name of that member, and the id of its network.
-        recorded: String,
-    },
+    /// An application refuses to start, for instance the members with a `members::AdoptionError`.
+    #[error(transparent)]
+    Application(Box<dyn Error + Send + Sync>),
+    /// The store could not be prepared.
+    #[error(transparent)]
+    Node(#[from] NodeError),
     /// The parameters of the network are invalid.
     #[error("invalid network parameters: {0}")]
     Parameters(&'static str),
-    /// The operating system provides no random bytes or no thread.
-    #[error("the operating system refused: {0}")]
-    System(std::io::Error),
 }
 
 /// Why an operation of a [`Node`](crate::Node) failed.
@@ -142,13 +134,59 @@ pub enum NodeError {
     Denied(#[from] Refusal),
     /// The store could not be read or written.
     #[error("the local store failed: {0}")]
-    Store(String),
+    Store(#[source] Arc<StoreError>),
     /// The node has stopped, or is about to.
     #[error("the node has stopped")]
     Stopped,
-    /// The request to the peer failed.
-    #[error("{0}")]
-    Peer(String),
+    /// No usable node answers at an address.
+    #[error(transparent)]
+    Peer(Box<PeerError>),
+    /// The operation has panicked with this message, for instance in a [`Backend`](crate::Backend).
+    /// The node continues.
+    #[error("the operation has panicked: {0}")]
+    Panicked(String),
+}
+
+impl From<PeerError> for NodeError {
+    fn from(error: PeerError) -> Self {
+        Self::Peer(Box::new(error))
+    }
+}
+
+impl From<StoreError> for NodeError {
+    fn from(error: StoreError) -> Self {
+        Self::Store(Arc::new(error))
+    }
+}
+
+/// Why a node has stopped by itself; see [`Node::failure`](crate::Node::failure).
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum NodeFailure {
+    /// A task that the node needs has panicked.
+    #[error("the task '{task}' has panicked: {message}")]
+    TaskPanicked {
+        /// The name of the task.
+        task: &'static str,
+        /// The message of the panic.
+        message: String,
+    },
+    /// A task that the node needs has ended, for instance because the transport was closed.
+    #[error("the task '{task}' has ended")]
+    TaskEnded {
+        /// The name of the task.
+        task: &'static str,
+    },
+    /// The store will never accept a write again, as another node has taken it over.
+    #[error(transparent)]
+    Store(Arc<StoreError>),
+}
+
+/// The text of a panic.
+pub(super) fn panic_message(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<&str>().copied();
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    text.or(formatted).unwrap_or("no message").to_owned()
 }
 
 /// Why a node has not joined. It tries again while it runs.
@@ -158,9 +196,15 @@ pub enum JoinError {
     /// No other node is known.
     #[error("no bootstrap node is known, and none was found in the local network")]
     NoBootstrapNodes,
-    /// No known node could be used; one sentence for each.
-    #[error("{}", group_by_reason(.0))]
-    Unreachable(Vec<String>),
+    /// No known node could be used.
+    #[error("{}", describe_attempt(.bootstrap, *.lookup))]
+    Unreachable {
+        /// The errors of the bootstrap nodes.
+        bootstrap: Vec<PeerError>,
+        /// The error of the first lookup; `None` if the node had no contact to ask.
+        #[source]
+        lookup: Option<QueryError>,
+    },
     /// No node of the Mainline DHT has answered; with the entry points, or why their names cannot
     /// be resolved.
     #[error(
@@ -179,62 +223,65 @@ pub enum JoinError {
 /// Addresses that are listed for each reason; further ones are counted.
 const MAX_LISTED: usize = 4;
 
-/// Groups addresses with the same reason: `a, b: no answer`.
-fn group_by_reason(sentences: &[String]) -> String {
-    let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
-    for sentence in sentences {
-        let (address, reason) = sentence.split_once(": ").unwrap_or(("", sentence));
-        let group = groups.iter().position(|(known, _)| *known == reason);
-        let group = group.unwrap_or_else(|| {
-            groups.push((reason, Vec::new()));
-            groups.len() - 1
-        });
-        let addresses = &mut groups[group].1;
-        if !address.is_empty() && !addresses.contains(&address) {
-            addresses.push(address);
+/// Lists the addresses that have failed for the same reason together: `a, b: no answer`.
+fn describe_attempt(bootstrap: &[PeerError], lookup: Option<QueryError>) -> String {
+    let mut groups: Vec<(String, Vec<String>)> = Vec::new();
+    for error in bootstrap {
+        let reason = error.kind.to_string();
+        let address = error.address();
+        match groups.iter_mut().find(|(known, _)| *known == reason) {
+            Some((_, addresses)) if addresses.contains(&address) => {}
+            Some((_, addresses)) => addresses.push(address),
+            None => groups.push((reason, vec![address])),
         }
     }
-    let grouped = groups.into_iter().map(|(reason, addresses)| {
-        let named = addresses[..addresses.len().min(MAX_LISTED)].join(", ");
-        match addresses.len().checked_sub(MAX_LISTED) {
-            _ if named.is_empty() => reason.to_owned(),
-            None | Some(0) => format!("{named}: {reason}"),
-            Some(more) => format!("{named} and {more} more: {reason}"),
-        }
-    });
-    grouped.collect::<Vec<_>>().join("; ")
+    let mut parts = Vec::new();
+    for (reason, addresses) in groups {
+        let listed = addresses[..addresses.len().min(MAX_LISTED)].join(", ");
+        parts.push(match addresses.len().saturating_sub(MAX_LISTED) {
+            0 => format!("{listed}: {reason}"),
+            more => format!("{listed} and {more} more: {reason}"),
+        });
+    }
+    parts.extend(lookup.map(|error| format!("joining through the known nodes failed: {error}")));
+    parts.join("; ")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::PeerErrorKind::{self, ThisNode, Timeout};
+
+    fn message(errors: &[(&str, PeerErrorKind)], lookup: Option<QueryError>) -> String {
+        let bootstrap = errors.iter().map(|(peer, kind)| PeerError {
+            peer: peer.parse().unwrap(),
+            kind: kind.clone(),
+        });
+        let bootstrap = bootstrap.collect();
+        JoinError::Unreachable { bootstrap, lookup }.to_string()
+    }
 
     #[test]
     fn addresses_with_the_same_reason_are_grouped() {
-        let message = |sentences: &[&str]| {
-            JoinError::Unreachable(sentences.iter().map(ToString::to_string).collect()).to_string()
-        };
+        let mixed = [
+            ("192.0.2.7:4000", Timeout),
+            ("192.0.2.8:4000", ThisNode),
+            ("[2001:db8::7]:4000", Timeout),
+            ("192.0.2.7:4000", Timeout),
+        ];
         assert_eq!(
-            message(&[
-                "192.0.2.7:4000: no answer",
-                "[2001:db8::7]:4000: no answer",
-                "192.0.2.8:4000: another network",
-            ]),
-            "192.0.2.7:4000, [2001:db8::7]:4000: no answer; 192.0.2.8:4000: another network"
+            message(&mixed, None),
+            format!("192.0.2.7:4000, [2001:db8::7]:4000: {Timeout}; 192.0.2.8:4000: {ThisNode}")
         );
+        let many = ["a:1", "b:1", "c:1", "d:1", "e:1"].map(|peer| (peer, Timeout));
         assert_eq!(
-            message(&["a: no", "b: no", "c: no", "d: no", "e: no"]),
-            "a, b, c, d and 1 more: no"
+            message(&many, None),
+            format!("a:1, b:1, c:1, d:1 and 1 more: {Timeout}")
         );
+        let lookup = QueryError::Unanswered;
         assert_eq!(
-            message(&["a: no", "a: no"]),
-            "a: no",
-            "an address that was given twice"
+            message(&[], Some(lookup)),
+            format!("joining through the known nodes failed: {lookup}")
         );
-        assert_eq!(
-            message(&["nothing came of it", "nothing came of it"]),
-            "nothing came of it"
-        );
-        assert_eq!(message(&["nothing came of it"]), "nothing came of it");
     }
 }

@@ -1,6 +1,9 @@
 //! The [`Node`] handle, through which an application uses a running node.
 
 mod announcer;
+pub(super) mod application;
+#[cfg(feature = "files")]
+mod capacity;
 mod connect;
 mod copies;
 mod dyn_transport;
@@ -20,33 +23,36 @@ mod write;
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kad_core::raw::{Command, Config, Event, Kademlia, NetworkKind, QueryStats, Stats};
-use kad_core::{Contact, Key, Keypair, NetworkId, NodeId, Parameters, Rules, outcome};
-use kad_net::membership::Membership;
+use kad_core::{Contact, Key, Keypair, NetworkId, NodeId, Parameters, Rules, UnixTime, outcome};
+use parking_lot::Mutex;
+
 use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{QuicAddress, QuicTransport};
 use kad_net::wire::Scope;
 use kad_net::{BoxFuture, TransportStats};
-use kad_store::{Meta, Reader, StoreError};
+use kad_store::{Reader, StoreError};
 use tokio::sync::broadcast;
 use tokio::sync::watch::Receiver;
-use tokio::task::JoinSet;
 
+pub(super) use self::application::Applications;
 pub(crate) use self::connect::PeerConnector;
 pub use self::connect::{ConnectError, Destination};
 pub use self::copies::CopyCount;
 use self::dyn_transport::DynTransport;
-pub use self::health::{Health, HealthState, Problem};
+pub use self::health::{ApplicationProblem, Health, HealthState, Problem};
 pub use self::leave::{ForgetError, LeaveError, LeaveProgress};
 pub use self::locate::NodeAddresses;
 pub use self::many::{BatchReport, KeyOutcome};
 pub use self::mutable::MutableOptions;
+pub(super) use self::mutable::RecordLocks;
 pub use self::records::topic_key;
+#[cfg(feature = "files")]
 pub(crate) use self::renew::Renewed;
 pub use self::results::{
     Closest, MutableValue, PeerContacts, PeerInfo, Pong, Provider, Stored, Value,
@@ -57,19 +63,19 @@ pub use self::watch::{Change, Watch, WatchOptions};
 pub use self::write::PutOptions;
 use crate::dht::connectivity::duplicate::Conflict;
 use crate::dht::connectivity::mode::Reachability;
+use crate::dht::connectivity::peer_record::PublisherHandle;
 use crate::dht::engine::address_filter::{AddressFilter, IgnoredAddress};
 use crate::dht::engine::driver::DriverCommand;
 use crate::dht::engine::handle::DriverHandle;
 use crate::dht::engine::join_state::JoinState;
-use crate::dht::error::{JoinError, NodeError};
+use crate::dht::environment::Environment;
+use crate::dht::error::{JoinError, NodeError, NodeFailure};
 use crate::dht::peer::Peer;
 use crate::dht::storage::deny::DenyList;
+use crate::dht::storage::hooks::AllStoreHooks;
 use crate::dht::storage::policy::Policy;
 use crate::dht::storage::{self, Storage, StorageStats};
-use crate::files::code::Parity;
-use crate::files::purge::purge;
-use crate::files::state::Transfers;
-use crate::members::join_file::JoinFile;
+use crate::dht::tasks::{TaskGuard, Tasks};
 
 /// A handle to a running node. Clones share the node, which stops with [`shutdown`](Self::shutdown)
 /// or when the last clone is dropped.
@@ -78,75 +84,80 @@ use crate::members::join_file::JoinFile;
 /// All methods are cancel-safe: dropping the future cancels the query and its requests in flight. A
 /// cancelled put may have stored some replicas.
 pub struct Node<A = QuicAddress> {
-    pub(crate) inner: Arc<Inner<A>>,
-    /// The task that works with a handle of its own. It ends with the application's last handle.
-    task: Option<Arc<JoinSet<()>>>,
+    pub(super) inner: Arc<Inner<A>>,
+    /// The tasks of the applications, which have handles without this field. They end with the last
+    /// other handle.
+    application_tasks: Option<Arc<[TaskGuard]>>,
 }
 
 impl<A> Clone for Node<A> {
     fn clone(&self) -> Self {
         Self {
             inner: self.inner.clone(),
-            task: self.task.clone(),
+            application_tasks: self.application_tasks.clone(),
         }
     }
 }
 
-pub(crate) struct Inner<A> {
-    pub(crate) engine: DriverHandle<A>,
-    pub(crate) keypair: Keypair,
-    pub(crate) network: NetworkId,
-    pub(crate) rules: Rules,
+pub(super) struct Inner<A> {
+    pub(super) engine: DriverHandle<A>,
+    pub(super) keypair: Keypair,
+    pub(super) network: NetworkId,
+    pub(super) rules: Rules,
     /// The configuration of the state machine.
-    pub(crate) config: Config,
-    /// The parity of files that are stored without one of their own.
-    pub(crate) parity: Parity,
-    pub(crate) mode: Receiver<Mode>,
+    pub(super) config: Config,
+
+    pub(super) mode: Receiver<Mode>,
     /// `None` if the transport does not detect how the node can be reached.
-    pub(crate) reachability: Option<Receiver<Reachability<A>>>,
-    /// Whether the peer record was published. This and `withdraw_record` are `None` if the node
-    /// publishes none.
-    pub(crate) published: Option<Receiver<bool>>,
-    pub(crate) withdraw_record: Option<WithdrawRecord>,
+    pub(super) reachability: Option<Receiver<Reachability<A>>>,
+    /// `None` if the node publishes no peer record.
+    pub(super) publisher: Option<PublisherHandle>,
     /// The newest versions of mutable records that this node has read or written.
-    pub(crate) version_cache: Mutex<VersionCache>,
-    pub(crate) subscriptions: Subscriptions,
-    pub(crate) transfers: Transfers,
-    pub(crate) policy: Arc<Policy>,
-    pub(crate) addresses: Arc<AddressFilter>,
+    pub(super) version_cache: Mutex<VersionCache>,
+    pub(super) subscriptions: Subscriptions,
+    pub(super) record_locks: RecordLocks,
+    pub(super) policy: Arc<Policy>,
+    pub(super) addresses: Arc<AddressFilter>,
     /// The external address that the user has given.
-    pub(crate) external_address: Option<SocketAddr>,
-    pub(crate) network_kind: NetworkKind,
-    pub(crate) is_standalone: bool,
-    /// `None` outside a network of members.
-    pub(crate) membership: Option<Membership>,
-    pub(crate) join_file: Option<JoinFile>,
-    /// Held while a member is added, so that two concurrent calls cannot give one name.
-    pub(crate) adding_member: tokio::sync::Mutex<()>,
-    pub(crate) parameters: Parameters,
+    pub(super) external_address: Option<SocketAddr>,
+    pub(super) network_kind: NetworkKind,
+    pub(super) is_standalone: bool,
+    /// Whether the transport keeps a path to each node of a closed network.
+    pub(super) is_linked: bool,
+    pub(super) applications: Applications<A>,
+    pub(super) store_hooks: AllStoreHooks,
+    pub(super) environment: Environment,
+    pub(super) tasks: Tasks,
+    pub(super) state: Receiver<RunState>,
+    pub(super) parameters: Parameters,
     /// The requested listening addresses, which may be wildcards.
-    pub(crate) listen: Vec<SocketAddr>,
-    pub(crate) local: Contact<A>,
-    pub(crate) events: broadcast::Sender<Event<A>>,
-    pub(crate) join: Receiver<JoinState>,
-    pub(crate) storage: Arc<Storage>,
-    pub(crate) reader: Reader,
-    pub(crate) repair_bytes: Arc<AtomicU64>,
-    pub(crate) transport: Arc<dyn DynTransport<A>>,
+    pub(super) listen: Vec<SocketAddr>,
+    pub(super) local: Contact<A>,
+    pub(super) events: broadcast::Sender<Event<A>>,
+    pub(super) join: Receiver<JoinState>,
+    pub(super) storage: Arc<Storage>,
+    pub(super) reader: Reader,
+    pub(super) repair_bytes: Arc<AtomicU64>,
+    pub(super) transport: Arc<dyn DynTransport<A>>,
     /// `transport` with its concrete type, if it is QUIC.
-    pub(crate) quic: Option<Arc<QuicTransport>>,
+    pub(super) quic: Option<Arc<QuicTransport>>,
     /// Connections of applications; only QUIC has them.
-    pub(crate) connector: Option<PeerConnector>,
-    pub(crate) services: crate::services::State,
-    pub(crate) key_conflict: Receiver<Conflict>,
-    pub(crate) running: Mutex<Option<ShutdownFn>>,
+    pub(super) connector: Option<PeerConnector>,
+
+    pub(super) key_conflict: Receiver<Conflict>,
+    pub(super) running: Mutex<Option<ShutdownFn>>,
 }
 
-/// Withdraws the peer record of this node, within a second.
-pub(crate) type WithdrawRecord = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+/// Whether a node runs, as its supervisor reports it.
+#[derive(Debug, Clone)]
+pub(super) enum RunState {
+    Running,
+    /// The driver has ended, after a failure or on request.
+    Stopped(Option<NodeFailure>),
+}
 
 /// Shuts the node down in order. The first caller takes it.
-pub(crate) type ShutdownFn = Box<dyn FnOnce() -> BoxFuture<'static, ShutdownReport> + Send>;
+pub(super) type ShutdownFn = Box<dyn FnOnce() -> BoxFuture<'static, ShutdownReport> + Send>;
 
 /// The state of a node after its shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -175,40 +186,36 @@ pub struct NodeStats {
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// Starts `background` with a handle that does not keep the node running.
-    pub(crate) fn new<F: Future<Output = ()> + Send + 'static>(
-        inner: Inner<A>,
-        background: impl FnOnce(Self) -> F,
-    ) -> Self {
-        let inner = Arc::new(inner);
-        let mut task = JoinSet::new();
-        task.spawn(background(Self {
-            inner: inner.clone(),
-            task: None,
-        }));
-        Self {
-            inner,
-            task: Some(Arc::new(task)),
-        }
+    /// Starts the tasks of the applications.
+    pub(super) fn new(inner: Inner<A>) -> Self {
+        let mut node = Self {
+            inner: Arc::new(inner),
+            application_tasks: None,
+        };
+        let tasks = node.inner.applications.iter().map(|application| {
+            let handle = node.clone();
+            let work = application.run(node.clone());
+            let task = async move {
+                tokio::select! {
+                    biased;
+                    () = handle.stopped() => {}
+                    () = work => {}
+                }
+            };
+            TaskGuard::spawn(node.inner.tasks.lasting(application.name(), task))
+        });
+        node.application_tasks = Some(tasks.collect());
+        node
     }
 
-    /// A handle for a task that ends with the background task, and so must not keep that task
-    /// running.
+    /// A handle that does not keep the tasks of the applications running, for a task that ends with
+    /// them.
+    #[cfg(feature = "services")]
     pub(crate) fn for_background(&self) -> Self {
         Self {
             inner: self.inner.clone(),
-            task: None,
+            application_tasks: None,
         }
-    }
-
-    /// Reads the tables of pins, as of the last flush.
-    pub(crate) async fn read_meta<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&Meta<'_>) -> Result<T, StoreError> + Send + 'static,
-    ) -> Result<T, NodeError> {
-        let reader = self.inner.reader.clone();
-        let read: Box<dyn FnOnce() -> _ + Send> = Box::new(move || reader.read_meta(read));
-        storage::blocking(read).await
     }
 
     /// The id of this node.
@@ -222,6 +229,13 @@ impl<A: kad_net::WireAddress> Node<A> {
     #[must_use]
     pub fn local(&self) -> &Contact<A> {
         &self.inner.local
+    }
+
+    /// The wall clock of this node, by which it sets and checks the expiry of records. It is the
+    /// clock of the system, except in virtual time.
+    #[must_use]
+    pub fn now(&self) -> UnixTime {
+        self.inner.environment.now()
     }
 
     /// Whether the node is in client mode: other nodes do not route through it, and it stores
@@ -255,8 +269,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Replaces the deny list, and returns the number of stored records that were removed because
     /// of it.
     ///
-    /// The chunks of a denied file are removed too, unless another file in this store has them.
-    /// They are not refused, so they return from nodes that do not deny the file.
+    /// With the feature `files`, the chunks of a denied file are removed too, unless another file
+    /// in this store has them. They are not refused, so they return from nodes that do not deny the
+    /// file.
     ///
     /// The new list applies at once. Removing records reads the whole store; it continues if this
     /// future is dropped.
@@ -266,12 +281,28 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// records were not removed.
     pub async fn set_deny_list(&self, list: DenyList) -> Result<u64, NodeError> {
         self.inner.policy.set_deny_list(list);
-        let node = &self.inner;
-        let reader = node.reader.clone();
-        let storage = node.storage.clone();
-        let policy = node.policy.clone();
-        let rules = node.rules;
-        storage::blocking(move || purge(&reader, &storage, &policy, &rules)).await
+        let node = self.clone();
+        let purge = tokio::spawn(async move {
+            let Inner {
+                storage,
+                reader,
+                policy,
+                store_hooks,
+                rules,
+                environment,
+                ..
+            } = &*node.inner;
+            storage::purge(
+                storage,
+                reader,
+                policy.denied(),
+                store_hooks,
+                *rules,
+                environment,
+            )
+            .await
+        });
+        purge.await.unwrap_or(Err(NodeError::Stopped))
     }
 
     /// The network of this node.
@@ -351,17 +382,34 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// may publish none. Returns at once with [`Builder::peer_record`](crate::Builder::peer_record)
     /// off.
     pub async fn published(&self) {
-        if let Some(published) = &self.inner.published {
-            let _ = published.clone().wait_for(|published| *published).await;
+        if let Some(publisher) = &self.inner.publisher {
+            let _ = publisher
+                .published
+                .clone()
+                .wait_for(|published| *published)
+                .await;
         }
     }
 
-    /// Waits until the node has stopped: by [`shutdown`](Self::shutdown), after an internal
-    /// failure, which the log explains, or because another node has taken over its
-    /// [store](crate::Builder::store), which [`store_error`](Self::store_error) then reports. A
-    /// long-running program should then start another node, or exit.
+    /// Waits until the node has stopped: by [`shutdown`](Self::shutdown), or after a
+    /// [`failure`](Self::failure). A long-running program should then start another node, or exit.
     pub async fn stopped(&self) {
-        self.inner.engine.stopped().await;
+        let mut state = self.inner.state.clone();
+        // The channel closes early if the runtime shuts down.
+        let _ = state
+            .wait_for(|state| matches!(state, RunState::Stopped(_)))
+            .await;
+    }
+
+    /// Why the node has stopped by itself: one of its tasks has panicked or ended, or another node
+    /// has taken over its [store](crate::Builder::store). `None` while it runs, and after a
+    /// shutdown.
+    #[must_use]
+    pub fn failure(&self) -> Option<NodeFailure> {
+        match &*self.inner.state.borrow() {
+            RunState::Running => None,
+            RunState::Stopped(failure) => failure.clone(),
+        }
     }
 
     /// Waits until this node is refused, within 30 s of its start, because another running process
@@ -389,7 +437,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// The reason why the store accepts no records now, for instance a full disk or a hanging
     /// database; `None` while it works.
     #[must_use]
-    pub fn store_error(&self) -> Option<String> {
+    pub fn store_error(&self) -> Option<Arc<StoreError>> {
         self.inner.storage.error()
     }
 
@@ -415,7 +463,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             .transport
             .identify_peer(peer)
             .await
-            .map_err(NodeError::Peer)
+            .map_err(NodeError::from)
     }
 
     /// The k nodes closest to `target`, closest first, without this one.
@@ -549,25 +597,21 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Stopped`] if it was called before.
     pub async fn shutdown(&self) -> Result<ShutdownReport, NodeError> {
         // Another process with this key still needs the record.
-        if let Some(withdraw) = &self.inner.withdraw_record
+        if let Some(publisher) = &self.inner.publisher
             && !self.has_duplicate_key()
         {
-            withdraw().await;
+            publisher.clone().withdraw().await;
         }
         // A shutdown that is cancelled before the driver gets the command can be repeated. A driver
         // that has already stopped is no error.
         let _ = self.inner.engine.send(DriverCommand::Shutdown).await;
-        let stop = self
-            .inner
-            .running
-            .lock()
-            .ok()
-            .and_then(|mut stop| stop.take());
+        let stop = self.inner.running.lock().take();
         Ok(stop.ok_or(NodeError::Stopped)?().await)
     }
 
     /// Drops all packets from now on, in both directions, as if the machine had been unplugged.
-    /// Returns false if the transport cannot do that. For tests.
+    /// Returns false if the transport is not QUIC.
+    #[cfg(any(test, feature = "cli", feature = "testing"))]
     #[must_use]
     pub fn blackhole(&self) -> bool {
         self.inner

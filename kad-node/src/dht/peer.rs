@@ -1,9 +1,11 @@
 //! Addresses of bootstrap nodes as users write them: `[ID@]HOST:PORT`.
 
-use std::fmt;
+use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use kad_core::{Contact, NodeId};
 use kad_net::{Transport, WireAddress as _};
@@ -37,25 +39,84 @@ impl Peer {
     /// Resolves the host name to one to eight addresses.
     ///
     /// # Errors
-    /// A sentence with the host name and the reason.
-    pub async fn resolve(&self) -> Result<Vec<SocketAddr>, String> {
+    /// [`PeerErrorKind::Unresolved`].
+    pub async fn resolve(&self) -> Result<Vec<SocketAddr>, PeerError> {
+        let unresolved = |error| self.error(PeerErrorKind::Unresolved(Arc::new(error)));
         let lookup = tokio::net::lookup_host((self.host.as_str(), self.port));
-        let unresolved = |reason: &dyn fmt::Display| {
-            format!("the name {} cannot be resolved: {reason}", self.host)
-        };
         let found = timeout(RESOLVE_TIMEOUT, lookup).await;
-        let found = found.map_err(|_| unresolved(&"no answer in time"))?;
-        let found = found.map_err(|error| unresolved(&error))?;
-        let mut addresses: Vec<_> = found.take(MAX_ADDRESSES).collect();
+        let found = found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let mut addresses: Vec<_> = found.map_err(unresolved)?.take(MAX_ADDRESSES).collect();
         addresses.sort_unstable();
         addresses.dedup();
         if addresses.is_empty() {
-            Err(format!("the name {} has no address", self.host))
-        } else {
-            Ok(addresses)
+            return Err(unresolved(io::Error::other("it has no address")));
+        }
+        Ok(addresses)
+    }
+
+    fn error(&self, kind: PeerErrorKind) -> PeerError {
+        PeerError {
+            peer: self.clone(),
+            kind,
         }
     }
 }
+
+/// Why no usable node was found at the address of a [`Peer`].
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{}: {kind}", self.address())]
+#[non_exhaustive]
+pub struct PeerError {
+    /// The peer as it was given.
+    pub peer: Peer,
+    /// The cause.
+    #[source]
+    pub kind: PeerErrorKind,
+}
+
+/// The cause of a [`PeerError`].
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum PeerErrorKind {
+    /// The host name cannot be resolved.
+    #[error("the name cannot be resolved: {0}")]
+    Unresolved(#[source] Arc<io::Error>),
+    /// The transport can use none of the addresses.
+    #[error("it has no usable address")]
+    NoUsableAddress,
+    /// The handshake has not ended within 6 s.
+    #[error("no answer in {} seconds", IDENTIFY_TIMEOUT.as_secs())]
+    Timeout,
+    /// The handshake has failed with this [error](Transport::Error) of the transport.
+    #[error("{0}")]
+    Transport(#[source] Arc<dyn Error + Send + Sync>),
+    /// The node that answers has this id, and the peer names another id.
+    #[error("another node answers there, with the id {0}")]
+    OtherNode(NodeId),
+    /// The address belongs to this node.
+    #[error("it is this node itself")]
+    ThisNode,
+}
+
+impl PeerError {
+    /// `HOST:PORT`. The id would fill a line, and does not explain the error.
+    pub(super) fn address(&self) -> String {
+        Peer {
+            id: None,
+            ..self.peer.clone()
+        }
+        .to_string()
+    }
+}
+
+/// Two errors are equal if they have the same peer and the same message.
+impl PartialEq for PeerError {
+    fn eq(&self, other: &Self) -> bool {
+        self.peer == other.peer && self.kind.to_string() == other.kind.to_string()
+    }
+}
+
+impl Eq for PeerError {}
 
 impl From<SocketAddr> for Peer {
     fn from(address: SocketAddr) -> Self {
@@ -127,38 +188,30 @@ impl fmt::Display for Peer {
 pub(crate) async fn identify<T: Transport>(
     transport: &T,
     peer: &Peer,
-) -> Result<Contact<T::Address>, String> {
+) -> Result<Contact<T::Address>, PeerError> {
     let sockets = peer.resolve().await?;
     let address = T::Address::from_sockets(&sockets)
-        .ok_or_else(|| format!("{peer} has no usable address"))?;
-    let contact = identify_at(transport, &address).await;
-    // The id does not explain the error, and fills a line.
-    let address_only = Peer {
-        id: None,
-        ..peer.clone()
-    };
-    let contact = contact.map_err(|reason| format!("{address_only}: {reason}"))?;
-    match peer.id {
-        Some(id) if id != contact.id => Err(format!(
-            "{address_only}: another node answers there, with the id {}",
-            contact.id
-        )),
-        _ if contact.id == transport.local().id => Err(format!("{peer} is this node itself")),
-        _ => Ok(contact),
+        .ok_or_else(|| peer.error(PeerErrorKind::NoUsableAddress))?;
+    let contact = identify_at(transport, &address)
+        .await
+        .map_err(|kind| peer.error(kind))?;
+    if peer.id.is_some_and(|id| id != contact.id) {
+        return Err(peer.error(PeerErrorKind::OtherNode(contact.id)));
     }
+    if contact.id == transport.local().id {
+        return Err(peer.error(PeerErrorKind::ThisNode));
+    }
+    Ok(contact)
 }
 
 /// Finds the contact at an address, with a handshake.
 pub(crate) async fn identify_at<T: Transport>(
     transport: &T,
     address: &T::Address,
-) -> Result<Contact<T::Address>, String> {
+) -> Result<Contact<T::Address>, PeerErrorKind> {
     match timeout(IDENTIFY_TIMEOUT, transport.identify(address)).await {
-        Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(format!(
-            "no answer in {} seconds",
-            IDENTIFY_TIMEOUT.as_secs()
-        )),
+        Ok(result) => result.map_err(|error| PeerErrorKind::Transport(Arc::new(error))),
+        Err(_) => Err(PeerErrorKind::Timeout),
     }
 }
 

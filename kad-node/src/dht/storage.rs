@@ -1,149 +1,145 @@
-//! The thread that writes to the store. It applies waiting writes as a batch, flushes once, and
-//! answers them.
+//! The writer of the store. It applies waiting writes as a batch, flushes once, and answers them.
 //!
 //! An acknowledged record is durable, and a flush takes as long for one record as for a hundred, so
-//! the records of a batch share one (group commit). Reads do not pass through this thread; they see
+//! the records of a batch share one (group commit). Reads do not pass through the writer; they see
 //! the state of the last flush.
 
-pub(crate) mod change_log;
-pub(crate) mod data_directory;
-pub(crate) mod deny;
+pub(super) mod change_log;
+pub(super) mod data_directory;
+pub(super) mod deny;
 mod disk;
 mod health;
-pub(crate) mod policy;
+pub(super) mod hooks;
+pub(super) mod policy;
 mod purge;
-pub(crate) mod saved_state;
-pub(crate) mod table;
+pub(super) mod saved_state;
 mod writer;
 
-use std::io;
 use std::path::PathBuf;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kad_core::raw::{Origin, Slot, Source, StoreEntry, StoreReply};
 use kad_core::{Key, Kind, NodeId, Record, RecordError, UnixTime};
 use kad_store::{CallMonitor, Meta, Prefetch, Store, StoreError};
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::time::timeout;
 
 use self::change_log::ChangeLog;
 use self::health::Health;
 pub use self::health::StorageStats;
 use self::policy::Policy;
-pub(crate) use self::purge::purge;
+pub(super) use self::purge::purge;
 use self::writer::{Callback, Change, Write, Writer};
+use crate::dht::environment::Environment;
 use crate::dht::error::NodeError;
-use crate::members::shared_set::rows::SharedState;
+use crate::dht::storage::hooks::AllStoreHooks;
+use crate::dht::tasks::Tasks;
 
-/// Writes that can wait for the store's thread. Further ones are answered with
-/// [`StoreReply::Failed`], which peers see as a refusal.
+/// Writes that can wait for the writer. Further writes of peers are answered with
+/// [`StoreReply::Failed`], which they see as a refusal. Changes of rows wait.
 const MAX_WAITING: usize = 1024;
 
 /// Bytes of the records that can wait for their flush: 64 MiB. Further records are refused too.
 const MAX_WAITING_BYTES: usize = kad_store::MAX_BATCH_BYTES;
-
-/// The pause of a write of this node that finds the queue full.
-const FULL_QUEUE_DELAY: Duration = Duration::from_millis(10);
 
 /// The longest wait for the last flush. Acknowledged writes are durable without it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type StoreChange<T> = Box<dyn FnOnce(&mut Writer) -> Result<T, StoreError> + Send>;
 
-/// Handle of the thread that writes to the store.
+/// An open store, and all that its writer needs.
+pub(super) struct StorageParts {
+    pub(super) store: Store,
+    pub(super) calls: CallMonitor,
+    /// The database of the store, if that is in the data directory.
+    pub(super) file: Option<PathBuf>,
+    pub(super) policy: Arc<Policy>,
+    pub(super) hooks: AllStoreHooks,
+    pub(super) environment: Environment,
+}
+
+/// The handle of the task that writes to the store.
 pub(crate) struct Storage {
-    writes: Mutex<Option<SyncSender<Write>>>,
-    /// Disconnected when the thread ends. Unlike a `JoinHandle`, it allows a wait with a time
-    /// limit.
-    thread: Mutex<Option<Receiver<()>>>,
+    writes: mpsc::Sender<Write>,
     /// A permit for each of [`MAX_WAITING_BYTES`].
     waiting_bytes: Arc<Semaphore>,
     health: Arc<Health>,
-    pub(crate) shared: Arc<SharedState>,
-    /// Closed when the thread ends, also by a panic.
-    running: watch::Receiver<()>,
+    /// Set to true to let the writer finish. Closed once it has released the store.
+    is_closing: watch::Sender<bool>,
     /// The signed records that readers see since the latest flushes.
-    pub(crate) change_log: watch::Receiver<ChangeLog>,
+    pub(super) change_log: watch::Receiver<ChangeLog>,
 }
 
+#[cfg_attr(
+    not(feature = "files"),
+    allow(dead_code, reason = "applications use some methods")
+)]
 impl Storage {
-    /// `file` is the database of the store, if that is in the data directory.
-    pub(crate) fn start(
-        store: Store,
-        calls: CallMonitor,
-        file: Option<PathBuf>,
-        policy: Arc<Policy>,
-    ) -> io::Result<Self> {
-        let (writes, waiting) = sync_channel(MAX_WAITING);
-        let (is_running, running) = watch::channel(());
-        let health = Arc::new(Health::new(calls));
-        let shared = Arc::<SharedState>::default();
-        let writer = Writer::new(store, file, policy, health.clone(), shared.clone());
-        let change_log = writer.change_log.subscribe();
-        let (is_alive, thread) = sync_channel(0);
-        std::thread::Builder::new()
-            .name("kad-store".into())
-            .stack_size(256 * 1024)
-            .spawn(move || {
-                writer.run(&waiting);
-                drop((is_running, is_alive));
-            })?;
-        Ok(Self {
-            writes: Mutex::new(Some(writes)),
-            thread: Mutex::new(Some(thread)),
+    pub(super) fn start(parts: StorageParts, tasks: &Tasks) -> Self {
+        let (writes, waiting) = mpsc::channel(MAX_WAITING);
+        let (is_closing, closing) = watch::channel(false);
+        let writer = Writer::new(parts);
+        let storage = Self {
+            writes,
             waiting_bytes: Arc::new(Semaphore::new(MAX_WAITING_BYTES)),
-            health,
-            shared,
-            running,
-            change_log,
-        })
+            health: writer.health.clone(),
+            is_closing,
+            change_log: writer.change_log.subscribe(),
+        };
+        let reporter = tasks.clone();
+        tasks.spawn_finite(writer::TASK, async move {
+            if let Err(failure) = writer.run(waiting, closing).await {
+                reporter.fail(failure);
+            }
+        });
+        storage
     }
 
-    /// Waits until the store's thread has ended, which happens before [`close`](Self::close) only
-    /// if it panics, or if another node has taken over the store.
-    pub(crate) async fn ended(&self) {
-        let _ = self.running.clone().changed().await;
-    }
-
-    /// Reports a failed read, and lets the store's thread check the store.
-    pub(crate) fn on_read_error(&self, error: &StoreError) {
-        self.health.on_error(error);
+    /// Reports a failed read, and lets the writer check the store.
+    pub(super) fn on_read_error(&self, error: StoreError) {
+        self.health.on_error(&Arc::new(error));
         // If the queue is full, the waiting writes check the store as well.
         let _ = self.send(Write::Check);
     }
 
     /// The latest error, while the store fails.
-    pub(crate) fn error(&self) -> Option<String> {
+    pub(super) fn error(&self) -> Option<Arc<StoreError>> {
         self.health.error()
     }
 
     /// Whether a call of the backend is overdue, or has timed out and the store has not recovered
     /// since.
-    pub(crate) fn is_unresponsive(&self) -> bool {
+    pub(super) fn is_unresponsive(&self) -> bool {
         self.health.is_unresponsive()
     }
 
     /// Whether the store has failed to renew its claim for so long that another node may run with
     /// this node's id.
-    pub(crate) fn may_be_taken_over(&self) -> bool {
+    pub(super) fn may_be_taken_over(&self) -> bool {
         self.health.may_be_taken_over()
     }
 
     /// Changes whenever the store works again after a failure.
-    pub(crate) fn recoveries(&self) -> watch::Receiver<()> {
+    pub(super) fn recoveries(&self) -> watch::Receiver<()> {
         self.health.recoveries.subscribe()
+    }
+
+    /// Changes after each flush with changed rows, and whenever rows may have changed unnoticed:
+    /// after a failure of the store, and after a loss of commits.
+    pub(crate) fn row_changes(&self) -> watch::Receiver<()> {
+        self.health.row_changes.subscribe()
     }
 
     pub(crate) fn stats(&self) -> StorageStats {
         self.health.stats()
     }
 
-    /// Stores records. `done` is called on the store's thread once they are durable or refused.
+    /// Stores records. `done` is called by the writer once they are durable or refused.
     /// Returns false and drops `done` if the queue is full.
     #[must_use]
-    pub(crate) fn put(
+    pub(super) fn put(
         &self,
         entries: Vec<StoreEntry>,
         origin: Origin,
@@ -169,7 +165,7 @@ impl Storage {
 
     /// Extends the lifetimes of immutable values; `done` is called as for [`put`](Self::put).
     #[must_use]
-    pub(crate) fn renew(
+    pub(super) fn renew(
         &self,
         values: Vec<(Key, UnixTime)>,
         source: Source,
@@ -185,7 +181,7 @@ impl Storage {
 
     /// Records that pinned values were republished; `done` is called as for [`put`](Self::put).
     #[must_use]
-    pub(crate) fn reschedule(
+    pub(super) fn reschedule(
         &self,
         values: Vec<(Key, UnixTime)>,
         due: UnixTime,
@@ -202,7 +198,7 @@ impl Storage {
     /// Calls `done` with the space for new data of an address group, once all earlier writes are
     /// applied.
     #[must_use]
-    pub(crate) fn space(
+    pub(super) fn space(
         &self,
         source: Source,
         done: impl FnOnce(StoreReply) + Send + 'static,
@@ -210,28 +206,33 @@ impl Storage {
         self.send(Write::Space(source, Box::new(done)))
     }
 
+    /// Whether [`expire`](Self::expire) has work, as of the last flush.
+    pub(super) fn is_expiry_due(&self, now: UnixTime) -> bool {
+        self.health.is_expiry_due(now)
+    }
+
     /// Removes up to `limit` expired records; `done` is called as for [`put`](Self::put).
     #[must_use]
-    pub(crate) fn expire(
+    pub(super) fn expire(
         &self,
         now: UnixTime,
         limit: usize,
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> bool {
         self.send(Write::removal(
-            move |writer| writer.expire(now, limit),
+            move |writer| Ok(writer.expire(now, limit)?),
             done,
         ))
     }
 
     /// Removes a damaged record, without waiting for the result.
-    pub(crate) fn discard(&self, slot: Slot) {
+    pub(super) fn discard(&self, slot: Slot) {
         // If the queue is full, the record stays until the next read finds it.
         let _ = self.send(Write::Discard(slot));
     }
 
     /// Replaces a row if it differs, without waiting for the result.
-    pub(crate) fn save_row(&self, key: String, value: Vec<u8>) {
+    pub(super) fn save_row(&self, key: String, value: Vec<u8>) {
         let update = |meta: &mut Meta<'_>| {
             if meta.get(key.as_bytes())?.is_none_or(|saved| saved != value) {
                 meta.insert(key, value);
@@ -241,28 +242,30 @@ impl Storage {
         // If the queue is full, the row keeps its value until the next call.
         let _ = self.send(Write::new(
             Prefetch::default(),
-            |writer| writer.store.update_meta(update),
+            |writer| Ok(writer.store.update_meta(update)?),
             drop,
         ));
     }
 
-    /// Removes the records in these slots, and blocks until that is durable.
-    pub(crate) fn remove(&self, slots: Vec<Slot>) -> Result<(), StoreError> {
-        // Clone the sender, so that the lock is not held while this waits for space in the queue.
-        let writes = self.writes.lock().ok().and_then(|writes| writes.clone());
-        let (done, replies) = sync_channel(1);
-        let done = move |reply| drop(done.send(reply));
-        let write = Write::removal(move |writer| writer.remove(&slots), done);
-        if writes.is_some_and(|writes| writes.send(write).is_ok())
-            && let Ok(StoreReply::Expired { .. }) = replies.recv()
-        {
-            return Ok(());
-        }
-        let failed = |reason| StoreError::Io(io::Error::other(reason));
-        Err(self.error().map_or(StoreError::Closed, failed))
+    /// Removes the records in these slots, and waits until that and all earlier writes are durable.
+    pub(super) async fn remove(&self, slots: Vec<Slot>) -> Result<(), NodeError> {
+        let change = Box::new(move |writer: &mut Writer| writer.remove(&slots));
+        self.submit(Write::Removal, change).await.await
     }
 
-    /// Changes the tables of pins atomically, and waits until that is durable.
+    /// Ends the pins of the records in these slots, and returns the number of pins that have ended.
+    pub(super) async fn unpin(&self, slots: Vec<Slot>) -> Result<usize, NodeError> {
+        let change = move |writer: &mut Writer| {
+            let mut count = 0;
+            for slot in &slots {
+                count += usize::from(writer.unpin(slot)?);
+            }
+            Ok(count)
+        };
+        self.submit(Write::Removal, Box::new(change)).await.await
+    }
+
+    /// Changes rows atomically, and waits until that is durable.
     pub(crate) async fn update_meta<T: Send + 'static>(
         &self,
         update: impl FnOnce(&mut Meta<'_>) -> Result<T, StoreError> + Send + 'static,
@@ -280,11 +283,12 @@ impl Storage {
             .await
     }
 
-    /// Adds an entry to the shared set, and waits until it is durable.
-    pub(crate) async fn insert_shared(&self, entry: Record) -> Result<(), NodeError> {
+    /// Stores a record on this node alone, and waits until it is durable.
+    pub(crate) async fn insert(&self, record: Record) -> Result<(), NodeError> {
         let kind = |change, done| Write::Change(change, done, Prefetch::default());
-        let put =
-            |writer: &mut Writer| Ok(writer.put(vec![entry.into()], Origin::Peer(Source::UNKNOWN)));
+        let put = |writer: &mut Writer| {
+            Ok(writer.put(vec![record.into()], Origin::Peer(Source::UNKNOWN)))
+        };
         match self.submit(kind, Box::new(put)).await.await? {
             StoreReply::Put(verdicts)
                 if verdicts.iter().all(|verdict| verdict.is_acknowledgement()) =>
@@ -316,22 +320,18 @@ impl Storage {
         let (applied, result) = oneshot::channel();
         let (flushed, reply) = oneshot::channel();
         // The caller may have dropped the future.
-        let apply = move |writer: &mut Writer| match change(writer) {
-            Ok(value) => {
-                drop(applied.send(Ok(value)));
-                Ok(StoreReply::Put(Vec::new()))
-            }
-            Err(error) => {
-                drop(applied.send(Err(error.to_string())));
-                Err(error)
-            }
+        let apply = move |writer: &mut Writer| {
+            let result = change(writer).map_err(Arc::new);
+            let reply = match &result {
+                Ok(_) => Ok(StoreReply::Put(Vec::new())),
+                Err(error) => Err(error.clone()),
+            };
+            drop(applied.send(result));
+            reply
         };
-        let mut write = kind(Box::new(apply), Box::new(|reply| drop(flushed.send(reply))));
-        let try_send = |write| self.writes.lock().ok()?.as_ref()?.try_send(write).err();
-        while let Some(TrySendError::Full(returned)) = try_send(write) {
-            write = returned;
-            tokio::time::sleep(FULL_QUEUE_DELAY).await;
-        }
+        let write = kind(Box::new(apply), Box::new(|reply| drop(flushed.send(reply))));
+        // If the writer has ended, the write is dropped, which closes `reply`.
+        let _ = self.writes.send(write).await;
         Box::pin(async {
             match (reply.await.map_err(|_| NodeError::Stopped)?, result.await) {
                 (_, Ok(Err(error))) => Err(NodeError::Store(error)),
@@ -343,14 +343,14 @@ impl Storage {
         })
     }
 
-    /// Accepts no further writes, and blocks until the waiting writes are flushed and the store is
+    /// Accepts no further writes, and waits until the waiting writes are flushed and the store is
     /// released, at most for [`CLOSE_TIMEOUT`]. Idempotent.
-    pub(crate) fn close(&self) {
-        drop(self.writes.lock().ok().and_then(|mut writes| writes.take()));
-        let thread = self.thread.lock().ok().and_then(|mut thread| thread.take());
-        if thread.is_some_and(|thread| {
-            thread.recv_timeout(CLOSE_TIMEOUT) == Err(RecvTimeoutError::Timeout)
-        }) {
+    pub(super) async fn close(&self) {
+        self.is_closing.send_replace(true);
+        if timeout(CLOSE_TIMEOUT, self.is_closing.closed())
+            .await
+            .is_err()
+        {
             tracing::warn!("the store does not answer, so the node stops without waiting for it");
         }
     }
@@ -358,27 +358,11 @@ impl Storage {
     fn send(&self, write: Write) -> bool {
         // A peer should not wait behind a check of a hanging database.
         let is_refused = self.health.has_timed_out() && !matches!(write, Write::Check);
-        let sent = !is_refused
-            && (self.writes.lock()).is_ok_and(|writes| {
-                writes
-                    .as_ref()
-                    .is_some_and(|writes| writes.try_send(write).is_ok())
-            });
-        if !sent {
+        let is_sent = !is_refused && self.writes.try_send(write).is_ok();
+        if !is_sent {
             self.health.count(|stats| stats.failures += 1);
         }
-        sent
-    }
-}
-
-/// Runs an operation on the store on a thread that may block. It continues if the future is
-/// dropped.
-pub(crate) async fn blocking<T: Send + 'static>(
-    operation: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
-) -> Result<T, NodeError> {
-    match tokio::task::spawn_blocking(operation).await {
-        Ok(result) => result.map_err(|error| NodeError::Store(error.to_string())),
-        Err(_) => Err(NodeError::Stopped),
+        is_sent
     }
 }
 
@@ -393,4 +377,4 @@ pub(crate) fn slot(key: Key, kind: Kind) -> Slot {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+pub(super) mod tests;

@@ -10,14 +10,18 @@ use kad_net::WireAddress;
 use tracing::Instrument as _;
 
 use super::CHUNK_ATTEMPTS;
-use crate::dht::node::Renewed;
-use crate::dht::storage::{blocking, slot};
+use crate::dht::Renewed;
+use crate::dht::environment::Environment;
+use crate::dht::slot;
 use crate::{Node, NodeError, PutOptions, Stored, Value};
 
 /// A store of immutable values.
 pub(super) trait ChunkStore: Sync {
     /// Address of a holder.
     type Address: Send;
+
+    /// The clock, the random numbers and the threads.
+    fn environment(&self) -> &Environment;
 
     /// Stores a chunk or an index node, as [`Node::put`] stores a value.
     fn put(
@@ -76,7 +80,7 @@ impl<A: WireAddress> Node<A> {
         value: &[u8],
         ttl: Duration,
     ) -> Result<Record, NodeError> {
-        let now = UnixTime::system();
+        let now = self.now();
         Ok(Record::with_content(
             content,
             value,
@@ -91,13 +95,17 @@ impl<A: WireAddress> Node<A> {
         record: Record,
         options: PutOptions,
     ) -> Result<Stored<A>, NodeError> {
-        let _turn = self.inner.transfers.writes.acquire().await;
+        let _permit = self.files_state().writes.acquire().await;
         self.store(record, options).await
     }
 }
 
 impl<A: WireAddress> ChunkStore for Node<A> {
     type Address = A;
+
+    fn environment(&self) -> &Environment {
+        Self::environment(self)
+    }
 
     async fn put(
         &self,
@@ -142,7 +150,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
             .iter()
             .filter(|holder| holder.digest == digest)
             .count();
-        if held >= self.inner.config.scale_to(content.replicas(), min_replicas) {
+        if held >= self.config().scale_to(content.replicas(), min_replicas) {
             return Ok(false);
         }
         // A small network has no other nodes that could hold it.
@@ -151,8 +159,8 @@ impl<A: WireAddress> ChunkStore for Node<A> {
     }
 
     async fn is_pinned(&self, key: Key) -> bool {
-        let reader = self.inner.reader.clone();
-        match blocking(move || reader.entry(&slot(key, Kind::Immutable))).await {
+        let entry = self.read_store(move |reader| reader.entry(&slot(key, Kind::Immutable)));
+        match entry.await {
             Ok(entry) => entry.is_some_and(|entry| entry.own.is_some()),
             Err(error) => {
                 tracing::error!(%key, %error, "the store could not be read");
@@ -168,7 +176,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         ttl: Duration,
         expires: UnixTime,
     ) -> Result<(), NodeError> {
-        let now = UnixTime::system();
+        let now = self.now();
         let record =
             Record::with_content(content, value, expires.max(now + ttl), self.rules(), now)?;
         let half = Duration::from_secs(expires.secs_since(now)).min(ttl) / 2;
@@ -216,7 +224,7 @@ async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
         match attempt().await {
             Ok(result) if is_missing(&result) => tracing::debug!("a chunk was not found; retrying"),
             Err(error) if is_transient(&error) => {
-                tracing::debug!(%error, "a chunk failed; retrying")
+                tracing::debug!(%error, "a chunk failed; retrying");
             }
             result => return result,
         }
@@ -240,6 +248,7 @@ pub(super) fn is_transient(error: &NodeError) -> bool {
         | NodeError::Conflict { .. }
         | NodeError::Store(_)
         | NodeError::Stopped
+        | NodeError::Panicked(_)
         | NodeError::Peer(_) => false,
     }
 }

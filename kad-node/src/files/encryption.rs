@@ -16,12 +16,13 @@
 //! choose the salt.
 
 use std::fmt;
-use std::io;
 
 use bytes::BytesMut;
 use chacha20poly1305::aead::{AeadInOut as _, KeyInit as _};
 use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
 use zeroize::Zeroizing;
+
+use crate::dht::environment::Environment;
 
 /// Length of a secret in bytes: 256 bits.
 const SECRET_BYTES: usize = 32;
@@ -64,12 +65,18 @@ pub(super) struct Commitment(pub(super) [u8; COMMITMENT_BYTES]);
 impl Secret {
     /// Generates a secret from the operating system's entropy.
     ///
-    /// # Errors
+    /// # Panics
     /// If the operating system provides no random bytes.
-    pub fn generate() -> Result<Self, io::Error> {
+    #[must_use]
+    pub fn generate() -> Self {
+        Self::random(&Environment::default())
+    }
+
+    /// The secret of a new file, which depends on the seed in virtual time.
+    pub(super) fn random(environment: &Environment) -> Self {
         let mut secret = Zeroizing::new([0; SECRET_BYTES]);
-        getrandom::fill(secret.as_mut()).map_err(|error| io::Error::other(error.to_string()))?;
-        Ok(Self(secret))
+        environment.fill(secret.as_mut());
+        Self(secret)
     }
 
     pub(super) const fn from_bytes(secret: Zeroizing<[u8; SECRET_BYTES]>) -> Self {
@@ -90,10 +97,11 @@ pub(super) struct SaltedSecret {
 
 impl SaltedSecret {
     /// Draws the salt of a new file.
-    pub(super) fn generate(secret: Secret) -> Result<Self, io::Error> {
-        let mut salt = [0; SALT_BYTES];
-        getrandom::fill(&mut salt).map_err(|error| io::Error::other(error.to_string()))?;
-        Ok(Self { secret, salt })
+    pub(super) fn new(secret: Secret, environment: &Environment) -> Self {
+        Self {
+            secret,
+            salt: environment.random(),
+        }
     }
 
     /// The commitment in the index nodes of the file.
@@ -219,12 +227,12 @@ pub(super) mod tests {
 
     #[test]
     fn secrets_are_unique_and_debug_does_not_print_them() {
-        let secret = Secret::generate().unwrap();
+        let secret = Secret::generate();
         assert_eq!(
             format!("{secret:?} {:?}", Cipher::new(&self::secret(1))),
             "Secret(..) Cipher(..)"
         );
-        assert!(secret != Secret::generate().unwrap() && secret == secret.clone());
+        assert!(secret != Secret::generate() && secret == secret.clone());
     }
 
     #[test]

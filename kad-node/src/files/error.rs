@@ -95,9 +95,6 @@ pub enum PutFileError {
         /// The requested code.
         code: Option<ErasureCode>,
     },
-    /// The operating system provided no random bytes for a secret.
-    #[error("the operating system provided no random bytes: {0}")]
-    Entropy(#[source] io::Error),
 }
 
 fn of_code(code: Option<&ErasureCode>) -> String {

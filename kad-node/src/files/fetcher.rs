@@ -16,6 +16,7 @@ use super::code::shard_length;
 use super::tree::{Position, Shape, Stripe, TreeReader};
 use super::window::Window;
 use super::{ErasureCode, GetFileError, Plan, Totals};
+use crate::dht::environment::Environment;
 use crate::{NodeError, Value};
 
 /// Fetches the records of one file, with at most `plan.parallel` operations in flight.
@@ -179,7 +180,7 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
             self.fetch(shards, 0..stripe.len(), true).await?;
         }
         if shards.needed() == 0 {
-            return shards.restore(code).await;
+            return shards.restore(code, self.chunks.environment()).await;
         }
         let offset = stripe.data[0].offset;
         Err(match shards.last_error.take() {
@@ -302,7 +303,11 @@ impl Shards<'_> {
     }
 
     /// Restores the missing data chunks from the shards found.
-    async fn restore(&mut self, code: ErasureCode) -> Result<(), GetFileError> {
+    async fn restore(
+        &mut self,
+        code: ErasureCode,
+        environment: &Environment,
+    ) -> Result<(), GetFileError> {
         let data = &self.stripe.data;
         let count = data.len();
         let length = shard_length(data[0].length as usize);
@@ -312,7 +317,7 @@ impl Shards<'_> {
         let found = self.found.clone();
         // This takes some milliseconds, which would block a thread of the runtime.
         let restoring = move || code.restore(&found[..count], &found[count..], length);
-        let restored = tokio::task::spawn_blocking(restoring).await.ok().flatten();
+        let restored = environment.blocking(restoring).await.ok().flatten();
         for (index, mut bytes) in restored.ok_or_else(|| self.bad_parity())? {
             bytes.truncate(data[index].length as usize);
             if immutable_key(self.shape.format.chunks(), &bytes) != data[index].key {

@@ -1,4 +1,4 @@
-//! Pins the records of a file under a lease (`storage/pins.rs`), and releases them.
+//! Pins the records of a file under a lease (`tables.rs`), and releases them.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use kad_net::WireAddress;
 use kad_store::{Meta, Prefetch, StoreError};
 
 use super::chunk_store::ChunkStore;
-use crate::dht::node::Renewed;
+use crate::dht::Renewed;
+use crate::dht::environment::Environment;
 use crate::files::state::LeaseUse;
 use crate::files::tables::leases::{self, LeaseId};
 use crate::files::tables::{self as pins, PAGE_SIZE, Reason};
@@ -28,11 +29,11 @@ pub(crate) struct Lease<'a, A> {
 impl<'a, A: WireAddress> Lease<'a, A> {
     /// `None` if another task uses the lease.
     pub(crate) fn try_lock(node: &'a Node<A>, id: LeaseId) -> Option<Self> {
-        let leases = &node.inner.transfers.leases;
+        let leases = &node.files_state().leases;
         let is_free = leases.send_if_modified(|used| {
             !used.contains_key(&id) && used.insert(id, LeaseUse::default()).is_none()
         });
-        let rebuilds = node.inner.storage.stats().rebuilds;
+        let rebuilds = node.storage().stats().rebuilds;
         is_free.then(|| Self { node, id, rebuilds })
     }
 
@@ -56,7 +57,7 @@ impl<'a, A: WireAddress> Lease<'a, A> {
 
     /// Waits until no other task uses the lease. With `cancel`, a download ends for that.
     pub(crate) async fn lock(node: &'a Node<A>, id: LeaseId, cancel: bool) -> Self {
-        let leases = &node.inner.transfers.leases;
+        let leases = &node.files_state().leases;
         let mut changes = leases.subscribe();
         loop {
             if let Some(lease) = Self::try_lock(node, id) {
@@ -75,12 +76,12 @@ impl<'a, A: WireAddress> Lease<'a, A> {
 
     /// Waits until another task cancels this use.
     pub(crate) async fn cancelled(&self) {
-        let mut changes = self.node.inner.transfers.leases.subscribe();
+        let mut changes = self.node.files_state().leases.subscribe();
         let _ = changes.wait_for(|used| used[&self.id].is_cancelled).await;
     }
 
     pub(super) fn set_progress(&self, done: u64, total: u64) {
-        self.node.inner.transfers.leases.send_modify(|used| {
+        self.node.files_state().leases.send_modify(|used| {
             used.entry(self.id).or_default().progress = Some((done, total));
         });
     }
@@ -95,13 +96,13 @@ impl<'a, A: WireAddress> Lease<'a, A> {
     ) -> Result<(), NodeError> {
         let id = self.id;
         let check = self.loss_check();
-        let pinned = self.node.inner.storage.update_meta(move |meta| {
+        let pinned = self.node.storage().update_meta(move |meta| {
             check(meta)?;
             pins::attach(meta, key, id, Some(bytes))?;
             pins::add(meta, key, reason, seq)
         });
         pinned.await?;
-        self.node.inner.transfers.on_pin_changed(key);
+        self.node.files_state().on_pin_changed(key);
         Ok(())
     }
 
@@ -114,14 +115,13 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         // before the release.
         let stats = node.stats().await?;
         // Repair would fetch the records again for a node that holds every chunk of its network.
-        let holds_all = node.is_storing()
-            && (1..node.inner.config.chunk_replicas).contains(&stats.core.contacts);
+        let holds_all =
+            node.is_storing() && (1..node.config().chunk_replicas).contains(&stats.core.contacts);
         let keep = holds_all && !stats.storage.is_disk_full;
         let mut freed = 0;
-        let expiry = UnixTime::system() + node.shared().lifetime();
+        let expiry = node.now() + node.shared().lifetime();
         while let Some(bytes) = node
-            .inner
-            .storage
+            .storage()
             .shrink(move |store| leases::release_page(store, id, keep, expiry))
             .await?
         {
@@ -140,8 +140,7 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         let id = self.id;
         let added = self
             .node
-            .inner
-            .storage
+            .storage()
             .enqueue(move |store| store.update_meta(|meta| leases::add(meta, id, key)))
             .await;
         let written = write.await?;
@@ -151,7 +150,7 @@ impl<'a, A: WireAddress> Lease<'a, A> {
 
 impl<A> Drop for Lease<'_, A> {
     fn drop(&mut self) {
-        let transfers = &self.node.inner.transfers;
+        let transfers = self.node.files_state();
         transfers
             .leases
             .send_if_modified(|used| used.remove(&self.id).is_some());
@@ -161,6 +160,10 @@ impl<A> Drop for Lease<'_, A> {
 
 impl<A: WireAddress> ChunkStore for Lease<'_, A> {
     type Address = A;
+
+    fn environment(&self) -> &Environment {
+        self.node.environment()
+    }
 
     async fn put(
         &self,
@@ -182,13 +185,13 @@ impl<A: WireAddress> ChunkStore for Lease<'_, A> {
     ) -> Result<Renewed, NodeError> {
         let renewed = self.node.renew(keys, replicas, expiry, options).await?;
         // The pins get the new lifetime too, also where this node is not a holder.
-        let now = UnixTime::system();
+        let now = self.node.now();
         let due = now
             + (Duration::from_secs(expiry.secs_since(now)) / 2)
-                .min(self.node.inner.config.republish_interval);
+                .min(self.node.config().republish_interval);
         for page in renewed.outcomes.chunks(PAGE_SIZE) {
             let keys: Vec<Key> = page.iter().map(|(key, _)| *key).collect();
-            let storage = &self.node.inner.storage;
+            let storage = self.node.storage();
             let queued = storage.enqueue(move |store| {
                 store.prefetch(&Prefetch::for_values(keys.iter().copied()))?;
                 keys.into_iter()
@@ -200,7 +203,7 @@ impl<A: WireAddress> ChunkStore for Lease<'_, A> {
     }
 
     async fn capacity(&self, replicas: ReplicaClass, options: PutOptions) -> Option<u64> {
-        let local = self.node.inner.storage.stats().free_bytes;
+        let local = self.node.storage().stats().free_bytes;
         Some(
             self.node
                 .capacity(replicas, options)

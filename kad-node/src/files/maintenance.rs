@@ -42,7 +42,11 @@ impl<C: ChunkStore> Fetcher<'_, C> {
         let mut repaired = RepairStats::default();
         if let Some(code) = format.code {
             let data = chunks.clone();
-            let parity = tokio::task::spawn_blocking(move || code.encode(&data)).await;
+            let parity = self
+                .chunks
+                .environment()
+                .blocking(move || code.encode(&data))
+                .await;
             for (key, bytes) in stripe.parity.iter().zip(parity.unwrap_or_default()) {
                 // The index may name parity that was not computed from these chunks, which cannot
                 // be restored.

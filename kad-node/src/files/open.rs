@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -13,6 +13,7 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use kad_core::Key;
 use kad_core::raw::Content;
 use kad_net::WireAddress;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit};
 use tokio::time::Instant;
 
@@ -64,7 +65,7 @@ impl<A: WireAddress> Files<'_, A> {
         file: &Reference,
         parallel: usize,
     ) -> Result<OpenFile, GetFileError> {
-        let limits = self.node.inner.transfers.read_limits.clone();
+        let limits = self.node.files_state().read_limits.clone();
         OpenFile::open(self.node.clone(), self.plan(parallel), limits, file).await
     }
 
@@ -211,7 +212,7 @@ struct SharedTotals(Arc<Mutex<Totals>>);
 
 impl SharedTotals {
     fn lock(&self) -> MutexGuard<'_, Totals> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -11,8 +11,8 @@ use tokio::fs::File;
 
 pub use self::resumable::ResumableFile;
 use super::{GetFileError, Reference};
+use crate::DiskSpace;
 use crate::atomic_file::{self, Existing, directory_of};
-use crate::dht::disk::DiskSpace;
 use crate::private;
 
 /// The longest target name, in bytes, that the name of its partial file repeats. File systems allow

@@ -31,6 +31,7 @@
 //! [`PutOptions::pin`](crate::PutOptions::pin) are pins too.
 
 mod error;
+mod health;
 mod list;
 mod names;
 pub(crate) mod pinner;
@@ -45,6 +46,7 @@ use tokio::io::AsyncRead;
 use tokio::sync::broadcast;
 
 pub use self::error::PinError;
+pub use self::health::PinProblem;
 pub use self::list::{Cursor, MAX_PAGE, Pin, PinCopies, PinFilter, PinKind, PinPage, PinState};
 pub use self::names::{MAX_KEEP, Names, Version};
 use crate::files::lease::Lease;
@@ -161,7 +163,7 @@ impl<A: WireAddress> Pins<'_, A> {
         let (reason, is_new) = self.insert(key, label).await?;
         if let Err(error) = self.complete(key, progress).await {
             if is_new && error.is_final() {
-                let storage = &self.node.inner.storage;
+                let storage = self.node.storage();
                 let lease = storage.shrink(move |store| {
                     store.update_meta(|meta| tables::remove(meta, key, &reason))
                 });
@@ -184,7 +186,7 @@ impl<A: WireAddress> Pins<'_, A> {
             return self.get(key, &reason).await;
         }
         let (reason, _) = self.insert(key, label).await?;
-        self.node.inner.transfers.on_pin_changed(key);
+        self.node.files_state().on_pin_changed(key);
         self.get(key, &reason).await
     }
 
@@ -213,8 +215,7 @@ impl<A: WireAddress> Pins<'_, A> {
             let only = only.clone();
             let page = self
                 .node
-                .inner
-                .storage
+                .storage()
                 .shrink(move |store| remove_page(store, key, only, local))
                 .await?;
             let page = page.map_err(PinError::CurrentVersion)?;
@@ -229,7 +230,7 @@ impl<A: WireAddress> Pins<'_, A> {
     /// 256 changes behind misses the oldest changes, and gets their number.
     #[must_use]
     pub fn changes(self) -> broadcast::Receiver<Key> {
-        self.node.inner.transfers.changed_pins.subscribe()
+        self.node.files_state().changed_pins.subscribe()
     }
 
     /// Stops renewing a mutable record, which stays until it expires. A new version alone does not
@@ -260,8 +261,7 @@ impl<A: WireAddress> Pins<'_, A> {
 
     async fn stop_renewing(self, key: Key, reason: Reason) -> Result<(), NodeError> {
         self.node
-            .inner
-            .storage
+            .storage()
             .shrink(move |store| tables::remove_signed(store, key, &reason))
             .await
     }
@@ -269,7 +269,7 @@ impl<A: WireAddress> Pins<'_, A> {
     /// Adds a pin to the tables. Returns its reason, and whether it is new.
     async fn insert(self, key: Key, label: Option<&str>) -> Result<(Reason, bool), PinError> {
         let given = label.map(labelled).transpose()?;
-        let inserted = self.node.inner.storage.update_meta(move |meta| {
+        let inserted = self.node.storage().update_meta(move |meta| {
             let reason = list::label_or_default(meta, key, given)?;
             Ok((reason.clone(), tables::add(meta, key, reason, None)?))
         });
@@ -332,13 +332,12 @@ impl<A: WireAddress> Pins<'_, A> {
             .map_err(GetFileError::to_string);
         let check = lease.loss_check();
         self.node
-            .inner
-            .storage
+            .storage()
             .update_meta(move |meta| {
                 check(meta).and_then(|()| tables::end_attempt(meta, key, id, recorded))
             })
             .await?;
-        self.node.inner.transfers.on_pin_changed(key);
+        self.node.files_state().on_pin_changed(key);
         Ok(Some(
             downloaded
                 .map(drop)
@@ -346,13 +345,33 @@ impl<A: WireAddress> Pins<'_, A> {
         ))
     }
 
+    /// Records a failed attempt for a file whose download has panicked.
+    async fn record_panic(self, key: Key) {
+        let recorded = self.node.storage().update_meta(move |meta| {
+            let Some(file) = FILES.get(meta, [key])? else {
+                return Ok(());
+            };
+            tables::end_attempt(
+                meta,
+                key,
+                file.lease,
+                Err("the download has panicked".to_owned()),
+            )
+        });
+        // The store reports its own failures.
+        let _ = recorded.await;
+    }
+
     /// Waits until a file has lost a lease, for example because another member has removed its pin.
     async fn detached(self, key: Key, lease: LeaseId) -> Result<(), NodeError> {
         let mut changes = self.changes();
-        while changes.recv().await.is_ok_and(|changed| changed != key)
-            || self.lease_of(key).await? == Some(lease)
-        {}
-        Ok(())
+        loop {
+            // A receiver that lags may have missed this key.
+            let is_other_key = changes.recv().await.is_ok_and(|changed| changed != key);
+            if !is_other_key && self.lease_of(key).await? != Some(lease) {
+                return Ok(());
+            }
+        }
     }
 
     async fn lease_of(self, key: Key) -> Result<Option<LeaseId>, NodeError> {
@@ -377,7 +396,7 @@ impl<A: WireAddress> Pins<'_, A> {
         for lease in futures::future::join_all(locks).await {
             freed_bytes += lease.release().await?;
         }
-        self.node.inner.transfers.on_pin_changed(key);
+        self.node.files_state().on_pin_changed(key);
         Ok(Unpinned {
             pins,
             freed_bytes,

@@ -1,27 +1,23 @@
-//! Removes the chunks of files whose keys are on the deny list.
+//! Finds the chunks of files whose keys are on the deny list.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kad_core::raw::Slot;
 use kad_core::{Key, Kind, Rules};
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::tree::{self, SizeLimits};
-use crate::dht::storage::policy::Policy;
-use crate::dht::storage::{self, Storage, slot};
+use crate::DenyList;
+use crate::dht::slot;
 
-/// Removes the records on the deny list, and the records below denied index nodes that no other
-/// stored file has. Returns their number. Blocks, and takes about 50 bytes of memory for each index
-/// node and each record to remove.
-pub(crate) fn purge(
+/// The records below denied index nodes that no other stored file has. Blocks, and takes about 50
+/// bytes of memory for each index node and each returned record.
+pub(super) fn parts_of_denied(
     reader: &Reader,
-    storage: &Storage,
-    policy: &Policy,
+    denied: &DenyList,
     rules: &Rules,
-) -> Result<u64, StoreError> {
-    if policy.denied().is_empty() {
-        return Ok(0);
-    }
+) -> Result<Vec<Slot>, StoreError> {
     let limits = SizeLimits::of_network(rules.max_value);
     let indexes = index_nodes(reader)?;
     // Visits the keys below `roots`, and descends where `visit` returns true.
@@ -43,7 +39,7 @@ pub(crate) fn purge(
     };
 
     let (denied, mut others): (Vec<Key>, Vec<Key>) =
-        indexes.iter().partition(|key| policy.denies_key(**key));
+        indexes.iter().partition(|key| denied.contains_key(**key));
     let mut unwanted = BTreeSet::new();
     descend(denied, &mut |key| {
         reader.may_hold(key) && unwanted.insert(key)
@@ -52,14 +48,8 @@ pub(crate) fn purge(
         others.retain(|key| !unwanted.contains(key));
         descend(others, &mut |key| unwanted.remove(&key))?;
     }
-    let slots: Vec<_> = unwanted
-        .into_iter()
-        .map(|key| slot(key, Kind::Immutable))
-        .collect();
-    for page in slots.chunks(MAX_PAGE_RECORDS) {
-        storage.remove(page.to_vec())?;
-    }
-    Ok(slots.len() as u64 + storage::purge(reader, storage, policy)?)
+    let slots = unwanted.into_iter().map(|key| slot(key, Kind::Immutable));
+    Ok(slots.collect())
 }
 
 fn index_nodes(reader: &Reader) -> Result<BTreeSet<Key>, StoreError> {

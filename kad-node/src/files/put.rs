@@ -21,7 +21,8 @@ use super::tree::{Format, IndexNode, Shape, SizeLimits, TreeBuilder};
 use super::upload::{Tally, Upload};
 use super::window::Window;
 use super::{Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredFile};
-use crate::files::tables::{Reason, leases};
+use crate::dht::environment::Environment;
+use crate::files::tables::Reason;
 use crate::{CopyCount, NodeError, PutOptions, Stored};
 
 /// The bytes that a record adds to its immutable value: version, kind and content type.
@@ -39,7 +40,8 @@ impl<'a, A: WireAddress> Files<'a, A> {
     /// hour plus the duration of the upload so far, so that a put that fails gives its space back.
     /// Files of one chunk get their time to live at once.
     ///
-    /// With [`PutFileOptions::pin`], the complete file gets a [pin](crate::files::pins) without a label.
+    /// With [`PutFileOptions::pin`], the complete file gets a [pin](crate::files::pins) without a
+    /// label.
     ///
     /// `progress` is called after each record and must not block.
     ///
@@ -89,8 +91,7 @@ impl<'a, A: WireAddress> Files<'a, A> {
         options: PutFileOptions,
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<(StoredFile<A>, Lease<'a, A>), PutFileError> {
-        let id =
-            leases::new_id().map_err(|error| PutFileError::Entropy(io::Error::other(error)))?;
+        let id = Key::from_bytes(self.node.environment().random());
         let lease = Lease::lock(self.node, id, false).await;
         let stored = self
             .put_into(&lease, &mut reader, options.pin(true), &mut progress)
@@ -109,16 +110,15 @@ impl<'a, A: WireAddress> Files<'a, A> {
         if options.put.ttl > self.node.rules().max_lifetime {
             return Err(PutFileError::LifetimeTooLong);
         }
-        options.parity.get_or_insert(self.node.inner.parity);
+        options
+            .parity
+            .get_or_insert_with(|| self.node.files_state().parity);
         let plan = self.plan(options.parallel);
         let secret = match options.secret.take() {
-            None if options.encrypt => Some(Secret::generate().map_err(PutFileError::Entropy)?),
+            None if options.encrypt => Some(Secret::random(chunks.environment())),
             given => given,
         };
-        let secret = secret
-            .map(SaltedSecret::generate)
-            .transpose()
-            .map_err(PutFileError::Entropy)?;
+        let secret = secret.map(|secret| SaltedSecret::new(secret, chunks.environment()));
         Box::pin(store(chunks, plan, options, secret, reader, progress)).await
     }
 }
@@ -132,7 +132,12 @@ pub(super) async fn store<C: ChunkStore>(
     mut progress: impl FnMut(Progress) + Send,
 ) -> Result<StoredFile<C::Address>, PutFileError> {
     options.put.wanted = ReplicaClass::Chunk;
-    let mut chunker = Chunker::new(plan.limits, &options, secret.as_ref())?;
+    let mut chunker = Chunker::new(
+        plan.limits,
+        &options,
+        secret.as_ref(),
+        chunks.environment().clone(),
+    )?;
     let mut file = StoredFile::empty(secret.map(|salted| salted.secret));
     let mut tally = Tally::default();
     let mut upload = Upload::new(chunks, plan, options.put);
@@ -234,7 +239,7 @@ pub(super) async fn store<C: ChunkStore>(
         progress(file.add(&job, stored));
     }
     if is_provisional {
-        file.expires = UnixTime::system() + options.put.ttl;
+        file.expires = chunks.environment().now() + options.put.ttl;
         tally = upload.finish(unindexed, last_indexes).await?;
         file.requests += upload.requests;
     }
@@ -432,6 +437,7 @@ struct Chunker {
     held_back: Option<Job>,
     /// Records to store: at most two chunks, the parity of a stripe, and one index node per level.
     queue: VecDeque<Job>,
+    environment: Environment,
 }
 
 impl Chunker {
@@ -439,6 +445,7 @@ impl Chunker {
         limits: SizeLimits,
         options: &PutFileOptions,
         secret: Option<&SaltedSecret>,
+        environment: Environment,
     ) -> Result<Self, PutFileError> {
         let code = options.parity.unwrap_or_default().code();
         let replicas = ReplicaClass::Chunk;
@@ -470,6 +477,7 @@ impl Chunker {
             stripe: Vec::new(),
             held_back: None,
             queue: VecDeque::new(),
+            environment,
         })
     }
 
@@ -571,9 +579,12 @@ impl Chunker {
         let mut parity = Vec::new();
         if let Some(code) = format.code {
             // This takes some milliseconds, which would block a thread of the runtime.
-            let encoded = tokio::task::spawn_blocking(move || code.encode(&chunks)).await;
+            let encoded = self
+                .environment
+                .blocking(move || code.encode(&chunks))
+                .await;
             for (index, bytes) in
-                (0..).zip(encoded.map_err(|error| PutFileError::Read(error.into()))?)
+                (0..).zip(encoded.map_err(|error| PutFileError::Read(io::Error::other(error)))?)
             {
                 let job = Job::new(JobKind::Parity { stripe, index }, format.chunks(), bytes);
                 parity.push(job.key);

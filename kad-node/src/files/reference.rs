@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_revealed_reference_parses_back_to_itself() {
-        for secret in [None, Some(Secret::generate().unwrap())] {
+        for secret in [None, Some(Secret::generate())] {
             let key = Key::from_bytes([0xab; 32]);
             let reference = Reference { key, secret };
             let text = reference.reveal();

@@ -19,7 +19,8 @@ use super::tree::{MAX_CHUNK, Step};
 use super::{Files, GetFileError, Plan, Progress, RepairStats, Totals};
 use crate::DEFAULT_LIFETIME;
 
-/// Chunks in flight for a pin or a repair. The file then holds two stripes with their parity in memory.
+/// Chunks in flight for a pin or a repair. The file then holds two stripes with their parity in
+/// memory.
 const PARALLEL_FOR_PIN: usize = 20;
 
 /// Files up to this size in bytes, one stripe by default, do not wait for the downloads of larger
@@ -36,7 +37,7 @@ impl<A: WireAddress> Lease<'_, A> {
         is_new: bool,
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<u64, GetFileError> {
-        let node = &self.node.inner;
+        let state = self.node.files_state();
         let plan = self.node.files().plan(PARALLEL_FOR_PIN);
         let root = Root::fetch(self, plan, key).await?;
         let total = root.total();
@@ -44,11 +45,11 @@ impl<A: WireAddress> Lease<'_, A> {
             return Err(GetFileError::PinLimit { key });
         }
         let turns = if total > SMALL_PIN {
-            &node.transfers.large_pins
+            &state.large_pins
         } else {
-            &node.transfers.small_pins
+            &state.small_pins
         };
-        let _turn = turns.acquire().await;
+        let _guard = turns.acquire().await;
         self.set_progress(0, total);
 
         let pinned = Box::pin(maintain(
@@ -70,7 +71,7 @@ impl<A: WireAddress> Lease<'_, A> {
     /// Whether the chunks that the store lacks fit into it. Fetches only index nodes, and none if
     /// space is ample.
     async fn fits(&self, plan: Plan, root: &Root) -> Result<bool, GetFileError> {
-        let storage = self.node.inner.storage.stats();
+        let storage = self.node.storage().stats();
         let Some(mut tree) = root.reader.clone() else {
             return Ok(true);
         };
@@ -93,9 +94,7 @@ impl<A: WireAddress> Lease<'_, A> {
             match tree.step() {
                 Step::Stripe(stripe) => {
                     for (index, key) in stripe.keys().into_iter().enumerate() {
-                        if !self.node.inner.reader.may_hold(key)
-                            && missing.insert(key.to_limbs()[0])
-                        {
+                        if !self.node.reader().may_hold(key) && missing.insert(key.to_limbs()[0]) {
                             bytes += stripe.data.get(index).unwrap_or(&stripe.data[0]).length;
                         }
                     }

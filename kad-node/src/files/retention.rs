@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 
 use kad_core::raw::ReplicaClass;
-use kad_core::{Key, Kind, UnixTime};
+use kad_core::{Key, Kind};
 use kad_net::WireAddress;
 
 use super::download::Root;
@@ -84,8 +84,7 @@ impl<A: WireAddress> Lease<'_, A> {
         };
         let queued = self
             .node
-            .inner
-            .storage
+            .storage()
             .enqueue(move |store| leases::retain(store, id, &records))
             .await;
         queued.await.map_err(|source| lookup_error(first, source))
@@ -108,8 +107,8 @@ impl<A: WireAddress> Lease<'_, A> {
             let keys = page
                 .into_iter()
                 .map(|([_, key], ())| key)
-                .filter(|key| !node.inner.reader.may_hold(*key));
-            let expiry = UnixTime::system() + node.shared().lifetime();
+                .filter(|key| !node.reader().may_hold(*key));
+            let expiry = node.now() + node.shared().lifetime();
             let options = PutOptions::default().min_copies(1);
             for (key, outcome) in node
                 .renew(keys.collect(), ReplicaClass::Chunk, expiry, options)

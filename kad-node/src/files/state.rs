@@ -1,12 +1,15 @@
-//! The state that the transfers of files on one node share.
+//! The state that the files and pins of one node share.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use kad_core::{Key, UnixTime};
-use tokio::sync::{Mutex, Notify, OwnedMutexGuard, Semaphore, broadcast, watch};
+use tokio::sync::{Mutex, Notify, Semaphore, broadcast, watch};
 
+use super::code::Parity;
 use crate::files::tables::leases::LeaseId;
+use crate::members::JoinFile;
+use crate::{Builder, Node, SpawnError};
 
 /// Chunks that all uploads have in flight, and chunks that all open files have in flight: three
 /// quarters of the requests that one peer accepts. Further chunks wait here, where the wait does
@@ -30,7 +33,7 @@ const MAX_SMALL_PINS: usize = 4;
 const MAX_CHANGES: usize = 256;
 
 /// No semaphore is ever closed.
-pub(crate) struct Transfers {
+pub(crate) struct State {
     pub(crate) writes: Semaphore,
     pub(super) read_limits: Arc<ReadLimits>,
     pub(crate) large_pins: Semaphore,
@@ -45,8 +48,12 @@ pub(crate) struct Transfers {
     pub(crate) changed_pins: broadcast::Sender<Key>,
     /// Held while this node writes the record of a name.
     pub(crate) naming: Mutex<()>,
-    /// A lock for each mutable record that is being written.
-    records: Mutex<HashMap<Key, Weak<Mutex<()>>>>,
+    /// The parity of files that are stored without one of their own.
+    pub(crate) parity: Parity,
+    pub(crate) is_member: bool,
+    /// The files whose pins the entries of the shared set have changed since the last flush, which
+    /// limits their number.
+    pub(crate) unreported: parking_lot::Mutex<Vec<Key>>,
 }
 
 /// The limits that all open files of a node share.
@@ -74,40 +81,53 @@ pub(crate) struct LeaseUse {
     pub(crate) is_cancelled: bool,
 }
 
-impl Default for Transfers {
-    fn default() -> Self {
-        Self {
+impl Builder {
+    /// The parity of the files that this node stores. Default 20+5. Give all nodes of a network the
+    /// same parity, so that a file has one key. Any node reads files with any parity.
+    #[must_use]
+    pub fn parity(self, parity: impl Into<Parity>) -> Self {
+        self.with_setting(parity.into())
+    }
+}
+
+impl<A> Node<A> {
+    pub(super) fn files_state(&self) -> &State {
+        self.application().expect("each node has the files")
+    }
+
+    /// Lets the node repeat the failed downloads of pins at once.
+    pub(super) fn retry_pins(&self) {
+        self.files_state()
+            .retry_before
+            .send_replace(self.environment().now());
+        self.files_state().pinner.notify_one();
+    }
+}
+
+impl State {
+    pub(crate) fn new(builder: &Builder) -> Result<Self, SpawnError> {
+        let join_file = builder.setting::<JoinFile>();
+        let of_network = match join_file {
+            Some(file) => file
+                .parity
+                .parse()
+                .map_err(|_| SpawnError::Parameters("the parity in the join file is invalid"))?,
+            None => Parity::default(),
+        };
+        Ok(Self {
             writes: Semaphore::new(MAX_IN_FLIGHT),
             read_limits: Arc::default(),
             large_pins: Semaphore::new(MAX_LARGE_PINS),
             small_pins: Semaphore::new(MAX_SMALL_PINS),
             leases: watch::Sender::default(),
             pinner: Notify::new(),
-            retry_before: watch::Sender::new(UnixTime::system()),
+            retry_before: watch::Sender::new(builder.environment().now()),
             changed_pins: broadcast::Sender::new(MAX_CHANGES),
             naming: Mutex::new(()),
-            records: Mutex::default(),
-        }
-    }
-}
-
-impl Transfers {
-    /// Waits until no other task writes this mutable record.
-    pub(crate) async fn lock_record(&self, key: Key) -> OwnedMutexGuard<()> {
-        let mut records = self.records.lock().await;
-        records.retain(|_, lock| lock.strong_count() > 0);
-        let lock = records
-            .get(&key)
-            .and_then(Weak::upgrade)
-            .unwrap_or_default();
-        records.insert(key, Arc::downgrade(&lock));
-        drop(records);
-        lock.lock_owned().await
-    }
-
-    pub(crate) fn retry_pins(&self) {
-        self.retry_before.send_replace(UnixTime::system());
-        self.pinner.notify_one();
+            parity: builder.setting().copied().unwrap_or(of_network),
+            is_member: join_file.is_some(),
+            unreported: parking_lot::Mutex::default(),
+        })
     }
 
     pub(crate) fn on_pin_changed(&self, key: Key) {

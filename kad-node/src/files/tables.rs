@@ -27,8 +27,8 @@ use serde::{Deserialize, Serialize};
 use self::leases::LeaseId;
 use self::names::NAMES;
 use crate::as_text;
-use crate::dht::storage::table::Table;
 use crate::files::name::Name;
+use crate::table::Table;
 
 /// The pins by [tag](Reason::tag) and key.
 pub(crate) const PINS: Table<2, PinRow> = Table::new("pin/");
@@ -107,11 +107,11 @@ pub(crate) struct Attempts {
 }
 
 impl PinRow {
-    /// A pin that is added now.
-    pub(crate) fn new(reason: Reason, seq: Option<u64>) -> Self {
+    /// A pin that is added `now`.
+    pub(crate) fn new(reason: Reason, seq: Option<u64>, now: UnixTime) -> Self {
         Self {
             reason,
-            since: UnixTime::system().as_secs(),
+            since: now.as_secs(),
             seq,
         }
     }
@@ -183,12 +183,13 @@ pub(crate) fn add(
     seq: Option<u64>,
 ) -> Result<bool, StoreError> {
     if reason.signed_slot(key).is_none() && FILES.get(meta, [key])?.is_none() {
-        attach(meta, key, leases::new_id()?, None)?;
+        let lease = leases::new_id(meta, key)?;
+        attach(meta, key, lease, None)?;
     }
     let tag = reason.tag();
     let old = PINS.get(meta, [tag, key])?;
     let same = old.as_ref().filter(|old| old.seq == seq);
-    let since = same.map_or_else(|| UnixTime::system().as_secs(), |old| old.since);
+    let since = same.map_or_else(|| meta.now().as_secs(), |old| old.since);
     if reason.signed_slot(key).is_none() {
         UNSHARED.insert(meta, [tag, key], &());
     }
@@ -303,7 +304,7 @@ pub(crate) fn end_attempt(
                     .unwrap_or_default()
                     .failures
                     .saturating_add(1),
-                failed_at: UnixTime::system().as_secs(),
+                failed_at: meta.now().as_secs(),
                 error: Some(error),
             };
             INCOMPLETE.insert(meta, [key], &attempts);
@@ -354,7 +355,7 @@ pub(crate) fn count_incomplete(meta: &Meta<'_>) -> Result<(u64, Option<String>),
         let Some(&(last, _)) = page.last() else {
             return Ok((count, error));
         };
-        count = count + page.len() as u64;
+        count += page.len() as u64;
         after = Some(last);
         error = error.or_else(|| page.into_iter().find_map(|(_, attempts)| attempts.error));
     }
@@ -367,7 +368,7 @@ pub(crate) fn on_pinned(meta: &mut Meta<'_>, record: &Record) -> Result<(), Stor
     let (reason, seq) = match record.kind() {
         Kind::Immutable if leases::BY_RECORD.has_any(meta, key)? => return Ok(()),
         Kind::Immutable => {
-            let lease = leases::new_id()?;
+            let lease = leases::new_id(meta, key)?;
             leases::add(meta, lease, key)?;
             attach(meta, key, lease, Some(record.value().len() as u64))?;
             (Reason::Label(String::new()), None)
@@ -391,13 +392,9 @@ pub(crate) fn on_pinned(meta: &mut Meta<'_>, record: &Record) -> Result<(), Stor
 /// record loses its pin.
 pub(crate) fn on_lost(meta: &mut Meta<'_>, slot: &Slot) -> Result<(), StoreError> {
     if slot.kind != Kind::Immutable {
-        for ([key, tag], ()) in SIGNED_BY_KEY.list(meta, &[slot.key], None, PAGE_SIZE)? {
-            if let Some(pin) = PINS.get(meta, [tag, key])?
-                && pin.reason.signed_slot(key) == Some(*slot)
-            {
-                tracing::warn!(%key, "a signed record was dropped, and is no longer renewed");
-                remove(meta, key, &pin.reason)?;
-            }
+        let was_pinned = remove_pins_of_signed(meta, slot)?;
+        if was_pinned {
+            tracing::warn!(key = %slot.key, "a signed record was dropped, and is no longer renewed");
         }
         return Ok(());
     }
@@ -408,4 +405,53 @@ pub(crate) fn on_lost(meta: &mut Meta<'_>, slot: &Slot) -> Result<(), StoreError
         }
     }
     Ok(())
+}
+
+/// Removes the pin that [`on_pinned`] has added for a record. Returns whether no file or name needs
+/// the record. The pin of a member's value belongs to its network, and stays.
+pub(crate) fn on_unpin(
+    meta: &mut Meta<'_>,
+    slot: &Slot,
+    is_member: bool,
+) -> Result<bool, StoreError> {
+    let key = slot.key;
+    if slot.kind != Kind::Immutable {
+        if slot.kind == Kind::Mutable && NAMES.has_any(meta, key)? {
+            return Ok(false);
+        }
+        remove_pins_of_signed(meta, slot)?;
+        return Ok(true);
+    }
+    let leases = leases::BY_RECORD.list(meta, &[key], None, 2)?;
+    let [([_, lease], ())] = leases[..] else {
+        return Ok(leases.is_empty());
+    };
+    let unlabelled = Reason::Label(String::new());
+    let is_single_value = FILES
+        .get(meta, [key])?
+        .is_some_and(|file| file.lease == lease)
+        && leases::RECORDS.list(meta, &[lease], None, 2)?.len() == 1
+        && PINS_BY_KEY.list(meta, &[key], None, 2)? == [([key, unlabelled.tag()], ())];
+    if is_member || !is_single_value {
+        return Ok(false);
+    }
+    remove(meta, key, &unlabelled)?;
+    // Without these rows, a later pin of the value is listed again.
+    leases::RECORDS.remove(meta, [lease, key]);
+    leases::BY_RECORD.remove(meta, [key, lease]);
+    Ok(true)
+}
+
+/// Removes the rows of a signed record, and returns whether it had a pin.
+fn remove_pins_of_signed(meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
+    let mut was_pinned = false;
+    for ([key, tag], ()) in SIGNED_BY_KEY.list(meta, &[slot.key], None, PAGE_SIZE)? {
+        if let Some(pin) = PINS.get(meta, [tag, key])?
+            && pin.reason.signed_slot(key) == Some(*slot)
+        {
+            remove(meta, key, &pin.reason)?;
+            was_pinned = true;
+        }
+    }
+    Ok(was_pinned)
 }

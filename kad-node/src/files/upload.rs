@@ -103,7 +103,7 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
         unindexed: Vec<Key>,
         ttl: Duration,
     ) -> Result<Tally, PutFileError> {
-        let expiry = UnixTime::system() + ttl;
+        let expiry = self.chunks.environment().now() + ttl;
         let replicas = ReplicaClass::Chunk;
         self.due = Instant::now() + ttl / 2;
         let mut tally = Tally::default();
@@ -134,7 +134,7 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
         last_indexes: Vec<Key>,
     ) -> Result<Tally, PutFileError> {
         let ttl = self.options.ttl;
-        let expiry = UnixTime::system() + ttl;
+        let expiry = self.chunks.environment().now() + ttl;
         let mut tally = self.renew(unindexed, ttl).await?;
         for key in last_indexes {
             self.renew_keys(vec![key], ReplicaClass::All, expiry, &mut tally)
@@ -181,7 +181,7 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
                     }
                     Ok(copies) => tally.add(copies),
                     Err(error) if attempt < CHUNK_ATTEMPTS && is_transient(&error) => {
-                        keys.push(key)
+                        keys.push(key);
                     }
                     Err(source) => return Err(PutFileError::Renewal { key, source }),
                 }
@@ -189,8 +189,8 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
             if !keys.is_empty() {
                 tokio::time::sleep(delay).await;
             }
-            attempt = attempt + 1;
-            delay = delay * 2;
+            attempt += 1;
+            delay *= 2;
         }
         Ok(())
     }

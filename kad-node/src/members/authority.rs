@@ -10,6 +10,7 @@ use kad_net::wire::Scope;
 
 use super::entries::{Entries, certificate_entry};
 use super::join_file::JoinFile;
+use super::pin_list::PinList;
 use super::reference::{NameOrId, ResolveError};
 use super::{Members, upkeep};
 use crate::identity::{self, KeyFileError};
@@ -131,7 +132,7 @@ impl Members<'_> {
             network,
             name,
             self.node.keypair().clone(),
-            self.node.inner.config.stores,
+            self.node.config().stores,
         ))
     }
 
@@ -142,7 +143,7 @@ impl Members<'_> {
     /// [`MemberError::AlreadyAMember`] if the node is a member with another name or network, or
     /// [`MemberError::RevokedFile`].
     pub fn check_join(&self, file: &JoinFile) -> Result<(), MemberError> {
-        match &self.node.inner.join_file {
+        match self.join_file() {
             _ if self.is_revoked(file.certificate().id()) => Err(MemberError::RevokedFile),
             Some(own) if !file.can_replace(own) => {
                 Err(MemberError::AlreadyAMember(own.network.clone()))
@@ -169,7 +170,7 @@ impl Members<'_> {
         let node = self.node;
         let (membership, own) = self.authorize(authority)?;
         node.shared().synchronize().await?;
-        let _turn = node.inner.adding_member.lock().await;
+        let _guard = node.members_state().adding.lock().await;
         let entries = upkeep::load(node, membership).await?;
         if self
             .certificates()
@@ -188,8 +189,9 @@ impl Members<'_> {
             identity::generate()?,
             options.stores,
         );
-        file.copies = node.inner.config.chunk_replicas;
-        file.parity = node.inner.parity;
+        file.copies = node.config().chunk_replicas;
+        let pins = node.members_state().rows.pins();
+        file.parity = pins.map_or_else(|| own.parity.clone(), PinList::parity);
         file.revocations = membership.revocations();
         file.address = options.address;
         file.has_other_members = true;
@@ -243,7 +245,7 @@ impl Members<'_> {
     }
 
     fn authorize(&self, authority: &Keypair) -> Result<(&Membership, &JoinFile), MemberError> {
-        match self.membership().zip(self.node.inner.join_file.as_ref()) {
+        match self.membership().zip(self.join_file()) {
             None => Err(MemberError::NotAMember),
             Some((_, own)) if own.authority() != authority.public() => {
                 Err(MemberError::WrongAuthority(own.network.clone()))
@@ -263,7 +265,7 @@ impl Members<'_> {
         stores: bool,
     ) -> JoinFile {
         let mut file = JoinFile::new(authority, network, name, keypair, stores);
-        file.parameters = self.node.inner.parameters;
+        file.parameters = self.node.parameters();
         file
     }
 
@@ -271,7 +273,7 @@ impl Members<'_> {
     /// then public addresses, then private addresses.
     async fn addresses(&self, own: &JoinFile, entries: &Entries) -> Result<Vec<Peer>, NodeError> {
         let node = self.node;
-        let mut sockets = Vec::from_iter(node.inner.external_address);
+        let mut sockets = Vec::from_iter(node.given_external_address());
         for peer in node
             .peers()
             .await?
@@ -304,8 +306,7 @@ impl Members<'_> {
             let has_family = |ip: &IpAddr| ip.is_ipv4() == bound.is_ipv4();
             let mut requested = self
                 .node
-                .inner
-                .listen
+                .requested_addresses()
                 .iter()
                 .map(SocketAddr::ip)
                 .filter(has_family);

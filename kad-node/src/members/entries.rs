@@ -7,7 +7,7 @@ use kad_net::membership::{Certificate, Membership, Revocation};
 use kad_store::{Meta, StoreError};
 
 use super::join_file::JoinFile;
-use crate::dht::peer::Peer;
+use crate::Peer;
 use crate::members::shared_set::rows::{self as shared, Collection};
 
 /// The valid entries of a store.

@@ -12,9 +12,8 @@ use kad_net::membership::{Certificate, MemberName, Membership, Revocation};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+use crate::Peer;
 use crate::atomic_file::{self, Existing};
-use crate::dht::peer::Peer;
-use crate::files::code::Parity;
 
 /// The copies of a chunk in a new network of members.
 pub const DEFAULT_COPIES: usize = 3;
@@ -36,8 +35,8 @@ pub struct JoinFile {
     pub parameters: Parameters,
     /// The copies of each chunk; at most k are made. Default 3.
     pub copies: usize,
-    /// The parity of new files. Default none.
-    pub parity: Parity,
+    /// The parity of new files, in the form of `files::Parity`: `none`, the default, or `20+5`.
+    pub parity: String,
     /// Addresses of other members. Any member that answers there is accepted.
     pub bootstrap: Vec<Peer>,
     /// The address at which the other members dial this member. Default none.
@@ -71,7 +70,7 @@ impl JoinFile {
             network,
             parameters: Parameters::default(),
             copies: DEFAULT_COPIES,
-            parity: Parity::None,
+            parity: "none".to_owned(),
             bootstrap: Vec::new(),
             address: None,
             has_other_members: false,
@@ -197,7 +196,7 @@ impl From<JoinFile> for Fields {
             address: file.address.as_ref().map(Peer::to_string),
             has_other_members: file.has_other_members,
             copies: file.copies,
-            parity: file.parity.to_string(),
+            parity: file.parity.clone(),
             k: file.parameters.k,
             max_lifetime_seconds: file.parameters.max_lifetime.as_secs(),
             max_value: file.parameters.max_value,
@@ -240,7 +239,7 @@ impl TryFrom<Fields> for JoinFile {
                 max_value: fields.max_value,
             },
             copies: fields.copies,
-            parity: parse("parity", &fields.parity)?,
+            parity: fields.parity,
             bootstrap: fields
                 .bootstrap
                 .iter()

@@ -4,24 +4,24 @@
 //! expire, and each member has all of them. A write goes to the storing members like any value.
 //! Anti-entropy takes it to the remaining members (`gossip.rs`).
 
-pub(crate) mod gossip;
-pub(crate) mod rows;
+pub(super) mod gossip;
+pub(super) mod rows;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+#[cfg(feature = "services")]
 use bytes::Bytes;
 use futures::future::join_all;
 use kad_core::outcome::Synchronized;
-use kad_core::raw::{Command, Content, ReplicaClass};
-use kad_core::{Contact, QueryError, Record, UnixTime};
+use kad_core::raw::{Content, ReplicaClass};
+use kad_core::{Contact, QueryError, Record};
 use kad_net::WireAddress;
 use kad_store::RETAINED_LIFETIME;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::members::shared_set::rows as shared;
-pub(crate) use crate::members::shared_set::rows::Collection;
+pub(crate) use self::rows::Collection;
 use crate::{JoinState, Node, NodeError, PutOptions};
 
 /// The longest wait for a member if this node has compared the set before, so that a failed member
@@ -81,7 +81,7 @@ impl<A: WireAddress> SharedSet<'_, A> {
         collection: Collection,
         payload: &[u8],
     ) -> Result<Record, NodeError> {
-        let now = UnixTime::system();
+        let now = self.node.now();
         let value = collection.entry(payload);
         let entry = Record::with_content(
             Content::SHARED,
@@ -90,7 +90,7 @@ impl<A: WireAddress> SharedSet<'_, A> {
             self.node.rules(),
             now,
         )?;
-        self.node.inner.storage.insert_shared(entry.clone()).await?;
+        self.node.storage().insert(entry.clone()).await?;
         Ok(entry)
     }
 
@@ -116,24 +116,24 @@ impl<A: WireAddress> SharedSet<'_, A> {
 
     /// The payloads of a collection other than [`Collection::Pins`]. Any member may have written
     /// them.
+    #[cfg(feature = "services")]
     pub(crate) async fn list(self, collection: Collection) -> Result<Vec<Bytes>, NodeError> {
         self.node
-            .read_meta(move |meta| shared::list(meta, collection))
+            .read_meta(move |meta| rows::list(meta, collection))
             .await
     }
 
     /// Changes when the collection has a new entry.
     pub(crate) fn changes(self, collection: Collection) -> watch::Receiver<()> {
-        self.node.inner.storage.shared.changes[collection as usize].subscribe()
+        self.node.members_state().rows.changes[collection as usize].subscribe()
     }
 
     /// Whether the node has compared the set with another member since it last had no contact, or
     /// is the only member.
     pub(crate) fn is_current(self) -> bool {
         self.node
-            .inner
-            .storage
-            .shared
+            .members_state()
+            .rows
             .is_current
             .load(Ordering::Acquire)
             || self.is_only_member()
@@ -141,13 +141,13 @@ impl<A: WireAddress> SharedSet<'_, A> {
 
     /// Whether the join file shows that the network has other members.
     fn expects_members(self) -> bool {
-        let file = self.node.inner.join_file.as_ref();
+        let file = self.node.members().join_file();
         file.is_some_and(|file| file.has_other_members || !file.bootstrap.is_empty())
     }
 
     /// A member with an empty store knows no other certificate either.
     fn is_only_member(self) -> bool {
-        let Some(membership) = &self.node.inner.membership else {
+        let Some(membership) = self.node.members().membership() else {
             return false;
         };
         let mut others = membership.certificates();
@@ -180,19 +180,14 @@ impl<A: WireAddress> SharedSet<'_, A> {
     /// Fails if the network has other members, and this node has reached none since its store was
     /// empty. It would take itself for the only storing node.
     pub(crate) async fn check_has_met_members(self) -> Result<(), NodeError> {
-        let inner = &self.node.inner;
-        let is_new = || {
-            self.expects_members()
-                && inner
-                    .membership
-                    .as_ref()
-                    .is_some_and(|membership| membership.certificates().len() == 1)
-        };
-        if !self.is_current() && is_new() && self.node.joined().await.is_err() {
-            Err(QueryError::NoContacts.into())
-        } else {
-            Ok(())
+        let membership = self.node.members().membership();
+        let is_new = self.expects_members()
+            && !self.is_current()
+            && membership.is_some_and(|membership| membership.certificates().len() == 1);
+        if is_new && self.node.joined().await.is_err() {
+            return Err(QueryError::NoContacts.into());
         }
+        Ok(())
     }
 
     /// Whether another member has the same entries as this node, or gets them within
@@ -215,23 +210,13 @@ impl<A: WireAddress> SharedSet<'_, A> {
     }
 
     async fn compare(self, contact: Contact<A>) -> Result<Synchronized, NodeError> {
-        let (outcome, _) = self
-            .node
-            .inner
-            .engine
-            .ask(Command::Synchronize { contact })
-            .await?;
+        let outcome = self.node.synchronize(contact).await?;
         self.set_current(true);
         Ok(outcome)
     }
 
     fn set_current(self, is_current: bool) {
-        self.node
-            .inner
-            .storage
-            .shared
-            .is_current
-            .store(is_current, Ordering::Release);
+        self.node.members_state().set_current(is_current);
     }
 
     /// Up to k contacts whose last request did not fail, the closest first.
@@ -241,7 +226,7 @@ impl<A: WireAddress> SharedSet<'_, A> {
         peers.sort_unstable_by_key(|peer| peer.contact.id.distance(self.node.id().to_key()));
         Ok(peers
             .into_iter()
-            .take(self.node.inner.config.k)
+            .take(self.node.config().k)
             .map(|peer| peer.contact)
             .collect())
     }

@@ -86,9 +86,7 @@ impl Members<'_> {
         };
         if id == node.id() {
             status.version = Some(env!("CARGO_PKG_VERSION").to_owned());
-            status.free_bytes = node
-                .is_storing()
-                .then(|| node.inner.storage.stats().free_bytes);
+            status.free_bytes = node.is_storing().then(|| node.storage().stats().free_bytes);
         } else if !status.is_revoked {
             let mut contacts = node.peers().await?.into_iter().map(|peer| peer.contact);
             let contact = contacts.find(|contact| contact.id == id);

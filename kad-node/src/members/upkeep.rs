@@ -1,10 +1,12 @@
 //! The task of a member: it keeps the transport, the store and the storing nodes in agreement about
 //! the members, and dials the members that have an address.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
-use kad_core::raw::Input;
+
 use kad_net::WireAddress;
 use kad_net::membership::Membership;
 use tokio::sync::watch;
@@ -24,11 +26,12 @@ const MAX_DIALS: usize = 16;
 /// The wait for the failure of a request to a revoked member.
 const REMOVAL_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Runs until the node stops or is revoked. Returns at once outside a network of members.
-pub(crate) async fn run<A: WireAddress>(node: &Node<A>) {
-    let (Some(membership), Some(file)) = (&node.inner.membership, &node.inner.join_file) else {
-        return;
-    };
+/// Runs until it is dropped, and does nothing more once the node is revoked.
+pub(super) async fn run<A: WireAddress>(
+    node: &Node<A>,
+    membership: &Membership,
+    file: &JoinFile,
+) -> Infallible {
     let entries = watch::Sender::default();
     let connect = async {
         loop {
@@ -39,10 +42,10 @@ pub(crate) async fn run<A: WireAddress>(node: &Node<A>) {
         }
     };
     tokio::select! {
-        () = follow_changes(node, membership, file, &entries) => {}
-        () = connect => {}
-        () = node.stopped() => {}
+    () = follow_changes(node, membership, file, &entries) => {}
+    () = connect => {}
     }
+    pending().await
 }
 
 async fn follow_changes<A: WireAddress>(
@@ -119,7 +122,7 @@ pub(super) async fn drop_revoked<A: WireAddress>(node: &Node<A>) -> Result<(), N
     for storing in node.storing_nodes().await? {
         let id = storing.contact.id;
         if node.members().is_revoked(id) {
-            node.inner.engine.feed(Input::Forget { id }).await?;
+            node.forget_locally(id).await?;
         }
     }
     for peer in node.peers().await? {

@@ -17,7 +17,7 @@ use super::address::ServiceName;
 use super::definition::Naming;
 use super::error::ServiceError;
 use crate::NodeError;
-use crate::dht::storage;
+
 use crate::members::shared_set::Collection;
 
 const SIGNATURE_CONTEXT: &str = "nautilus-kad 2026-12 service claim";
@@ -172,12 +172,12 @@ impl Services<'_> {
         let entries = self.node.shared().list(Collection::Services).await?;
         let network = self.node.network();
         let verify = move || {
-            Ok(entries
+            entries
                 .iter()
                 .filter_map(|entry| Claim::verify(network, entry))
-                .collect())
+                .collect()
         };
-        let mut claims: Vec<_> = storage::blocking(verify).await?;
+        let mut claims: Vec<_> = self.node.environment().blocking(verify).await?;
         claims.sort();
         let mut latest = BTreeMap::new();
         for claim in claims {

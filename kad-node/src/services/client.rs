@@ -20,7 +20,7 @@ use super::error::{ServiceError, TunnelError};
 use super::server::{CHECK, DOWN, FULL, OPEN, READY, SPARE_STREAMS};
 use super::splice::{ResetOnDrop, Transferred};
 use super::tunnel::Tunnel;
-use super::{Services, claims, lock};
+use super::{Services, claims};
 use crate::Node;
 
 /// The time for a provider, besides its round trip, before the next provider is asked too (RFC
@@ -104,7 +104,7 @@ impl Services<'_> {
         providers.sort_by_cached_key(|&peer| {
             (
                 peer != own,
-                Reverse(*lock(&shared(peer).answered)),
+                Reverse(*shared(peer).answered.lock()),
                 peer.distance(own.to_key()),
             )
         });
@@ -215,7 +215,7 @@ impl Services<'_> {
         };
         let answered = asking.await;
         match &answered {
-            Ok(_) => *lock(&shared.answered) = Some(Instant::now()),
+            Ok(_) => *shared.answered.lock() = Some(Instant::now()),
             Err(TunnelError::Down | TunnelError::Full) => {}
             Err(_) => self.state().connections.discard(&shared),
         }

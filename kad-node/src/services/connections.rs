@@ -2,16 +2,16 @@
 //! and tunnels from a node to itself need none.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::NodeId;
 use kad_net::quic::{Admission, Connection, Listener, Protocol};
+use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};
 use tokio::time::{Instant, sleep};
 
 use super::error::{ServiceError, TunnelError};
-use super::lock;
 use super::tunnel::Tunnel;
 use crate::{ConnectError, Node};
 
@@ -56,7 +56,8 @@ pub(super) enum Caller {
 
 impl Connections {
     pub(super) fn get(&self, peer: NodeId, protocol: Protocol) -> Arc<SharedConnection> {
-        lock(&self.outbound)
+        self.outbound
+            .lock()
             .entry((peer, protocol))
             .or_default()
             .clone()
@@ -64,23 +65,27 @@ impl Connections {
 
     /// Makes the next caller dial again. Open tunnels keep the connection.
     pub(super) fn discard(&self, failed: &Arc<SharedConnection>) {
-        lock(&self.outbound).retain(|_, shared| !Arc::ptr_eq(shared, failed));
+        self.outbound
+            .lock()
+            .retain(|_, shared| !Arc::ptr_eq(shared, failed));
     }
 
     pub(super) fn clear(&self) {
-        lock(&self.outbound).clear();
+        self.outbound.lock().clear();
     }
 
     /// Never returns.
     pub(super) async fn close_unused(&self) {
         loop {
             sleep(IDLE_TIMEOUT / 4).await;
-            lock(&self.outbound).retain(|_, shared| {
+            self.outbound.lock().retain(|_, shared| {
                 Arc::strong_count(shared) > 1
                     || shared
                         .connection()
                         .is_some_and(|connection| Arc::strong_count(connection) > 1)
-                    || lock(&shared.answered)
+                    || shared
+                        .answered
+                        .lock()
                         .is_some_and(|answered| answered.elapsed() < IDLE_TIMEOUT)
             });
         }
@@ -104,7 +109,7 @@ impl Acceptor {
         let remote = node.listen_with(protocol.clone(), move |peer| rule(&handle, peer));
         let remote = remote.map_err(ServiceError::Listen)?;
         let (sender, local) = mpsc::channel(LOCAL_BACKLOG);
-        let mut senders = lock(&node.inner.services.connections.local);
+        let mut senders = node.services().state().connections.local.lock();
         senders.retain(|_, sender| !sender.is_closed());
         senders.insert(protocol, sender);
         Ok(Self { remote, local })
@@ -121,7 +126,12 @@ impl Acceptor {
 
 /// Opens a tunnel to an acceptor of this node.
 pub(super) async fn open_local(node: &Node, protocol: &Protocol) -> Result<Tunnel, TunnelError> {
-    let sender = lock(&node.inner.services.connections.local)
+    let sender = node
+        .services()
+        .state()
+        .connections
+        .local
+        .lock()
         .get(protocol)
         .cloned();
     let [near, far] = Tunnel::local(node.id());

@@ -8,13 +8,13 @@ use kad_core::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use super::Services;
 use super::address::ServiceName;
 use super::client::exchange;
 use super::connections::{dial, open_remote};
 use super::definition::{Naming, Service};
 use super::error::{ServiceError, TunnelError};
 use super::server::CHECK;
-use super::{Services, lock};
 
 /// The time for a provider to report the state of a service.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -73,7 +73,7 @@ impl Services<'_> {
         let own = |(name, running): (&ServiceName, &super::RunningService)| {
             ((name.clone(), self.node.id()), running.service().naming)
         };
-        let mut all: BTreeMap<_, _> = lock(&self.state().running).iter().map(own).collect();
+        let mut all: BTreeMap<_, _> = self.state().running.lock().iter().map(own).collect();
         for claim in self.claims(|_| true).await? {
             all.insert((claim.name, claim.owner), claim.naming.unwrap_or_default());
         }
@@ -86,7 +86,10 @@ impl Services<'_> {
 
     async fn describe(self, name: ServiceName, provider: NodeId, naming: Naming) -> ListedService {
         let is_own = provider == self.node.id();
-        let own = lock(&self.state().running)
+        let own = self
+            .state()
+            .running
+            .lock()
             .get(&name)
             .map(|running| (running.service(), running.counts()));
         let (definition, counts) = own.filter(|_| is_own).unzip();

@@ -4,24 +4,25 @@
 //! "Services").
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kad_core::raw::Source;
 use kad_net::quic::{Admission, Connection, ConnectionError};
 use kad_net::semaphore::{FairSemaphore, Permit};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::address::{Allowed, admission};
+use super::announce;
 use super::connections::{Acceptor, Caller};
 use super::definition::Service;
 use super::error::ServiceError;
 use super::tunnel::Tunnel;
-use super::{announce, lock};
 use crate::Node;
 
 /// Requests: connect to the target, or only report whether that is possible.
@@ -89,11 +90,15 @@ impl RunningService {
             admission(node, &current.borrow().allow, peer)
         })?;
         let mut tasks = JoinSet::new();
-        tasks.spawn(announce::while_up(
-            node.for_background(),
-            server.service.subscribe(),
-        ));
-        tasks.spawn(server.clone().run(acceptor));
+        let announcing = announce::while_up(node.for_background(), server.service.subscribe());
+        tasks.spawn(
+            node.tasks()
+                .lasting("announcement of a service", announcing),
+        );
+        tasks.spawn(
+            node.tasks()
+                .lasting("service", server.clone().run(acceptor)),
+        );
         Ok(Self { server, tasks })
     }
 
@@ -112,7 +117,7 @@ impl RunningService {
     pub(super) fn replace(&self, service: Service) {
         if service != self.service() {
             log_definition(&self.server.node, &service);
-            *lock(&self.server.shares) = FairSemaphore::new(service.max_connections.into());
+            *self.server.shares.lock() = FairSemaphore::new(service.max_connections.into());
             self.server.service.send_replace(service);
         }
     }
@@ -213,7 +218,7 @@ impl Server {
                 tracing::info!(service = %service.name, %peer, %error, "a tunnel has timed out");
             }
             Err(error) => {
-                tracing::debug!(service = %service.name, %peer, %error, "a tunnel has failed")
+                tracing::debug!(service = %service.name, %peer, %error, "a tunnel has failed");
             }
             Ok(()) => {}
         }
@@ -274,7 +279,7 @@ impl Server {
     }
 
     fn take_slot(&self, limit: u16, source: Source) -> Option<Slot<'_>> {
-        let share = lock(&self.shares).take(source)?;
+        let share = self.shares.lock().take(source)?;
         let increment = |open: usize| (open < limit.into()).then_some(open + 1);
         self.open.fetch_update(Relaxed, Relaxed, increment).ok()?;
         Some(Slot {

@@ -2,9 +2,9 @@
 //! so it costs no round trip to the database.
 
 use std::ops::Bound;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::MetaChanges;
 use crate::{Change, Table};
@@ -46,7 +46,7 @@ impl RowCache {
     }
 
     pub(super) fn rows(&self) -> MutexGuard<'_, MetaChanges> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

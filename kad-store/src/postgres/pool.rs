@@ -4,8 +4,8 @@
 //! connection of a cancelled call, and the next call then waits behind the statement that hangs.
 
 use std::error::Error as _;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio_postgres::types::{ToSql, Type};
@@ -72,7 +72,7 @@ impl Pool {
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock()
     }
 }
 

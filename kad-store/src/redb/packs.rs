@@ -277,6 +277,11 @@ impl Packs {
         }
     }
 
+    /// Whether garbage waits for [`punch`](Self::punch).
+    pub(super) fn has_garbage(&self) -> bool {
+        !self.garbage.is_empty()
+    }
+
     /// Turns garbage into at most `limit` holes.
     pub(super) fn punch(&mut self, mut limit: usize) {
         while limit > 0

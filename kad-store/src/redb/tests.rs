@@ -86,12 +86,7 @@ impl StorageBackend for Disk {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.check()?;
         let is_filled = |(file, bytes): &(PathBuf, u64)| allocated_bytes(file) >= *bytes;
-        let is_filled = self
-            .filled_by
-            .lock()
-            .unwrap()
-            .as_ref()
-            .is_some_and(is_filled);
+        let is_filled = self.filled_by.lock().as_ref().is_some_and(is_filled);
         if (is_filled || self.is_full.load(Ordering::SeqCst)) && offset > 0 {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -366,7 +361,7 @@ fn on_a_full_disk_a_failed_put_leaves_no_garbage_and_a_removal_succeeds() {
     let path = folder.path().join("records");
     let mut store = filled(disk.backend(path.clone()), 10);
     let pack = path.with_extension("bodies").join("00000000");
-    *disk.filled_by.lock().unwrap() = Some((pack, 10 * LARGE_BYTES));
+    *disk.filled_by.lock() = Some((pack, 10 * LARGE_BYTES));
     store.put(Put::new(&large(10))).unwrap();
     assert!(matches!(store.flush(), Err(StoreError::Io(error)) if is_full(&error)));
     assert_eq!(allocated_records(&path), 10);

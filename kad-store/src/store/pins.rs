@@ -29,12 +29,20 @@ impl Store {
             unflushed: &self.meta,
             cache: Some(&self.rows),
             rebuilds: self.rebuilds,
+            now: self.totals.now(),
             changes: MetaChanges::new(),
         };
         let result = update(&mut meta)?;
         let changes = meta.changes;
+        self.meta_updates += u64::from(!changes.is_empty());
         self.meta.extend(changes);
         Ok(result)
+    }
+
+    /// The number of calls of [`update_meta`](Self::update_meta) that have changed a row.
+    #[must_use]
+    pub const fn meta_updates(&self) -> u64 {
+        self.meta_updates
     }
 
     /// Ends the pin of a record, and returns the counted bytes that this has freed.

@@ -5,8 +5,8 @@
 //! more than a few minutes of the work.
 
 use bytes::{Buf as _, Bytes};
-use kad_core::Duration;
 use kad_core::raw::Slot;
+use kad_core::{Duration, UnixTime};
 
 use super::Store;
 use crate::layout::{slot_from_bytes, slot_to_bytes};
@@ -53,6 +53,9 @@ pub(super) struct Scrub {
     saved: Option<Duration>,
     /// No record is due before this time.
     pause_until: Duration,
+    /// When the next record is due, unless the store no longer has `paused_bytes`.
+    due: Duration,
+    paused_bytes: u64,
     /// Records whose bodies the backend has missed. They are checked at once.
     lost: Vec<Slot>,
 }
@@ -76,15 +79,15 @@ impl Scrub {
             after: slot_from_bytes(&bytes).ok(),
             done_until,
             saved: done_until,
-            pause_until: Duration::ZERO,
+            ..Self::default()
         })
     }
 }
 
 impl Store {
     /// Reads the records whose turn has come by the [time](Self::set_time) of the store, and checks
-    /// them against their hashes. Call it about once a second: a call reads at most 256 records or
-    /// [`MAX_PAGE_BYTES`], and usually none.
+    /// them against their hashes. Call it when it is [due](Self::next_scrub), at most about once a
+    /// second: a call reads at most 256 records or [`MAX_PAGE_BYTES`].
     ///
     /// # Errors
     /// Errors of the backend. The next call continues after the record that has failed.
@@ -114,6 +117,8 @@ impl Store {
             let due = done_until + SCRUB_PERIOD.mul_f64(share.min(1.0));
             if due > now {
                 self.scrub.pause_until = due.min(now + MAX_PAUSE);
+                self.scrub.due = due;
+                self.scrub.paused_bytes = self.stored_bytes();
                 break;
             }
             self.scrub.after = Some(slot);
@@ -138,6 +143,20 @@ impl Store {
             self.save_scrub(done_until)?;
         }
         Ok(scrubbed)
+    }
+
+    /// When [`scrub`](Self::scrub) has work, which may be in the past. `None` for an empty store.
+    /// Each flush can change the time.
+    #[must_use]
+    pub fn next_scrub(&self) -> Option<UnixTime> {
+        let due = match self.stored_bytes() {
+            _ if !self.scrub.lost.is_empty() => Duration::ZERO,
+            0 => return None,
+            bytes if bytes == self.scrub.paused_bytes => self.scrub.due,
+            _ => self.scrub.pause_until,
+        };
+        let rounded_up = due.as_secs() + u64::from(due.subsec_nanos() > 0);
+        Some(UnixTime::from_secs(rounded_up))
     }
 
     /// The slot after the position, or the first slot of the store.

@@ -82,6 +82,19 @@ impl Totals {
         }
     }
 
+    /// The earliest expiry of a record, including the records that wait for their deletion.
+    pub(super) fn first_expiry(&self) -> Option<UnixTime> {
+        let ((expiry, _), _) = self.by_expiry.first_key_value()?;
+        Some(*expiry)
+    }
+
+    /// The next time at which a record expires.
+    pub(super) fn next_expiry(&self) -> Option<UnixTime> {
+        let first = (self.now + Duration::from_secs(1), Source::UNKNOWN);
+        let ((expiry, _), _) = self.by_expiry.range(first..).next()?;
+        Some(*expiry)
+    }
+
     /// Counts a record in place of another record.
     pub(super) fn replace(&mut self, before: Option<Entry>, after: Option<Entry>) {
         before

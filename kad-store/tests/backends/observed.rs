@@ -45,6 +45,10 @@ where
         self.backend.version()
     }
 
+    fn needs_maintenance(&self) -> bool {
+        self.backend.needs_maintenance()
+    }
+
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
         (self.before)(&self.backend, Call::Commit(commit))?;
         self.backend.commit(commit)

@@ -21,10 +21,10 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use kad_core::{Contact, NodeId};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::mutex::Mutex;
 use crate::peer::PeerNetwork;
 use crate::peer::session::{PeerSession, SessionGuard};
 use crate::quic::address::{QuicAddress, is_virtual};

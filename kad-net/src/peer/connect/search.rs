@@ -6,12 +6,12 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use kad_core::{Contact, NodeId};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::error::DialError;
 use super::{AddressHints, direct, relay_selection, relayed};
-use crate::mutex::Mutex;
 use crate::peer::PeerNetwork;
 use crate::peer::session::connection::error::ConnectError;
 use crate::peer::session::{PeerSession, SessionGuard};

@@ -9,10 +9,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kad_core::{Contact, Instant, NodeId};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use super::client::{REQUEST_TIMEOUT, ask_or_reconnect};
-use crate::mutex::Mutex;
 use crate::nat::agent::NoAnswer;
 use crate::nat::rate_limit::RateLimiter;
 use crate::nat::relay::CircuitId;

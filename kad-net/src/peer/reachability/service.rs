@@ -15,13 +15,13 @@ use futures::StreamExt;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::FuturesUnordered;
 use kad_core::{Contact, Duration, Instant, Keypair, NodeId};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::NetworkReport;
 use super::circuits::Closing;
 use super::client::{REQUEST_TIMEOUT, ask, ask_or_reconnect};
 use super::firewall::FirewallProber;
-use crate::mutex::Mutex;
 use crate::nat::NatConfig;
 use crate::nat::agent::{Action, Agent, Connection, Event, NoAnswer};
 use crate::nat::observation::Family;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::NodeId;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::path::{PathInfo, PathKind, PathReport};
 use super::{Inner, PeerSession, SIMULTANEOUS_DIAL_WINDOW};
-use crate::mutex::Mutex;
 use crate::quic::address::canonical;
 use crate::quic::error::code;
 

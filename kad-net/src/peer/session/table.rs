@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kad_core::NodeId;
 use kad_core::raw::{Source, eviction_victim};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -19,7 +20,6 @@ use super::listener::{ListenError, Registration};
 use super::windows::Windows;
 use super::{PeerSession, SessionGuard};
 use crate::membership::Membership;
-use crate::mutex::Mutex;
 use crate::peer::virtual_socket::EndpointFactory;
 use crate::quic::config::QuicLimits;
 use crate::quic::duplicate::Duplicates;

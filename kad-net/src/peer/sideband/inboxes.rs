@@ -11,10 +11,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quinn::udp::EcnCodepoint;
 
 use super::packet::FIXED_BIT;
-use crate::mutex::Mutex;
 use crate::quic::address::canonical;
 use crate::quic::counters::{Count, SocketCounters};
 

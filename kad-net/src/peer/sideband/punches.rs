@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::packet::{PunchKey, Side};
-use crate::mutex::Mutex;
 use crate::nat::relay::CircuitId;
 use crate::quic::address::canonical;
 use crate::quic::counters::Count;

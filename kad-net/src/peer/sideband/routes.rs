@@ -16,7 +16,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use crate::mutex::Mutex;
+use parking_lot::Mutex;
+
 use crate::nat::relay::CircuitId;
 use crate::quic::address::{VIRTUAL_PREFIX, canonical};
 

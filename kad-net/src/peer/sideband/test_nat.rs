@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::mutex::Mutex;
+use parking_lot::Mutex;
 
 /// Filters inbound packets and captures outbound ones.
 #[derive(Default)]

@@ -9,6 +9,8 @@ use tokio::time::timeout;
 use crate::api::Api;
 use crate::api::error::{STORE_REMEDY, join_remedy};
 use crate::api::types::{Health, HealthState, Timestamp};
+use crate::files::pins::PinProblem;
+use crate::members::MemberProblem;
 use crate::{NetworkKind, NodeError, Problem, QuicAddress};
 
 /// How long metrics and events reuse a health check among one's own machines.
@@ -62,10 +64,13 @@ impl Api {
                 self.remedy(problem, is_alone, !unreachable.is_empty())
             )
         };
-        let incomplete_pins = health.problems.iter().map(|problem| match problem {
-            Problem::IncompletePins { files, .. } => *files,
-            _ => 0,
-        });
+        let incomplete_pins = health
+            .problems
+            .iter()
+            .map(|problem| match problem.downcast_ref() {
+                Some(PinProblem::Incomplete { files, .. }) => *files,
+                _ => 0,
+            });
         let health = Health {
             health: match health.state() {
                 crate::HealthState::Healthy => HealthState::Healthy,
@@ -115,29 +120,18 @@ impl Api {
         is_alone: bool,
         has_unreachable: bool,
     ) -> String {
+        if let Some(problem) = problem.downcast_ref() {
+            return self.pin_remedy(problem).to_owned();
+        }
         let remedy = match problem {
             Problem::StoreFails(_) => STORE_REMEDY,
             Problem::NotJoined(error) => join_remedy(error),
-            Problem::Revoked => {
+
+            Problem::Leaving => "wait for 'kad-node leave' to end, or interrupt it",
+
+            Problem::Application(_) if problem.downcast_ref() == Some(&MemberProblem::Revoked) => {
                 "to join again, run 'kad-node member add' with this name on a member, and \
                  'kad-node network join FILE' here"
-            }
-            Problem::Leaving => "wait for 'kad-node leave' to end, or interrupt it",
-            Problem::IncompletePins { error: None, .. } => {
-                "wait for the download, which 'kad-node pin ls' shows"
-            }
-            Problem::IncompletePins { .. } if self.node.is_member() => {
-                "the node keeps trying, and may delete no expired chunks meanwhile; 'kad-node pin \
-                 ls' lists the errors; start the members that hold the file, store the file again, \
-                 raise --max-storage for --local, or run 'kad-node pin rm KEY'"
-            }
-            Problem::IncompletePins { .. } => {
-                "the node keeps trying; 'kad-node pin ls' lists the errors; start the nodes that \
-                 hold the file, raise --max-storage if space is short, or run 'kad-node pin rm KEY'"
-            }
-            Problem::FileAtRisk(_) => {
-                "start or add members that hold copies, or raise their --max-storage; 'kad-node \
-                 status' there has the details"
             }
             Problem::Alone => self.second_node_hint(),
             Problem::Fetching(_) if self.node.network_kind() == NetworkKind::Open => {
@@ -170,5 +164,26 @@ impl Api {
             _ => "keep all nodes running, and wait with 'kad-node status --wait'",
         };
         remedy.to_owned()
+    }
+
+    fn pin_remedy(&self, problem: &PinProblem) -> &'static str {
+        match problem {
+            PinProblem::Incomplete { error: None, .. } => {
+                "wait for the download, which 'kad-node pin ls' shows"
+            }
+            PinProblem::Incomplete { .. } if self.node.is_member() => {
+                "the node keeps trying, and may delete no expired chunks meanwhile; 'kad-node pin \
+                 ls' lists the errors; start the members that hold the file, store the file again, \
+                 raise --max-storage for --local, or run 'kad-node pin rm KEY'"
+            }
+            PinProblem::Incomplete { .. } => {
+                "the node keeps trying; 'kad-node pin ls' lists the errors; start the nodes that \
+                 hold the file, raise --max-storage if space is short, or run 'kad-node pin rm KEY'"
+            }
+            PinProblem::FileAtRisk(_) => {
+                "start or add members that hold copies, or raise their --max-storage; 'kad-node \
+                 status' there has the details"
+            }
+        }
     }
 }

@@ -384,7 +384,8 @@ impl Settings {
         self.parameters = file.parameters;
         self.copies
             .get_or_insert_with(|| file.copies.min(file.parameters.k.into()));
-        self.parity.get_or_insert(file.parity);
+        // The node refuses to start with an invalid parity.
+        self.parity = self.parity.or_else(|| file.parity.parse().ok());
     }
 
     pub(crate) fn has_parameters(&self) -> bool {
@@ -405,10 +406,18 @@ impl Settings {
                     .with_hint(format!("give 1 to {k} with --copies")),
             );
         }
+        let core = self.core();
         let mut builder = Node::builder()
             .network(self.network())
             .parameters(self.parameters)
-            .config(self.core())
+            .copies(core.chunk_replicas)
+            .stores(core.stores)
+            .tune(move |config| {
+                config.refresh_interval = core.refresh_interval;
+                config.repair_interval = core.repair_interval;
+                config.republish_interval = core.republish_interval;
+                config.max_queries = core.max_queries;
+            })
             .parity(self.parity.unwrap_or_default())
             .quic_limits(self.quic())
             .max_providers_per_key(self.limits.providers_per_key);
@@ -422,9 +431,7 @@ impl Settings {
             builder = builder.join_standalone(key.clone());
         }
         if let Some(file) = &self.membership {
-            builder = builder
-                .membership(file.clone())
-                .copies(self.core().chunk_replicas);
+            builder = builder.membership(file.clone());
         }
         Ok(builder)
     }

@@ -175,12 +175,12 @@ async fn serve(client: &Client, args: &ListenArgs) -> CommandResult {
     let invitation = secret.map(|secret| format!("{}#{secret}", node.id));
     notice(&format!("listening as {own}"));
     if output::is_json() {
-        Output::json_only(json!({ "id": node.id, "invitation": invitation })).eprint()
+        Output::json_only(json!({ "id": node.id, "invitation": invitation })).eprint();
     } else {
         eprint_line(&format!(
             "at the peer: kad-node connect {}",
             invitation.as_ref().unwrap_or(own)
-        ))
+        ));
     }
     let mut stdin = tokio::io::stdin();
     loop {

@@ -191,7 +191,7 @@ impl DataDirectory {
         let stream = loop {
             match self.try_connect().await {
                 Err(error) if is_stopped(&error) && Instant::now() < deadline => {
-                    sleep(RETRY_DELAY).await
+                    sleep(RETRY_DELAY).await;
                 }
                 connected => break connected.map_err(|error| self.unreachable(&error))?,
             }

@@ -141,9 +141,9 @@ impl Totals {
             // Many programs end their connections with a reset.
             notice(&format!(
                 "the connection of {client} ended early: {failure}"
-            ))
+            ));
         } else {
-            warn(&format!("{client} was refused: {failure}"))
+            warn(&format!("{client} was refused: {failure}"));
         }
     }
 }

@@ -242,9 +242,9 @@ impl Cli {
         let is_pipe = matches!(self.command, Command::Listen(_) | Command::Connect(_));
         let print = async |output: Output| {
             if is_pipe {
-                output.eprint()
+                output.eprint();
             } else {
-                interruptible(output.print()).await?
+                interruptible(output.print()).await?;
             }
             Ok::<_, Failure>(output.status)
         };

@@ -116,7 +116,7 @@ impl Report {
         let mut listed = json!(path);
         listed["at_ms"] = at.into();
         if self.paths.len() < MAX_LISTED {
-            self.paths.push(listed)
+            self.paths.push(listed);
         } else {
             self.paths_unlisted += 1;
         }

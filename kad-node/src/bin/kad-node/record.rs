@@ -269,7 +269,7 @@ async fn watch(
         last = Some(record.clone());
         if record.version > after || is_other_file {
             after = record.version;
-            changes = changes + 1;
+            changes += 1;
             Output::new(&record, summary(&record)).print().await?;
         }
     }

@@ -121,9 +121,9 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     tracing::info!("stopping; a second signal ends the process at once");
     if has_left {
         // The socket stays open, because `leave` takes its end for the release of the directory.
-        sleep(RESPONSE_DELAY).await
+        sleep(RESPONSE_DELAY).await;
     } else {
-        tasks.shutdown().await
+        tasks.shutdown().await;
     }
     let last_lines = signals
         .interruptible(shut_down(
@@ -262,7 +262,7 @@ async fn wait_for_stop<T>(node: &Node, stop: impl Future<Output = T>) -> Result<
         () = node.stopped() => {}
     }
     let cause = node
-        .store_error()
+        .failure()
         .map(|error| format!(": {error}"))
         .unwrap_or_default();
     // This saves what can be saved.

@@ -4,11 +4,12 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
-use kad_core::{Key, Keypair};
+use kad_core::Keypair;
 use kad_node::Node;
 use kad_node::api::MEMBER_FILE;
 use kad_node::api::types::Code;
 use kad_node::members::JoinFile;
+use kad_node::secrets;
 use serde::{Deserialize, Serialize};
 
 use crate::config::keys::{Keys, is_part_of};
@@ -318,7 +319,7 @@ fn other_release(data: &DataDirectory) -> Option<Failure> {
     if data.is_reserved() {
         return None;
     }
-    data.check_release().err().map(Failure::from)
+    data.check_store().err().map(Failure::from)
 }
 
 /// A data directory that is a file gets a better message from the step that opens it.
@@ -337,13 +338,13 @@ pub(crate) fn read_standalone_key(data: &DataDirectory) -> Result<Option<Keypair
         Err(error) if is_missing(&error) => return Ok(None),
         Err(error) => return Err(data.unreadable(&path, error)),
     };
-    let secret = String::from_utf8_lossy(&bytes).trim().parse::<Key>().ok();
-    Ok(secret.map(|secret| Keypair::from_secret(&secret.to_bytes())))
+    let secret = secrets::decode(&String::from_utf8_lossy(&bytes));
+    Ok(secret.map(|secret| Keypair::from_secret(&secret)))
 }
 
 /// A failure is only logged, as a node has to start on a full disk.
 pub(crate) fn save_standalone_key(key: &Keypair, data: &DataDirectory) {
-    let text = format!("{}\n", Key::from_bytes(key.secret()));
+    let text = format!("{}\n", *secrets::encode(&key.secret()));
     if let Err(error) = data.write_for_commands(&data.path.join(STANDALONE_KEY_FILE), &text) {
         tracing::warn!(%error, "{STANDALONE_KEY_FILE} could not be saved in {data}, so commands \
             with a temporary node cannot reach this node");

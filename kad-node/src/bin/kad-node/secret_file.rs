@@ -34,9 +34,9 @@ pub(crate) fn create_if_missing(path: &Path) -> Result<bool, Failure> {
     if path.symlink_metadata().is_ok() {
         return Ok(false);
     }
-    let text = Secret::generate()
-        .map(|secret| Zeroizing::new([secrets::PREFIX, &secret.reveal(), "\n"].concat()));
-    match text.and_then(|text| atomic_file::write(path, text.as_bytes(), Existing::Keep)) {
+    let secret = Secret::generate();
+    let text = Zeroizing::new([secrets::PREFIX, &secret.reveal(), "\n"].concat());
+    match atomic_file::write(path, text.as_bytes(), Existing::Keep) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
         Err(error) => Err(Failure::unwritable(

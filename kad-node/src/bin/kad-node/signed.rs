@@ -88,12 +88,12 @@ pub(crate) fn describe(written: &Written, removal: &str) -> String {
                 "until '{removal}'; it outlasts the node by at most {}",
                 time_left(written.expires)
             ),
-        )
+        );
     } else {
         text.field(
             "expires",
             format!("{}; it is not renewed", until(written.expires)),
-        )
+        );
     }
     text.to_string()
 }

@@ -1,9 +1,7 @@
 //! Starts the tasks of a node.
 
-use std::io;
-use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 
 use kad_core::raw::{Config, Kademlia, NetworkKind};
 use kad_core::table::GroupLimits;
@@ -11,20 +9,15 @@ use kad_core::{Contact, Keypair, Rules};
 use kad_net::Transport;
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
+use parking_lot::Mutex;
 use tokio::sync::{broadcast, mpsc, watch};
 
 use super::Builder;
-use super::local_network::LocalNetwork;
+use super::connectivity::Connectivity;
 use super::open_store::OpenStore;
 use super::shutdown::Supervisor;
-use crate::dht::clock::Clock;
-use crate::dht::connectivity::duplicate::{self, Conflict};
-use crate::dht::connectivity::join::{Joiner, ReachabilityCheck};
-#[cfg(feature = "mainline")]
-use crate::dht::connectivity::mainline::{Dht, Rendezvous, Search};
-use crate::dht::connectivity::mode::{Reachability, initial_mode, update_mode};
-use crate::dht::connectivity::peer_record::{MIN_WRITE_INTERVAL, PeerRecordPublisher};
-use crate::dht::connectivity::{firewall, mesh, saved_contacts};
+use crate::dht::connectivity::mode::{Reachability, initial_mode};
+use crate::dht::connectivity::{mesh, saved_contacts};
 use crate::dht::engine::address_filter::AddressFilter;
 use crate::dht::engine::claims::Claims;
 use crate::dht::engine::driver::{Driver, DriverParts};
@@ -32,12 +25,9 @@ use crate::dht::engine::handle::{DriverHandle, Startup};
 use crate::dht::engine::join_state::{JoinState, RecentContacts, TableState};
 use crate::dht::engine::rpc::Rpc;
 use crate::dht::engine::watchers::{ChangeFeed, Watchers};
-use crate::dht::node::{Inner, PeerConnector, Subscriptions, WithdrawRecord};
-use crate::files::pins::pinner;
-use crate::files::state::Transfers;
-use crate::members::shared_set::gossip;
-use crate::members::upkeep;
-use crate::{Mode, ModePolicy, Node, SpawnError, services};
+use crate::dht::environment::Clock;
+use crate::dht::node::{Applications, Inner, PeerConnector, RecordLocks, RunState, Subscriptions};
+use crate::{Mode, Node, SpawnError};
 
 /// Commands that wait for the driver; further callers wait until there is space.
 const MAX_COMMANDS: usize = 256;
@@ -47,15 +37,18 @@ const MAX_EVENTS: usize = 1024;
 impl Builder {
     /// Opens the store without a data directory, and starts a node on another transport than its
     /// own QUIC.
-    pub(crate) async fn spawn_on<T: Transport>(
+    pub(in crate::dht) async fn spawn_on<T: Transport>(
         mut self,
         keypair: Keypair,
         transport: Arc<T>,
         reachability: Option<watch::Receiver<Reachability<T::Address>>>,
+        applications: Applications<T::Address>,
     ) -> Result<Node<T::Address>, SpawnError> {
         let saved = self.saved_state(None).await?;
-        let store = self.open_store(Some(keypair.node_id()), saved).await?;
-        self.assemble(keypair, transport, store, reachability, None)
+        let store = self
+            .open_store(Some(keypair.node_id()), saved, &applications)
+            .await?;
+        self.assemble(keypair, transport, store, reachability, None, applications)
             .await
     }
 
@@ -68,6 +61,7 @@ impl Builder {
         store: OpenStore,
         reachability: Option<watch::Receiver<Reachability<T::Address>>>,
         quic: Option<Arc<QuicTransport>>,
+        applications: Applications<T::Address>,
     ) -> Result<Node<T::Address>, SpawnError> {
         let id = keypair.node_id();
         let network = self.network_id();
@@ -78,36 +72,34 @@ impl Builder {
         let addresses = Arc::new(AddressFilter::new(self.scope));
         let initial_mode = initial_mode(self.mode, reachability.as_ref());
         let config = Arc::new(self.core_config(initial_mode)?);
-        let seed = getrandom::u64().map_err(|error| SpawnError::System(io::Error::other(error)))?;
+        let environment = self.environment.clone();
+        let seed = u64::from_le_bytes(environment.random());
         store.record_identity().await;
         let OpenStore {
             storage,
             reader,
             policy,
             saved,
-            membership,
+            hooks,
+            tasks,
             ..
         } = store;
 
-        let (conflict_sender, key_conflict) = watch::channel(Conflict::None);
-        if let Some(signs) = quic.as_ref().map(|quic| quic.key_conflicts()) {
-            tokio::spawn(duplicate::detect(
-                signs,
-                config.network_kind,
-                self.peers.clone(),
-                conflict_sender,
-            ));
-        }
-
-        let clock = Clock::new();
+        let clock = Clock::new(environment.clone());
         let (command_sender, commands) = mpsc::channel(MAX_COMMANDS);
         let (events, _) = broadcast::channel(MAX_EVENTS);
         let (table_state_sender, table_state) = watch::channel(TableState::Empty);
         let (join_sender, join) = watch::channel(JoinState::Joining);
         let (mode_sender, mode) = watch::channel(initial_mode);
         let repair_bytes = Arc::new(AtomicU64::new(0));
-        let storing_nodes = saved_contacts::load_storing_nodes(&saved, &network);
-        let recent_contacts = RecentContacts::new(saved_contacts::load(&saved, &network));
+        let load = move |saved: &_| {
+            (
+                saved_contacts::load_storing_nodes(saved, &network),
+                saved_contacts::load(saved, &network),
+            )
+        };
+        let (storing_nodes, contacts) = self.with_saved(&saved, load).await?;
+        let recent_contacts = RecentContacts::new(contacts);
         let member_connections = quic.as_ref().and_then(|quic| quic.member_connections());
         let links_members = member_connections.is_some();
         if links_members {
@@ -122,7 +114,7 @@ impl Builder {
             join: join.clone(),
         };
         let engine = DriverHandle::new(command_sender, Some(startup));
-        let feed = || ChangeFeed::new(storage.clone(), reader.clone());
+        let feed = || ChangeFeed::new(storage.clone(), reader.clone(), environment.clone());
         let watchers = Watchers {
             feed: feed(),
             engine: engine.downgrade(),
@@ -136,15 +128,17 @@ impl Builder {
                 .with_storing_nodes(storing_nodes)
                 .with_shared_addresses(links_members),
             clock,
+            tasks: tasks.clone(),
             rpc: Arc::new(Rpc {
                 transport: transport.clone(),
                 codec: codec.clone(),
                 addresses: addresses.clone(),
                 claims: Claims::default(),
                 policy: policy.clone(),
-                membership: membership.clone(),
+                hooks: hooks.clone(),
+                environment: environment.clone(),
                 repair_bytes: repair_bytes.clone(),
-                watchers: watchers.start(),
+                watchers: watchers.start(&tasks),
             }),
             storage: storage.clone(),
             reader: reader.clone(),
@@ -154,129 +148,45 @@ impl Builder {
             recent_contacts: recent_contacts.clone(),
             keypair: keypair.clone(),
         }));
+
+        let connectivity = Connectivity {
+            builder: &self,
+            keypair: &keypair,
+            config: &config,
+            transport: &transport,
+            quic: quic.as_ref(),
+            reachability: reachability.as_ref(),
+            engine: &engine,
+            tasks: &tasks,
+            table_state: &table_state,
+            join: &join,
+            mode: &mode,
+        };
+        let key_conflict = connectivity.detect_duplicate_key();
         if let Some(connections) = member_connections {
-            tokio::spawn(mesh::add_connected_members(
-                connections,
-                engine.downgrade(),
-                id,
-            ));
+            let adding = mesh::add_connected_members(connections, engine.downgrade(), id);
+            tasks.spawn("connected members", adding);
         }
-
-        let local_network = match &quic {
-            Some(quic) => LocalNetwork::start(
-                &self,
-                quic,
-                &transport,
-                engine.downgrade(),
-                &table_state,
-                &mode,
-            ),
-            None => LocalNetwork::default(),
+        let local_network = connectivity.watch_local_network();
+        connectivity.join(&local_network, &saved, recent_contacts, join_sender);
+        connectivity.follow_reachability(mode_sender);
+        let publisher = if links_members {
+            None
+        } else {
+            connectivity.publish_peer_record()
         };
-        let mdns_addresses = local_network.mdns_addresses();
-        #[cfg(not(feature = "mainline"))]
-        let bootstrap_failed = None;
-        #[cfg(feature = "mainline")]
-        let bootstrap_failed = match (&quic, self.mainline.entry_points()) {
-            (Some(quic), entry_points) if !entry_points.is_empty() => {
-                let scope = quic.reachability().network_report().borrow().scope;
-                let socket = quic.krpc_socket().expect("the transport is new");
-                let file = saved
-                    .files
-                    .as_ref()
-                    .map(|files| files.path("mainline.json"));
-                let (sender, bootstrap_failed) = watch::channel(false);
-                let search = Search {
-                    dht: Dht::start(socket, scope, entry_points, file)
-                        .map_err(SpawnError::System)?,
-                    rendezvous: Rendezvous::new(
-                        network,
-                        self.membership.as_ref().map(|file| file.mainline_seed),
-                    ),
-                    announces: self.mainline.announces,
-                    operators: self.mainline.operators,
-                    keypair: self.peer_record.then(|| keypair.clone()),
-                    scope,
-                    mode_policy: self.mode,
-                    transport: quic.clone(),
-                    engine: engine.downgrade(),
-                    table_state: table_state.clone(),
-                    join: join_sender.clone(),
-                };
-                tokio::spawn(search.run(bootstrap_failed, mode.clone(), local_network.changes()));
-                Some(sender)
-            }
-            _ => None,
-        };
-        // Only a client that may become a server has to check its reachability before it joins. A
-        // server becomes such a client if a bootstrap name resolves to a public address after the
-        // start.
-        let has_name = self
-            .peers
-            .iter()
-            .any(|peer| peer.host.parse::<IpAddr>().is_err());
-        let needs_check =
-            self.mode == ModePolicy::Auto && (initial_mode == Mode::Client || has_name);
-        let check = reachability.clone().filter(|_| needs_check);
-        let check = check.map(|reachability| ReachabilityCheck {
-            reachability,
-            codec: Codec::new(rules, self.scope.unwrap_or(Scope::Global)),
-            timeout: self.reachability_timeout,
-        });
-        let joiner = Joiner {
-            transport: transport.clone(),
-            engine: engine.downgrade(),
-            table_state,
-            peers: self.peers,
-            uses_mdns: mdns_addresses.is_some(),
-            reachability: reachability.clone(),
-            recent_contacts,
-            state: join_sender,
-            bootstrap_failed,
-        };
-        tokio::spawn(joiner.run(check, local_network.changes()));
-        if let (ModePolicy::Auto, Some(reachability)) = (self.mode, &reachability) {
-            tokio::spawn(update_mode(
-                reachability.clone(),
-                engine.downgrade(),
-                mode_sender,
-            ));
-            if let Some(quic) = &quic {
-                let quic = Arc::downgrade(quic);
-                let engine = engine.downgrade();
-                tokio::spawn(firewall::test_while_client(
-                    quic,
-                    engine,
-                    mode.clone(),
-                    join.clone(),
-                ));
-            }
-        }
-        let publisher = reachability
-            .clone()
-            .filter(|_| self.peer_record && !links_members);
-        let publisher = publisher.map(|reachability| PeerRecordPublisher {
-            keypair: keypair.clone(),
-            rules,
-            reachability,
-            join: join.clone(),
-            engine: engine.downgrade(),
-            quorum: config.write_quorum(),
-            min_interval: MIN_WRITE_INTERVAL,
-        });
-        let publisher = publisher.map(PeerRecordPublisher::start);
-        let published = publisher
-            .as_ref()
-            .map(|publisher| publisher.published.clone());
-        let withdraw_record = publisher.map(|publisher| -> WithdrawRecord {
-            Box::new(move || Box::pin(publisher.clone().withdraw()))
-        });
-
-        let mdns_addresses = mdns_addresses.unwrap_or_else(|| Box::new(|_| Vec::new()));
+        let mdns_addresses = local_network
+            .mdns_addresses()
+            .unwrap_or_else(|| Box::new(|_| Vec::new()));
         let connector = quic
             .clone()
             .map(|quic| PeerConnector::new(quic, mdns_addresses));
+
+        let (state_sender, state) = watch::channel(RunState::Running);
         let supervisor = Supervisor {
+            environment: environment.clone(),
+            tasks: tasks.clone(),
+            state: state_sender,
             engine: engine.downgrade(),
             transport: transport.clone(),
             storage: storage.clone(),
@@ -292,24 +202,26 @@ impl Builder {
             network,
             rules,
             config: Config::clone(&config),
-            parity: self.parity.unwrap_or_default(),
+
             mode,
             reachability,
-            published,
-            withdraw_record,
+            publisher,
             policy,
-            transfers: Transfers::default(),
+            record_locks: RecordLocks::default(),
             subscriptions,
             version_cache: Mutex::default(),
             addresses,
             external_address: self.external_address,
             network_kind: config.network_kind,
             is_standalone: self.standalone_key.is_some(),
-            join_file: self.membership,
-            adding_member: tokio::sync::Mutex::default(),
+            is_linked: self.closed_network.is_some(),
+            applications,
+            store_hooks: hooks,
+            environment,
+            tasks,
+            state,
             parameters: self.parameters,
             listen: self.listen,
-            membership,
             events,
             join,
             storage,
@@ -318,29 +230,18 @@ impl Builder {
             transport,
             quic,
             connector,
-            services: services::State::default(),
+
             key_conflict,
             running: Mutex::new(Some(running)),
         };
-        Ok(Node::new(inner, |node| {
-            let services = services::run(&node);
-            async move {
-                tokio::join!(
-                    services,
-                    pinner::run(node.clone()),
-                    gossip::run(&node),
-                    upkeep::run(&node)
-                );
-            }
-        }))
+        Ok(Node::new(inner))
     }
 
     /// The configuration of the state machine.
     pub(super) fn core_config(&self, mode: Mode) -> Result<Config, SpawnError> {
-        let default = || Config::for_network(&self.parameters);
-        let mut config = self.config.clone().unwrap_or_else(default);
+        let mut config = Config::for_network(&self.parameters);
         config.client_mode = mode == Mode::Client;
-        config.stores &= self.stores;
+        config.stores = self.stores;
         config.chunk_replicas = self.copies.unwrap_or(config.chunk_replicas);
         config.network_kind = self.network_kind.unwrap_or_default();
         if config.network_kind == NetworkKind::Own {
@@ -348,14 +249,31 @@ impl Builder {
             config.table.groups = GroupLimits::NONE;
         }
         if config.k != usize::from(self.parameters.k) {
-            return Err(SpawnError::Parameters(
-                "k of the core's config is not k of the network, or is not 1 to 32",
-            ));
+            return Err(SpawnError::Parameters("k must be 1 to 32"));
         }
         if !(1..=config.k).contains(&config.chunk_replicas) {
             return Err(SpawnError::Parameters(
                 "the copies of a chunk must be 1 to k",
             ));
+        }
+        if let Some(tune) = &self.tune.0 {
+            let reserved = |config: &Config| {
+                (
+                    config.k,
+                    config.chunk_replicas,
+                    config.stores,
+                    config.client_mode,
+                    config.network_kind,
+                )
+            };
+            let before = reserved(&config);
+            tune(&mut config);
+            if reserved(&config) != before {
+                return Err(SpawnError::Parameters(
+                    "`tune` changes a setting that has its own setter; use `parameters`, `copies`, \
+                     `stores`, `mode` or `network_kind`",
+                ));
+            }
         }
         Ok(config)
     }

@@ -19,6 +19,7 @@ use crate::dht::connectivity::port_mapping::PortMapping;
 use crate::dht::engine::handle::WeakDriverHandle;
 use crate::dht::engine::join_state::TableState;
 use crate::dht::peer::MdnsAddresses;
+use crate::dht::tasks::Tasks;
 
 /// Whether a node announces itself over mDNS, and joins through nodes that do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -86,13 +87,14 @@ impl LocalNetwork {
         engine: WeakDriverHandle<T::Address>,
         table_state: &watch::Receiver<TableState>,
         mode: &watch::Receiver<Mode>,
+        tasks: &Tasks,
     ) -> Self {
         let listen = &builder.listen;
         let local = quic.local();
         let bound = local.address.sockets();
         // A socket of the application uses no interface.
         let uses_interfaces = builder.socket.is_none() && !is_loopback(listen);
-        let interfaces = uses_interfaces.then(|| Interfaces::watch(listen));
+        let interfaces = uses_interfaces.then(|| Interfaces::watch(listen, tasks));
         #[cfg(feature = "mdns")]
         let discovery = (builder.mdns != Mdns::Off).then(|| {
             let announcement = Announcement {
@@ -113,6 +115,7 @@ impl LocalNetwork {
                 mode.clone(),
                 table_state.clone(),
                 dialer,
+                tasks,
             )
         });
         #[cfg(feature = "port-mapping")]
@@ -125,6 +128,7 @@ impl LocalNetwork {
                     bound.to_vec(),
                     report,
                     changes,
+                    tasks,
                 ))
             }
             _ => None,
@@ -147,7 +151,7 @@ impl LocalNetwork {
             };
             let addresses = interfaces.addresses.clone();
             let changes = interfaces.changes.clone();
-            tokio::spawn(report(addresses, changes, mapped, notify))
+            tasks.spawn("local network", report(addresses, changes, mapped, notify))
         });
         Self {
             interfaces,

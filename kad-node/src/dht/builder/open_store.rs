@@ -1,36 +1,35 @@
-//! Opens the store of a node: checks its identity, claims it, and starts its thread.
+//! Opens the store of a node: checks its identity, claims it, and starts its writer.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use kad_core::raw::NetworkKind;
 use kad_core::{NodeId, Rules};
-use kad_net::membership::Membership;
 use kad_store::{
     CallMonitor, Deadlines, Identity, Limits, Reader, RedbBackend, RedbConfig, Store, StoreError,
     TAKEOVER_DELAY,
 };
 
 use super::Builder;
-use crate::dht::storage::Storage;
+use crate::dht::node::Applications;
 use crate::dht::storage::data_directory::{DataDirectory, RECORDS_FILE};
+use crate::dht::storage::hooks::{AllStoreHooks, StoreHooks};
 use crate::dht::storage::policy::Policy;
 use crate::dht::storage::saved_state::SavedState;
-use crate::files::purge::purge;
-use crate::members::adoption;
-use crate::members::entries::Entries;
-use crate::members::join_file::JoinFile;
-use crate::members::shared_set::rows as shared;
-use crate::{Mode, SpawnError, private};
+use crate::dht::storage::{Storage, StorageParts, purge};
+use crate::dht::tasks::Tasks;
+use crate::{Mode, NodeError, SpawnError, private};
 
 /// A store that belongs to the starting node.
 pub(super) struct OpenStore {
     pub(super) storage: Arc<Storage>,
     pub(super) reader: Reader,
     pub(super) policy: Arc<Policy>,
-    pub(super) saved: SavedState,
+    pub(super) hooks: AllStoreHooks,
+    pub(super) saved: Arc<SavedState>,
     pub(super) identity: Identity,
-    pub(super) membership: Option<Membership>,
+    /// The tasks of the node, of which the writer is the first.
+    pub(super) tasks: Tasks,
 }
 
 impl Builder {
@@ -38,22 +37,32 @@ impl Builder {
     pub(super) async fn saved_state(
         &self,
         files: Option<DataDirectory>,
-    ) -> Result<SavedState, SpawnError> {
-        let saved = SavedState::new(files);
-        match self.store.0.clone() {
-            Some(backend) => {
-                blocking(move || Ok(saved.with_rows_of(&Deadlines::new(backend))?)).await
-            }
-            None => Ok(saved),
+    ) -> Result<Arc<SavedState>, SpawnError> {
+        let mut saved = SavedState::new(files);
+        if let Some(backend) = self.store.0.clone() {
+            let read = move || saved.with_rows_of(&Deadlines::new(backend));
+            saved = self.environment.blocking(read).await??;
         }
+        Ok(Arc::new(saved))
     }
 
-    /// Opens the store, starts its thread, and removes records on the deny list. `node` is `None`
+    /// Reads or writes saved documents on a thread that may block.
+    pub(super) async fn with_saved<T: Send + 'static>(
+        &self,
+        saved: &Arc<SavedState>,
+        work: impl FnOnce(&SavedState) -> T + Send + 'static,
+    ) -> Result<T, NodeError> {
+        let saved = saved.clone();
+        self.environment.blocking(move || work(&saved)).await
+    }
+
+    /// Opens the store, starts its writer, and removes records on the deny list. `node` is `None`
     /// if the key of the node ends with its process.
-    pub(super) async fn open_store(
+    pub(super) async fn open_store<A: 'static>(
         &mut self,
         node: Option<NodeId>,
-        saved: SavedState,
+        saved: Arc<SavedState>,
+        applications: &Applications<A>,
     ) -> Result<OpenStore, SpawnError> {
         // Invalid settings must not leave a claim behind.
         self.core_config(Mode::Server)?;
@@ -62,74 +71,104 @@ impl Builder {
         let rules = Rules::new(self.network_id(), &self.parameters);
         let deny_list = self.deny_list.take().unwrap_or_default();
         let policy = Arc::new(Policy::new(rules, self.validator.clone(), deny_list));
-        let limits = Limits {
-            max_bytes: self.max_storage.unwrap_or(self.limits.max_bytes),
-            has_shares: self.network_kind.unwrap_or_default() == NetworkKind::Open,
-            ..self.limits
+        let hooks: AllStoreHooks = applications
+            .iter()
+            .map(|application| application.clone() as Arc<dyn StoreHooks>)
+            .collect();
+        let file = match (&self.store.0, &saved.files) {
+            (None, Some(files)) => Some(files.path(RECORDS_FILE)),
+            _ => None,
         };
-        let backend = self.store.0.take();
-        let put_rule = self.put_rule.0.take();
-        let file = saved
-            .files
-            .as_ref()
-            .filter(|_| backend.is_none())
-            .map(|files| files.path(RECORDS_FILE));
-        let has_shared_set = self.membership.is_some();
-        let join_file = self.membership.clone();
-        let may_reassign = self.reassign_store;
-        let membership = self.membership.as_ref().map(JoinFile::membership);
+
         // Opening reads an index entry of each record, which takes a second for a million of them.
-        blocking(move || {
-            let claim = |backend: Deadlines| {
-                if join_file.is_none() {
-                    adoption::check_not_adopted(&backend)?;
-                }
-                match &join_file {
-                    _ if may_reassign => {}
-                    Some(file) => adoption::check(&backend, file)?,
-                    None => identity.check(&backend)?,
-                }
-                let monitor = backend.monitor();
-                Ok::<_, SpawnError>((Store::claim(backend, limits, TAKEOVER_DELAY)?, monitor))
-            };
-            let (mut store, monitor) = match (backend, file.clone()) {
-                (Some(backend), _) => claim(Deadlines::new(backend))?,
-                (None, Some(path)) => claim(Deadlines::new(open_redb(path)?))?,
-                (None, None) => (Store::in_memory(limits), CallMonitor::default()),
-            };
-            if let Some(put_rule) = put_rule {
-                store = store.with_put_rule(put_rule);
-            }
-            if has_shared_set {
-                store = store.with_shared_set();
-                store.suspend_deletion(true);
-            }
-            let reader = store.reader();
-            if let (Some(file), Some(membership)) = (&join_file, &membership) {
-                adoption::adopt(&mut store, file, &rules)?;
-                // A node has to start on a full disk.
-                if let Err(error) = shared::apply_unread(&mut store) {
-                    store.roll_back();
-                    tracing::warn!(%error, "entries that an earlier version could not read wait for the next start");
-                }
-                // The revocations apply before the transport accepts a connection.
-                reader.read_meta(|meta| Entries::load(meta, membership))?;
-            }
-            let storage = Storage::start(store, monitor, file, policy.clone()).map_err(SpawnError::System)?;
-            let removed = purge(&reader, &storage, &policy, &rules)?;
-            if removed > 0 {
-                tracing::info!(removed, "records on the deny list were removed");
-            }
-            Ok(OpenStore {
-                storage: Arc::new(storage),
-                reader,
-                policy,
-                saved,
-                identity,
-                membership,
-            })
+        let open = {
+            let builder = self.clone();
+            let file = file.clone();
+            let hooks = hooks.clone();
+            move || builder.open_blocking(file, identity, &hooks, &rules)
+        };
+        let (store, calls) = self.environment.blocking(open).await??;
+        // The store closes its backend, and the builder must not keep it open.
+        self.store.0 = None;
+
+        let reader = store.reader();
+        let tasks = Tasks::default();
+        let parts = StorageParts {
+            store,
+            calls,
+            file,
+            policy: policy.clone(),
+            hooks: hooks.clone(),
+            environment: self.environment.clone(),
+        };
+        let storage = Storage::start(parts, &tasks);
+        let removed = purge(
+            &storage,
+            &reader,
+            policy.denied(),
+            &hooks,
+            rules,
+            &self.environment,
+        )
+        .await?;
+        if removed > 0 {
+            tracing::info!(removed, "records on the deny list were removed");
+        }
+        Ok(OpenStore {
+            storage: Arc::new(storage),
+            reader,
+            policy,
+            hooks,
+            saved,
+            identity,
+            tasks,
         })
-        .await
+    }
+
+    /// Opens the given backend, or else the database in `file`, or else a store in memory.
+    fn open_blocking(
+        self,
+        file: Option<PathBuf>,
+        identity: Identity,
+        hooks: &AllStoreHooks,
+        rules: &Rules,
+    ) -> Result<(Store, CallMonitor), SpawnError> {
+        let defaults = Limits::default();
+        let limits = Limits {
+            max_bytes: self.max_storage.unwrap_or(defaults.max_bytes),
+            max_providers_per_key: self.max_providers_per_key,
+            has_shares: self.network_kind.unwrap_or_default() == NetworkKind::Open,
+        };
+        let backend = match (self.store.0, file) {
+            (Some(backend), _) => Some(Deadlines::new(backend)),
+            (None, Some(path)) => Some(Deadlines::new(open_redb(path)?)),
+            (None, None) => None,
+        };
+        let (mut store, calls) = match backend {
+            None => (Store::in_memory(limits), CallMonitor::default()),
+            Some(backend) => {
+                for hook in hooks.iter() {
+                    hook.check_store(&backend, self.reassign_store)?;
+                }
+                // The application of a closed network decides which stores its nodes may bring.
+                if !self.reassign_store && self.closed_network.is_none() {
+                    identity.check(&backend)?;
+                }
+                let calls = backend.monitor();
+                (Store::claim(backend, limits, TAKEOVER_DELAY)?, calls)
+            }
+        };
+        if let Some(put_rule) = self.put_rule.0 {
+            store = store.with_put_rule(put_rule);
+        }
+        if self.closed_network.is_some() {
+            store = store.with_shared_set();
+        }
+        for hook in hooks.iter() {
+            store.set_time(self.environment.now());
+            hook.on_open(&mut store, rules)?;
+        }
+        Ok((store, calls))
     }
 }
 
@@ -146,14 +185,6 @@ impl OpenStore {
             tracing::warn!(%error, "the store could not record its node and network; the next start tries again");
         }
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, SpawnError> + Send + 'static,
-) -> Result<T, SpawnError> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(|error| SpawnError::System(error.into()))?
 }
 
 /// Opens the database, and makes its file private.

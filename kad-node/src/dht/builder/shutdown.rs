@@ -1,32 +1,37 @@
-//! Stops a node, and saves its contacts and the storing nodes that it counts.
+//! Supervises and stops a node, and saves its contacts and the storing nodes that it counts.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::raw::{Event, Input, Kademlia, NetworkKind, Request, StoringNode};
 use kad_core::table::ClosestScratch;
-use kad_core::{Contact, NetworkId, UnixTime};
+use kad_core::{Contact, NetworkId};
 use kad_net::wire::Codec;
 use kad_net::{Transport, WireAddress};
-use tokio::sync::broadcast;
-use tokio::task::JoinHandle;
+use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::watch;
+use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::local_network::LocalNetwork;
 use crate::dht::connectivity::saved_contacts;
 use crate::dht::engine::driver::DriverCommand;
 use crate::dht::engine::handle::{WeakDriverHandle, contacts_of};
-use crate::dht::node::{ShutdownFn, ShutdownReport};
+use crate::dht::environment::Environment;
+use crate::dht::error::{NodeFailure, panic_message};
+use crate::dht::node::{RunState, ShutdownFn, ShutdownReport};
 use crate::dht::storage::Storage;
 use crate::dht::storage::saved_state::SavedState;
+use crate::dht::tasks::Tasks;
 
 /// How often the contacts are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The interval of attempts until the first contacts are saved, as the node may crash soon after
-/// its start.
-const FIRST_SAVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay from the first contact to the first save, as the node may crash soon after its start.
+const FIRST_SAVE_DELAY: Duration = Duration::from_secs(5);
 
 /// Contacts that are notified when a node stops: those closest to its id, which refer the most
 /// lookups to it.
@@ -35,120 +40,209 @@ const MAX_NOTIFIED: usize = 64;
 /// Time limit for notifying them: a round trip, and a handshake if the connection has expired.
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The task that saves the contacts regularly, and stops the node once its driver has ended, also
-/// because the last handle was dropped.
+/// The contacts by their ids, and the storing nodes.
+type Lists<A> = (Vec<Contact<A>>, Vec<StoringNode<A>>);
+
+/// The task that saves the contacts regularly, and stops the node once a task has failed or the
+/// driver has ended, also because the last handle was dropped.
 pub(super) struct Supervisor<T: Transport> {
     pub(super) engine: WeakDriverHandle<T::Address>,
     pub(super) transport: Arc<T>,
     pub(super) storage: Arc<Storage>,
     pub(super) codec: Codec,
     pub(super) network: NetworkId,
-    pub(super) saved: SavedState,
+    pub(super) saved: Arc<SavedState>,
+    pub(super) environment: Environment,
+    pub(super) tasks: Tasks,
+    pub(super) state: watch::Sender<RunState>,
 }
 
 impl<T: Transport> Supervisor<T> {
     /// Starts the task, and returns a function that waits for its end.
     pub(super) fn start(
         self,
-        mut driver: JoinHandle<Kademlia<T::Address>>,
-        mut events: broadcast::Receiver<Event<T::Address>>,
+        driver: JoinHandle<Kademlia<T::Address>>,
+        events: broadcast::Receiver<Event<T::Address>>,
         local_network: LocalNetwork,
     ) -> ShutdownFn {
-        let mut recoveries = self.storage.recoveries();
         let task = tokio::spawn(async move {
-            let mut next_save = Instant::now() + FIRST_SAVE_INTERVAL;
-            let machine = loop {
-                tokio::select! {
-                    ended = &mut driver => break ended,
-                    () = self.storage.ended() => {
-                        tracing::error!(error = self.storage.error(), "the store's thread has ended, so the node stops");
-                        // The driver may have stopped already.
-                        let _ = self.engine.send(DriverCommand::Shutdown).await;
-                        break driver.await;
-                    }
-                    Ok(()) = recoveries.changed() => {
-                        // The store has refused records meanwhile, or has lost records.
-                        let _ = self.engine.send(DriverCommand::Input(Input::Repair)).await;
-                    }
-                    () = storing_nodes_changed(&mut events), if self.saved.is_persistent() => {
-                        self.save_current_storing_nodes().await;
-                    }
-                    () = sleep_until(next_save), if self.saved.is_persistent() => {
-                        self.save_current_storing_nodes().await;
-                        let contacts = self.engine.contacts().await.unwrap_or_default();
-                        self.save(&contacts);
-                        let interval = if contacts.is_empty() { FIRST_SAVE_INTERVAL } else { SAVE_INTERVAL };
-                        next_save = Instant::now() + interval;
-                    }
-                }
-            };
-            let mut farewell = Request::Ping;
-            if let Ok(machine) = &machine {
-                self.save_storing_nodes(machine.storing_nodes());
-                // The records end with the process, so the node is gone for good.
-                if !self.saved.is_persistent() && machine.config().network_kind == NetworkKind::Own
-                {
-                    farewell = Request::Forget {
-                        id: machine.local_id(),
-                    };
-                }
+            let (machine, failure) = self.supervise(driver, events).await;
+            if let Some(error) = &failure {
+                tracing::error!(%error, "the node stops");
             }
-            let (contacts, mut notified) = machine
-                .map(|machine| (contacts_of(&machine), to_notify(&machine)))
-                .inspect_err(|error| tracing::error!(%error, "the driver has panicked"))
-                .unwrap_or_default();
-            // The contacts would remove the successor, which has the same id.
-            if self.storage.may_be_taken_over() {
-                notified.clear();
-            }
-            self.save(&contacts);
-            let storage = self.storage.clone();
-            // Closing blocks until the thread has flushed.
-            let flush = tokio::task::spawn_blocking(move || storage.close());
-            let _ = tokio::join!(
-                flush,
-                local_network.close(),
-                self.notify(notified, &farewell)
-            );
-            self.transport.close().await;
-            ShutdownReport {
-                contacts: contacts.len(),
-                records: self.storage.stats().records,
-            }
+            self.state.send_replace(RunState::Stopped(failure));
+            self.close(machine, local_network).await
         });
-        let contacts = 0;
-        let records = 0;
-        Box::new(move || {
-            Box::pin(async move { task.await.unwrap_or(ShutdownReport { contacts, records }) })
-        })
+        let nothing = ShutdownReport {
+            contacts: 0,
+            records: 0,
+        };
+        Box::new(move || Box::pin(async move { task.await.unwrap_or(nothing) }))
     }
 
-    /// Saves the contacts. Without any, the file keeps those of the last run.
-    fn save(&self, contacts: &[Contact<T::Address>]) {
-        if !contacts.is_empty() {
-            saved_contacts::save(&self.saved, &self.storage, &self.network, contacts);
+    /// Runs until the driver has ended. Returns the state machine unless the driver has panicked.
+    async fn supervise(
+        &self,
+        mut driver: JoinHandle<Kademlia<T::Address>>,
+        events: broadcast::Receiver<Event<T::Address>>,
+    ) -> (Option<Kademlia<T::Address>>, Option<NodeFailure>) {
+        let mut failure = None;
+        let ended = tokio::select! {
+            biased;
+            ended = &mut driver => ended,
+            failed = self.tasks.failed() => {
+                // Once the driver has stopped, the other tasks end too.
+                if !self.engine.is_stopped() {
+                    failure = Some(failed);
+                }
+                let _ = self.engine.send(DriverCommand::Shutdown).await;
+                driver.await
+            }
+            never = self.repair_after_recoveries() => match never {},
+            never = self.save_changes(events), if self.saved.is_persistent() => match never {},
+        };
+        match ended.map_err(JoinError::try_into_panic) {
+            Ok(machine) => (Some(machine), failure),
+            Err(Ok(panic)) => {
+                let message = panic_message(&*panic);
+                (
+                    None,
+                    Some(NodeFailure::TaskPanicked {
+                        task: "driver",
+                        message,
+                    }),
+                )
+            }
+            // The runtime shuts down.
+            Err(Err(_)) => (None, failure),
         }
     }
 
-    async fn save_current_storing_nodes(&self) {
-        if let Some(nodes) = self
-            .engine
-            .inspect(|machine| machine.storing_nodes().to_vec())
-            .await
-        {
-            self.save_storing_nodes(&nodes);
+    /// A store that works again has refused records meanwhile, or has lost records.
+    async fn repair_after_recoveries(&self) -> Infallible {
+        let mut recoveries = self.storage.recoveries();
+        while recoveries.changed().await.is_ok() {
+            let _ = self.engine.send(DriverCommand::Input(Input::Repair)).await;
+        }
+        pending().await
+    }
+
+    /// Saves both lists at intervals, and at each change of the storing nodes.
+    async fn save_changes(&self, mut events: broadcast::Receiver<Event<T::Address>>) -> Infallible {
+        // `None` while the node waits for its first contact.
+        let mut next_save = None;
+        let mut saved = None;
+        loop {
+            tokio::select! {
+                event = events.recv() => match event {
+                    Ok(Event::ContactAdded(_)) => {
+                        next_save.get_or_insert_with(|| Instant::now() + FIRST_SAVE_DELAY);
+                    }
+                    Ok(Event::StoringNodesChanged) | Err(RecvError::Lagged(_)) => {
+                        next_save.get_or_insert_with(|| Instant::now() + FIRST_SAVE_DELAY);
+                        self.save_if_changed(&mut saved).await;
+                    }
+                    Ok(_) => {}
+                    Err(RecvError::Closed) => return pending().await,
+                },
+                () = sleep_until(next_save.unwrap_or_else(Instant::now)), if next_save.is_some() => {
+                    let has_contacts = self.save_if_changed(&mut saved).await;
+                    next_save = has_contacts.then(|| Instant::now() + SAVE_INTERVAL);
+                }
+            }
         }
     }
 
-    fn save_storing_nodes(&self, nodes: &[StoringNode<T::Address>]) {
-        saved_contacts::save_storing_nodes(&self.saved, &self.storage, &self.network, nodes);
+    /// Saves the state of the machine, notifies the contacts, and closes the store and the
+    /// transport.
+    async fn close(
+        &self,
+        machine: Option<Kademlia<T::Address>>,
+        local_network: LocalNetwork,
+    ) -> ShutdownReport {
+        let mut farewell = Request::Ping;
+        let mut contacts = Vec::new();
+        let mut notified = Vec::new();
+        if let Some(machine) = machine {
+            // The records end with the process, so the node is gone for good.
+            if !self.saved.is_persistent() && machine.config().network_kind == NetworkKind::Own {
+                farewell = Request::Forget {
+                    id: machine.local_id(),
+                };
+            }
+            // The contacts would remove a successor, which has the same id.
+            if !self.storage.may_be_taken_over() {
+                notified = to_notify(&machine);
+            }
+            contacts = contacts_of(&machine);
+            self.save(contacts.clone(), machine.storing_nodes().to_vec())
+                .await;
+        }
+        tokio::join!(
+            self.storage.close(),
+            local_network.close(),
+            self.notify(notified, &farewell)
+        );
+        self.transport.close().await;
+        ShutdownReport {
+            contacts: contacts.len(),
+            records: self.storage.stats().records,
+        }
+    }
+
+    /// Saves the lists of the running machine, unless they equal `saved`. Returns whether the node
+    /// has contacts.
+    async fn save_if_changed(&self, saved: &mut Option<Lists<T::Address>>) -> bool {
+        let inspect = |machine: &Kademlia<T::Address>| {
+            (contacts_of(machine), machine.storing_nodes().to_vec())
+        };
+        let Some((contacts, storing_nodes)) = self.engine.inspect(inspect).await else {
+            return false;
+        };
+        let has_contacts = !contacts.is_empty();
+        // The order of the contacts changes with each response.
+        let mut sorted = contacts.clone();
+        sorted.sort_unstable_by_key(|contact| contact.id);
+        let lists = Some((sorted, storing_nodes.clone()));
+        if *saved != lists {
+            self.save(contacts, storing_nodes).await;
+            let stats = self.storage.stats();
+            let may_have_failed = stats.is_failing || stats.is_disk_full;
+            *saved = if may_have_failed { None } else { lists };
+        }
+        has_contacts
+    }
+
+    /// Saves both lists. Without contacts, the saved contacts stay.
+    async fn save(
+        &self,
+        contacts: Vec<Contact<T::Address>>,
+        storing_nodes: Vec<StoringNode<T::Address>>,
+    ) {
+        let saved = self.saved.clone();
+        let storage = self.storage.clone();
+        let network = self.network;
+        let save = move || {
+            // A cancelled call may still be writing.
+            let _guard = saved.lock();
+            saved_contacts::save_storing_nodes(&saved, &storage, &network, &storing_nodes);
+            if !contacts.is_empty() {
+                saved_contacts::save(&saved, &storage, &network, &contacts);
+            }
+        };
+        if let Err(error) = self.environment.blocking(save).await {
+            tracing::warn!(%error, "the contacts could not be saved");
+        }
     }
 
     /// Sends a request in client mode to contacts, which makes them remove this node from their
     /// routing tables. The transport authenticates the sender, so no node can do this for another
     /// one.
     async fn notify(&self, contacts: Vec<Contact<T::Address>>, request: &Request) {
-        let Ok(frame) = self.codec.encode_request(UnixTime::system(), true, request) else {
+        let Ok(frame) = self
+            .codec
+            .encode_request(self.environment.now(), true, request)
+        else {
             return;
         };
         let pings = stream::iter(contacts).for_each_concurrent(None, |contact| {
@@ -160,17 +254,6 @@ impl<T: Transport> Supervisor<T> {
         });
         // The remaining contacts detect the shutdown by a timeout.
         let _ = timeout(NOTIFY_TIMEOUT, pings).await;
-    }
-}
-
-/// Waits until the storing nodes may have changed.
-async fn storing_nodes_changed<A: Clone>(events: &mut broadcast::Receiver<Event<A>>) {
-    loop {
-        match events.recv().await {
-            Ok(Event::StoringNodesChanged) | Err(broadcast::error::RecvError::Lagged(_)) => return,
-            Ok(_) => {}
-            Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
-        }
     }
 }
 

@@ -16,6 +16,8 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::dht::tasks::Tasks;
+
 /// The polling interval: short, so that a laptop that is opened elsewhere is connected again within
 /// seconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -143,14 +145,14 @@ pub(crate) struct Interfaces {
 impl Interfaces {
     /// `listens` are the configured listening addresses. Their loss and return are logged; sockets
     /// stay bound to them, and work again when they return.
-    pub(crate) fn watch(listens: &[SocketAddr]) -> Self {
+    pub(crate) fn watch(listens: &[SocketAddr], tasks: &Tasks) -> Self {
         let listens: Vec<IpAddr> = (listens.iter())
             .map(SocketAddr::ip)
             .filter(|ip| !ip.is_unspecified() && !ip.is_loopback())
             .collect();
         let (address_sender, addresses) = watch::channel(Vec::new());
         let (change_sender, changes) = watch::channel(());
-        let task = tokio::spawn(async move {
+        let task = tasks.spawn("interfaces", async move {
             let mut tracker = Tracker::default();
             let mut polls = tokio::time::interval(POLL_INTERVAL);
             polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -24,8 +24,9 @@ use super::backoff::Backoff;
 use super::mode::Reachability;
 use crate::dht::engine::handle::WeakDriverHandle;
 use crate::dht::engine::join_state::{JoinState, RecentContacts, TableState, wait_until};
+use crate::dht::environment::Environment;
 use crate::dht::error::{JoinError, NodeError};
-use crate::dht::peer::{Peer, identify};
+use crate::dht::peer::{Peer, PeerError, identify};
 
 /// The delay after the first failed attempt; it doubles up to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -51,6 +52,7 @@ const SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// The task that joins the network.
 pub(crate) struct Joiner<T: Transport> {
     pub(crate) transport: Arc<T>,
+    pub(crate) environment: Environment,
     pub(crate) engine: WeakDriverHandle<T::Address>,
     pub(crate) table_state: watch::Receiver<TableState>,
     /// The bootstrap nodes.
@@ -187,7 +189,13 @@ impl<T: Transport> Joiner<T> {
                 }
                 () = sleep(PARTITION_CHECK_INTERVAL), if !self.peers.is_empty() => {}
             }
-            check_for_partition(&*self.transport, &self.engine, &self.peers).await;
+            check_for_partition(
+                &*self.transport,
+                &self.engine,
+                &self.environment,
+                &self.peers,
+            )
+            .await;
         }
     }
 
@@ -254,7 +262,10 @@ impl<T: Transport> Joiner<T> {
             .dial(&self.peers, parallel, has_recent, &mut errors)
             .await;
         if contacts.is_empty() && !has_recent {
-            return Err(JoinError::Unreachable(errors));
+            return Err(JoinError::Unreachable {
+                bootstrap: errors,
+                lookup: None,
+            });
         }
         if let Some(check) = check.take() {
             check.run(&*self.transport, &contacts, &recent).await;
@@ -272,11 +283,12 @@ impl<T: Transport> Joiner<T> {
             .bootstrap(seeds)
             .await
             .map_err(|error| match error {
-                NodeError::Stopped => JoinError::Stopped,
-                error => {
-                    errors.push(format!("joining through the known nodes failed: {error}"));
-                    JoinError::Unreachable(errors)
-                }
+                NodeError::Query(error) => JoinError::Unreachable {
+                    bootstrap: errors,
+                    lookup: Some(error),
+                },
+                // A query has no other error.
+                _ => JoinError::Stopped,
             })
     }
 
@@ -288,7 +300,7 @@ impl<T: Transport> Joiner<T> {
         peers: &[Peer],
         parallel: usize,
         has_contacts: bool,
-        errors: &mut Vec<String>,
+        errors: &mut Vec<PeerError>,
     ) -> (Vec<Contact<T::Address>>, usize) {
         let identify = |peer| identify(&*self.transport, peer);
         let mut untried = peers.iter();

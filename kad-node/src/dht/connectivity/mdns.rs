@@ -17,11 +17,12 @@ mod service;
 mod tests;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::{Instant, NodeId};
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -31,9 +32,10 @@ pub(crate) use self::dial::Dialer;
 use self::local_peers::LocalPeers;
 pub(crate) use self::service::Announcement;
 use self::service::{Daemon, MdnsEvent};
-use crate::dht::clock::Clock;
 use crate::dht::connectivity::mode::Mode;
 use crate::dht::engine::join_state::TableState;
+use crate::dht::environment::{Clock, Environment};
+use crate::dht::tasks::Tasks;
 
 /// RFC 6762, section 2.
 pub(crate) const MDNS_PORT: u16 = 5353;
@@ -57,6 +59,7 @@ impl Discovery {
         mode: watch::Receiver<Mode>,
         table_state: watch::Receiver<TableState>,
         dialer: impl Dial,
+        tasks: &Tasks,
     ) -> Self {
         let peers = LocalPeers::new(announcement.id, announcement.is_loopback());
         let peers = Arc::new(Mutex::new(peers));
@@ -67,16 +70,16 @@ impl Discovery {
             table_state,
             peers: peers.clone(),
             stopped,
-            clock: Clock::new(),
+            clock: Clock::new(Environment::default()),
         };
-        let task = tokio::spawn(task.run(port, dialer));
+        let task = tasks.spawn("mDNS", task.run(port, dialer));
         Self { task, stop, peers }
     }
 
     /// Returns a function that looks up the announced addresses of a peer.
     pub(crate) fn addresses(&self) -> impl Fn(&NodeId) -> Vec<SocketAddr> + Send + Sync + 'static {
         let peers = self.peers.clone();
-        move |id| lock(&peers).addresses(id)
+        move |id| peers.lock().addresses(id)
     }
 
     /// Withdraws the announcement, within half a second.
@@ -103,7 +106,7 @@ impl Task {
             match Daemon::start(&self.announcement, mode, port) {
                 Ok(mut daemon) => {
                     let is_stopped = self.listen(&mut daemon, &dialer).await;
-                    lock(&self.peers).dials_cancelled(self.now());
+                    self.peers.lock().dials_cancelled(self.now());
                     daemon.close().await;
                     if is_stopped {
                         return;
@@ -122,19 +125,19 @@ impl Task {
     async fn listen(&mut self, daemon: &mut Daemon, dialer: &impl Dial) -> bool {
         let mut dials = FuturesUnordered::new();
         loop {
-            while let Some(peer) = lock(&self.peers).dial(self.now()) {
+            while let Some(peer) = self.peers.lock().dial(self.now()) {
                 dials.push(async move { (peer.id, dialer.dial(peer).await) });
             }
-            let next_dial = lock(&self.peers).due().map(|due| due.since(self.now()));
+            let next_dial = self.peers.lock().due().map(|due| due.since(self.now()));
             tokio::select! {
                             biased;
                             _ = &mut self.stopped => return true,
                             Some((id, has_answered)) = dials.next() => {
-                                lock(&self.peers).dial_finished(self.now(), id, has_answered);
+                                self.peers.lock().dial_finished(self.now(), id, has_answered);
                                 if has_answered {
-            tracing::info!(%id, "found a node in the local network")
+            tracing::info!(%id, "found a node in the local network");
             } else {
-            tracing::debug!(%id, "a node of the local network does not answer")
+            tracing::debug!(%id, "a node of the local network does not answer");
             }
                             }
                             Ok(()) = self.mode.changed() => {
@@ -145,15 +148,15 @@ impl Task {
                             }
                             Ok(()) = self.table_state.changed() => {
                                 if *self.table_state.borrow_and_update() == TableState::Empty {
-                                    lock(&self.peers).redial_answered(self.now());
+                                    self.peers.lock().redial_answered(self.now());
                                 }
                             }
                             event = daemon.next() => match event {
                                 Some(MdnsEvent::Discovered(peer)) => {
                                     tracing::debug!(id = %peer.id, addresses = ?peer.addresses, "a node of the local network was announced");
-                                    lock(&self.peers).discovered(self.now(), peer);
+                                    self.peers.lock().discovered(self.now(), peer);
                                 }
-                                Some(MdnsEvent::Expired(id)) => lock(&self.peers).expired(id),
+                                Some(MdnsEvent::Expired(id)) => self.peers.lock().expired(id),
                                 None => return false,
                             },
                             () = sleep(next_dial.unwrap_or(RESTART_DELAY)) => {}
@@ -164,9 +167,4 @@ impl Task {
     fn now(&self) -> Instant {
         self.clock.now().monotonic
     }
-}
-
-fn lock(peers: &Mutex<LocalPeers>) -> MutexGuard<'_, LocalPeers> {
-    // No code panics while it holds the lock.
-    peers.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::dht::engine::driver::DriverCommand;
 use crate::dht::engine::handle::WeakDriverHandle;
+use crate::dht::tasks::Tasks;
 
 /// The reachability of the node, as detected by the transport.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,9 +39,10 @@ impl Reachability<QuicAddress> {
     /// Follows the QUIC transport, until it is closed.
     pub(crate) fn follow(
         mut network_report: watch::Receiver<NetworkReport>,
+        tasks: &Tasks,
     ) -> watch::Receiver<Self> {
         let (sender, reachability) = watch::channel(Self::of(&network_report.borrow_and_update()));
-        tokio::spawn(async move {
+        tasks.spawn("reachability", async move {
             while network_report.changed().await.is_ok() {
                 let current = Self::of(&network_report.borrow_and_update());
                 if *sender.borrow() != current {

@@ -15,11 +15,11 @@
 
 mod schedule;
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use kad_core::raw::Command;
 use kad_core::record::next_clock_version;
-use kad_core::{Keypair, MutableVersion, Record, Rules, UnixTime, Verdict, outcome};
+use kad_core::{Keypair, MutableVersion, Record, Rules, Verdict, outcome};
 use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::peer_record::PeerRecord;
@@ -31,7 +31,9 @@ use self::schedule::Schedule;
 use crate::dht::connectivity::mode::Reachability;
 use crate::dht::engine::handle::WeakDriverHandle;
 use crate::dht::engine::join_state::JoinState;
+use crate::dht::environment::Environment;
 use crate::dht::error::NodeError;
+use crate::dht::tasks::Tasks;
 
 /// The lifetime of the record. It is renewed after half of it, so a node whose clock is ten minutes
 /// off can still be found, and the addresses of a dead node disappear after this time.
@@ -48,6 +50,7 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct PeerRecordPublisher<A> {
     pub(crate) keypair: Keypair,
     pub(crate) rules: Rules,
+    pub(crate) environment: Environment,
     pub(crate) reachability: watch::Receiver<Reachability<A>>,
     pub(crate) join: watch::Receiver<JoinState>,
     pub(crate) engine: WeakDriverHandle<A>,
@@ -92,10 +95,13 @@ enum PublishError {
 
 impl<A: WireAddress> PeerRecordPublisher<A> {
     /// Starts the task, which stops with the node.
-    pub(crate) fn start(self) -> PublisherHandle {
+    pub(crate) fn start(self, tasks: &Tasks) -> PublisherHandle {
         let (withdrawals, withdrawal_receiver) = mpsc::channel(1);
         let (published_sender, published) = watch::channel(false);
-        tokio::spawn(self.run(withdrawal_receiver, published_sender));
+        tasks.spawn_finite(
+            "peer record",
+            self.run(withdrawal_receiver, published_sender),
+        );
         PublisherHandle {
             withdrawals,
             published,
@@ -164,7 +170,8 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
         peer_record: &PeerRecord<A>,
         last_seq: u64,
     ) -> Result<u64, PublishError> {
-        let mut seq = next_clock_version(last_seq, unix_millis());
+        let millis = self.environment.wall_clock().as_millis();
+        let mut seq = next_clock_version(last_seq, u64::try_from(millis).unwrap_or(u64::MAX));
         match self.store(peer_record, seq).await {
             // The clock was set back, or another node has this key. Reports may be false, so read
             // the record.
@@ -185,7 +192,7 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
 
     async fn store(&self, peer_record: &PeerRecord<A>, seq: u64) -> Result<(), PublishError> {
         let value = peer_record.encode()?;
-        let issued = UnixTime::system();
+        let issued = self.environment.now();
         let version = MutableVersion {
             salt: b"",
             seq,
@@ -235,14 +242,6 @@ fn to_publish<A: WireAddress>(reachability: &Reachability<A>) -> Option<PeerReco
         .map(|candidate| candidate.kind);
     let is_redundant = peer_record.is_server && !kinds.any(is_proven);
     (!peer_record.is_unreachable() && !is_redundant).then(|| peer_record.clone())
-}
-
-/// The wall clock in milliseconds since 1970.
-fn unix_millis() -> u64 {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

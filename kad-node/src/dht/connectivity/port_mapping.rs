@@ -30,7 +30,8 @@ use tokio::task::JoinHandle;
 use self::route::{Granted, is_behind_nat};
 use self::router::{DefaultRouter, Router};
 use self::schedule::Schedule;
-use crate::dht::clock::Clock;
+use crate::dht::environment::{Clock, Environment};
+use crate::dht::tasks::Tasks;
 
 /// Timeout for removing the mapping at shutdown.
 const UNMAP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -76,6 +77,7 @@ impl PortMapping {
         bound: Vec<SocketAddr>,
         mut report: watch::Receiver<NetworkReport>,
         network_changes: watch::Receiver<()>,
+        tasks: &Tasks,
     ) -> Self {
         let target = async move {
             loop {
@@ -86,16 +88,17 @@ impl PortMapping {
                 report.changed().await.ok()?;
             }
         };
-        Self::with(target, network_changes)
+        Self::with(target, network_changes, tasks)
     }
 
     fn with<R: Router>(
         target: impl Future<Output = Option<(R, NonZeroU16)>> + Send + 'static,
         network_changes: watch::Receiver<()>,
+        tasks: &Tasks,
     ) -> Self {
         let (stop, mut stopped) = oneshot::channel();
         let (sender, mapped) = watch::channel(None);
-        let task = tokio::spawn(async move {
+        let task = tasks.spawn_finite("port mapping", async move {
             let target = tokio::select! {
                 target = target => target,
                 _ = &mut stopped => None,
@@ -137,7 +140,7 @@ impl<R: Router> Mapper<R> {
         mut network_changes: watch::Receiver<()>,
         mut stopped: oneshot::Receiver<()>,
     ) {
-        let clock = Clock::new();
+        let clock = Clock::new(Environment::default());
         let now = || clock.now().monotonic;
         let mut schedule = Schedule::new(now());
         let mut last_error = None;

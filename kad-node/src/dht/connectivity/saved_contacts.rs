@@ -34,7 +34,8 @@ struct SavedContact {
     last_seen: Option<u64>,
 }
 
-/// Replaces the saved contacts atomically. A failure is only logged.
+/// Replaces the saved contacts atomically, unless they are unchanged. A failure is only logged.
+/// Blocks.
 pub(crate) fn save<A: WireAddress>(
     state: &SavedState,
     storage: &Storage,
@@ -50,7 +51,7 @@ pub(crate) fn save<A: WireAddress>(
     );
 }
 
-/// Replaces the saved storing nodes atomically. A failure is only logged.
+/// Replaces the saved storing nodes, as [`save`] replaces the contacts.
 pub(crate) fn save_storing_nodes<A: WireAddress>(
     state: &SavedState,
     storage: &Storage,
@@ -144,8 +145,8 @@ mod tests {
     use crate::dht::storage::data_directory::DataDirectory;
     use crate::dht::storage::tests::in_memory;
 
-    #[test]
-    fn contacts_are_restored_and_damaged_files_ignored() {
+    #[tokio::test]
+    async fn contacts_are_restored_and_damaged_files_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("contacts.json");
         let state = SavedState::new(Some(DataDirectory::open(dir.path()).unwrap()));
@@ -161,6 +162,16 @@ mod tests {
         assert!(load::<SocketAddr>(&state, &network).is_empty());
         save(&state, &in_memory(), &network, &contacts);
         assert_eq!(load::<SocketAddr>(&state, &network), contacts);
+        let modified = || path.metadata().unwrap().modified().unwrap();
+        let file = std::fs::File::options().write(true).open(&path).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        save(&state, &in_memory(), &network, &contacts);
+        assert_eq!(
+            modified(),
+            std::time::UNIX_EPOCH,
+            "an unchanged file is not written again"
+        );
+
         let other = NetworkId::new("other", &Parameters::default());
         assert!(load::<SocketAddr>(&state, &other).is_empty());
         std::fs::write(&path, b"{\"version\":1").unwrap();

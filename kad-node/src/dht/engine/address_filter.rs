@@ -8,12 +8,12 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kad_core::Contact;
 use kad_net::WireAddress;
 use kad_net::wire::Scope;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Ignored addresses that are reported. Full: the oldest is dropped.
@@ -103,7 +103,7 @@ impl AddressFilter {
             return;
         };
         tracing::debug!(%address, %returned_by, "an address from a public peer is not public, and is ignored");
-        let mut ignored = self.ignored.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ignored = self.ignored.lock();
         ignored.retain(|(known, _)| known.address != address);
         if ignored.len() >= MAX_IGNORED {
             ignored.pop_front();
@@ -119,7 +119,7 @@ impl AddressFilter {
 
     /// The latest ignored addresses, oldest first.
     pub(crate) fn ignored(&self) -> Vec<IgnoredAddress> {
-        let ignored = self.ignored.lock().unwrap_or_else(PoisonError::into_inner);
+        let ignored = self.ignored.lock();
         let recent = ignored
             .iter()
             .filter(|(_, at)| at.elapsed() < REPORT_LIFETIME);

@@ -6,11 +6,12 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::NodeId;
 use kad_net::{Transport, WireAddress as _};
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 
@@ -78,7 +79,7 @@ impl Claims {
 
     /// The known claim, or a new one within the limits.
     fn claim(&self, peer: NodeId, address: SocketAddr) -> Option<Arc<Claim>> {
-        let mut claims = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut claims = self.0.lock();
         if let Some(known) = claims
             .get(&(peer, address))
             .filter(|claim| !claim.is_expired())

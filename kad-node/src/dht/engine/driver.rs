@@ -4,7 +4,7 @@
 //! ```text
 //!   Node ──commands──►┌────────┐──Output::Request──► a task: encode, send, receive, decode, verify ──┐
 //!   transport ───────►│ driver │──Output::Response─► a task: encode, send                            │
-//!     (decoded)       │  task  │──Output::Store────► the store's thread, or a reading task ─────────┤
+//!     (decoded)       │  task  │──Output::Store────► the store's writer, or a reading task ─────────┤
 //!   timer ───────────►└────────┘◄──────────────────────────── completions ─────────────────────────┘
 //! ```
 //!
@@ -15,7 +15,7 @@
 mod effects;
 mod reads;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,9 +32,10 @@ use tokio::time::{Instant, sleep_until};
 
 use self::reads::{MAX_READS, Query, Reading};
 use super::join_state::{RecentContacts, TableState};
-use super::rpc::{Incoming, Rpc, VerifiedResponse, half_of_the_cores};
-use crate::dht::clock::Clock;
+use super::rpc::{Incoming, Rpc, VerifiedResponse};
+use crate::dht::environment::Clock;
 use crate::dht::storage::Storage;
+use crate::dht::tasks::{TaskGuard, Tasks};
 
 /// Completions that wait for the driver. Further tasks wait until there is space.
 const MAX_COMPLETIONS: usize = 1024;
@@ -89,6 +90,7 @@ enum Completion<A> {
 pub(crate) struct DriverParts<T: Transport> {
     pub(crate) machine: Kademlia<T::Address>,
     pub(crate) clock: Clock,
+    pub(crate) tasks: Tasks,
     pub(crate) rpc: Arc<Rpc<T>>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) reader: Reader,
@@ -108,11 +110,11 @@ pub(crate) struct Driver<T: Transport> {
     /// When the next [`Input::Timeout`] is due.
     deadline: Instant,
     completions: mpsc::Sender<Completion<T::Address>>,
-    queries: HashMap<QueryId, Query<T::Address>>,
+    queries: BTreeMap<QueryId, Query<T::Address>>,
     /// The tasks of requests in flight; the state machine limits their number.
-    requests: HashMap<RequestId, AbortHandle>,
+    requests: BTreeMap<RequestId, AbortHandle>,
     /// Requests that wait for their response; the transport limits those of peers.
-    replies: HashMap<ReplyId, T::Reply>,
+    replies: BTreeMap<ReplyId, T::Reply>,
     next_reply: u64,
     /// Limits the reads of provider pages, each of which verifies up to 64 signatures. Without it,
     /// one host that asks for pages delays other requests by up to 360 ms.
@@ -128,17 +130,19 @@ impl<T: Transport> Driver<T> {
     pub(crate) async fn run(parts: DriverParts<T>) -> Kademlia<T::Address> {
         let (completions, mut completed) = mpsc::channel(MAX_COMPLETIONS);
         let (inbound, mut incoming) = mpsc::channel(MAX_INBOUND);
-        let accepting = tokio::spawn(parts.rpc.clone().accept(inbound));
+        let accepting = parts.rpc.clone().accept(inbound);
+        let _accepting = TaskGuard::spawn(parts.tasks.lasting("transport", accepting));
+        let page_reads = Semaphore::new(parts.rpc.environment.half_of_the_cores());
         let mut driver = Self {
             parts,
             outbox: Outbox::new(),
             deadline: Instant::now(),
             completions,
-            queries: HashMap::new(),
-            requests: HashMap::new(),
-            replies: HashMap::new(),
+            queries: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            replies: BTreeMap::new(),
             next_reply: 0,
-            page_reads: half_of_the_cores(),
+            page_reads: Arc::new(page_reads),
             reads: Arc::new(Semaphore::new(MAX_READS)),
             own_id_dialled: None,
         };
@@ -171,8 +175,8 @@ impl<T: Transport> Driver<T> {
                         running &= driver.execute(command);
                     }
                 }
-                count = incoming.recv_many(&mut requests, BATCH_SIZE) => {
-                    running = count > 0;
+                // If the transport has closed, the supervisor stops the node.
+                1.. = incoming.recv_many(&mut requests, BATCH_SIZE) => {
                     for Incoming { from, client_mode, request, reply } in requests.drain(..) {
                         driver.serve(from, client_mode, request, reply);
                     }
@@ -183,7 +187,7 @@ impl<T: Transport> Driver<T> {
                 timer.as_mut().reset(deadline);
             }
         }
-        accepting.abort();
+
         driver.stop()
     }
 
@@ -221,7 +225,7 @@ impl<T: Transport> Driver<T> {
             DriverCommand::Cancel => {
                 let dropped: Vec<_> = self
                     .queries
-                    .extract_if(|_, query| query.answer.is_closed())
+                    .extract_if(.., |_, query| query.answer.is_closed())
                     .collect();
                 for (query, _) in dropped {
                     self.feed(Input::Cancel { query });
@@ -234,7 +238,11 @@ impl<T: Transport> Driver<T> {
                 due,
                 answer,
             } => self.pin(record, due, answer),
-            DriverCommand::Shutdown => return false,
+            DriverCommand::Shutdown => {
+                // Tasks that end from now on have not failed.
+                self.parts.commands.close();
+                return false;
+            }
         }
         true
     }
@@ -263,7 +271,7 @@ impl<T: Transport> Driver<T> {
 
     /// Cancels queries and requests in flight.
     fn stop(mut self) -> Kademlia<T::Address> {
-        for (_, request) in self.requests.drain() {
+        for request in self.requests.values() {
             request.abort();
         }
         // Dropping the senders notifies the callers.

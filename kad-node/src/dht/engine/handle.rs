@@ -182,11 +182,6 @@ impl<A: Clone> DriverHandle<A> {
         }
     }
 
-    /// Waits until the driver has stopped, for whatever reason.
-    pub(crate) async fn stopped(&self) {
-        self.commands.closed().await;
-    }
-
     /// Returns a handle that does not keep the node alive.
     pub(crate) fn downgrade(&self) -> WeakDriverHandle<A> {
         WeakDriverHandle {

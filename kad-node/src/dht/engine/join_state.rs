@@ -1,10 +1,11 @@
 //! Whether the node belongs to its network, as its tasks and the application see it.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use kad_core::Contact;
 use kad_core::raw::MAX_SEEDS;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::dht::error::JoinError;
@@ -53,7 +54,7 @@ impl<A: Clone> RecentContacts<A> {
 
     /// Adds a contact, and drops all but the latest [`MAX_SEEDS`].
     pub(crate) fn push(&self, contact: Contact<A>) {
-        let mut contacts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut contacts = self.0.lock();
         contacts.retain(|known| known.id != contact.id);
         contacts.push_back(contact);
         while contacts.len() > MAX_SEEDS {
@@ -62,7 +63,7 @@ impl<A: Clone> RecentContacts<A> {
     }
 
     pub(crate) fn latest_first(&self) -> Vec<Contact<A>> {
-        let contacts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let contacts = self.0.lock();
         contacts.iter().rev().cloned().collect()
     }
 }

@@ -2,13 +2,15 @@
 //! verification.
 
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use kad_core::raw::{Failure, Request, Response};
-use kad_core::{Contact, Record, UnixTime};
-use kad_net::membership::Membership;
+use kad_core::{Contact, Record};
+
 use kad_net::wire::Codec;
 use kad_net::wire::watch::Watch;
 use kad_net::{Inbound, Reply as _, Transport, TransportError as _, WireAddress as _};
@@ -16,8 +18,9 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::address_filter::AddressFilter;
 use super::claims::Claims;
+use crate::dht::environment::Environment;
+use crate::dht::storage::hooks::AllStoreHooks;
 use crate::dht::storage::policy::Policy;
-use crate::members::shared_set::rows::revocation_of;
 
 /// A transport that carries messages instead of frames. The policy filters the records in them.
 pub(crate) struct Rpc<T: Transport> {
@@ -27,7 +30,8 @@ pub(crate) struct Rpc<T: Transport> {
     pub(crate) addresses: Arc<AddressFilter>,
     pub(crate) claims: Claims,
     pub(crate) policy: Arc<Policy>,
-    pub(crate) membership: Option<Membership>,
+    pub(crate) hooks: AllStoreHooks,
+    pub(crate) environment: Environment,
     /// Counts the bytes of comparisons and of the resulting fetches.
     pub(crate) repair_bytes: Arc<AtomicU64>,
     /// Takes the WATCH requests, which the state machine does not see.
@@ -69,7 +73,7 @@ impl<T: Transport> Rpc<T> {
     ) -> Result<VerifiedResponse<T::Address>, Failure> {
         let frame = self
             .codec
-            .encode_request(UnixTime::system(), client_mode, request);
+            .encode_request(self.environment.now(), client_mode, request);
         let frame = frame.map_err(|error| {
             tracing::debug!(%error, "a request could not be encoded");
             Failure::Local
@@ -89,14 +93,14 @@ impl<T: Transport> Rpc<T> {
         }
         let response = self
             .codec
-            .decode_response(UnixTime::system(), answer.frame, request);
+            .decode_response(self.environment.now(), answer.frame, request);
         let mut response = response.map_err(|error| {
             tracing::debug!(peer = %to.id, %error, "a response could not be decoded");
             Failure::Malformed
         })?;
         self.addresses.filter(&to.address, response.contacts_mut());
         if let Response::Fetched { records } = &response {
-            self.apply_revocations(records.iter());
+            self.on_received(records.iter());
         }
         // Only requests that are answered from memory measure the round-trip time.
         let measures_rtt = match request {
@@ -111,13 +115,9 @@ impl<T: Transport> Rpc<T> {
         })
     }
 
-    /// A revocation takes effect before it is stored, as a member whose store fails still provides
-    /// its services.
-    fn apply_revocations<'a>(&self, records: impl Iterator<Item = &'a Record>) {
-        if let Some(membership) = &self.membership {
-            for revocation in records.filter_map(revocation_of) {
-                membership.revoke(revocation);
-            }
+    fn on_received<'a>(&self, records: impl Iterator<Item = &'a Record>) {
+        for record in records {
+            self.hooks.iter().for_each(|hook| hook.on_received(record));
         }
     }
 
@@ -125,7 +125,7 @@ impl<T: Transport> Rpc<T> {
     /// task of its own, as hashes and signatures take long to verify: 4 ms for 64 signed records.
     /// At most half of the processor cores do so, so that a flood of them delays no other request.
     pub(super) async fn accept(self: Arc<Self>, driver: mpsc::Sender<Incoming<T>>) {
-        let verifications = half_of_the_cores();
+        let verifications = Arc::new(Semaphore::new(self.environment.half_of_the_cores()));
         while let Some(inbound) = self.transport.accept().await {
             if Codec::is_store(&inbound.frame) {
                 let rpc = self.clone();
@@ -140,7 +140,11 @@ impl<T: Transport> Rpc<T> {
                 // If the node has stopped, the reply is dropped, which notifies the peer.
                 let _ = self.watchers.send(inbound).await;
             } else {
-                self.decode(inbound, &driver).await;
+                // After a panic, the dropped reply fails the request, and the panic hook has the
+                // message.
+                let _ = AssertUnwindSafe(self.decode(inbound, &driver))
+                    .catch_unwind()
+                    .await;
             }
         }
     }
@@ -152,10 +156,10 @@ impl<T: Transport> Rpc<T> {
         driver: &mpsc::Sender<Incoming<T>>,
     ) {
         let Inbound { from, frame, reply } = inbound;
-        match self.codec.decode_request(UnixTime::system(), frame) {
+        match self.codec.decode_request(self.environment.now(), frame) {
             Ok(decoded) => {
                 if let Request::Store { entries } = &decoded.request {
-                    self.apply_revocations(entries.iter().flat_map(|entry| &entry.record));
+                    self.on_received(entries.iter().flat_map(|entry| &entry.record));
                 }
                 let incoming = Incoming {
                     from,
@@ -169,7 +173,10 @@ impl<T: Transport> Rpc<T> {
             Err(error) => {
                 tracing::debug!(peer = %from.id, %error, "a request could not be decoded");
                 let rejection: Response<T::Address> = Response::Rejected(error.rejection());
-                if let Ok(frame) = self.codec.encode_response(UnixTime::system(), &rejection) {
+                if let Ok(frame) = self
+                    .codec
+                    .encode_response(self.environment.now(), &rejection)
+                {
                     // A peer that does not read the rejection must not delay others. The transport
                     // limits the number of these tasks.
                     tokio::spawn(reply.send(frame));
@@ -219,10 +226,4 @@ impl<T: Transport> Rpc<T> {
         }
         let _ = driver.send(incoming).await;
     }
-}
-
-/// A limit for CPU-bound work that peers can cause.
-pub(super) fn half_of_the_cores() -> Arc<Semaphore> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    Arc::new(Semaphore::new(cores.div_ceil(2)))
 }

@@ -5,19 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kad_core::NodeId;
 use kad_core::raw::{Kademlia, MAX_RECORDS, Rejection, Response, Slot, Source, is_within_share};
 use kad_core::record::MAX_MUTABLE_VALUE;
-use kad_core::{NodeId, UnixTime};
 use kad_net::wire::Codec;
 use kad_net::wire::watch::{Changes, Filter, MAX_WAIT, Watch};
 use kad_net::{Inbound, Reply, WireAddress};
-use kad_store::Reader;
+use kad_store::{Reader, StoreError};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::handle::WeakDriverHandle;
-use crate::dht::storage::{self, Storage};
+use crate::dht::environment::Environment;
+use crate::dht::storage::Storage;
+use crate::dht::tasks::Tasks;
 
 /// Requests that wait for their admission. The transport holds back further requests.
 const MAX_QUEUED: usize = 64;
@@ -39,14 +41,16 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 pub(crate) struct ChangeFeed {
     storage: Arc<Storage>,
     reader: Reader,
+    environment: Environment,
     reads: Arc<Semaphore>,
 }
 
 impl ChangeFeed {
-    pub(crate) fn new(storage: Arc<Storage>, reader: Reader) -> Self {
+    pub(crate) fn new(storage: Arc<Storage>, reader: Reader, environment: Environment) -> Self {
         Self {
             storage,
             reader,
+            environment,
             reads: Arc::new(Semaphore::new(MAX_READS)),
         }
     }
@@ -99,7 +103,7 @@ impl ChangeFeed {
     async fn read(&self, slots: Vec<(u64, Slot)>, mut changes: Changes) -> Option<Changes> {
         let permit = self.reads.clone().acquire_owned().await;
         let reader = self.reader.clone();
-        let read = storage::blocking(move || {
+        let read = self.environment.blocking(move || {
             let _permit = permit;
             let mut bytes = 0;
             for (index, (cursor, slot)) in slots.into_iter().enumerate() {
@@ -111,9 +115,9 @@ impl ChangeFeed {
                     changes.records.push(stored.raw.as_bytes().clone());
                 }
             }
-            Ok(changes)
+            Ok::<_, StoreError>(changes)
         });
-        read.await.ok()
+        read.await.ok()?.ok()
     }
 
     /// Whether the store would take a new signed record. Otherwise a watcher would wait here in
@@ -137,9 +141,9 @@ pub(crate) struct Watchers<A> {
 
 impl<A: WireAddress> Watchers<A> {
     /// Serves requests until the returned sender is dropped.
-    pub(crate) fn start<R: Reply>(self) -> mpsc::Sender<Inbound<A, R>> {
+    pub(crate) fn start<R: Reply>(self, tasks: &Tasks) -> mpsc::Sender<Inbound<A, R>> {
         let (sender, requests) = mpsc::channel(MAX_QUEUED);
-        tokio::spawn(Arc::new(self).run(requests));
+        tasks.spawn("watchers", Arc::new(self).run(requests));
         sender
     }
 
@@ -176,9 +180,10 @@ impl<A: WireAddress> Watchers<A> {
             let task = tasks.spawn(async move {
                 let answer = match watchers.answer(frame).await {
                     Ok(changes) => changes.encode(),
-                    Err(reason) => watchers
-                        .codec
-                        .encode_response(UnixTime::system(), &Response::<A>::Rejected(reason)),
+                    Err(reason) => watchers.codec.encode_response(
+                        watchers.feed.environment.now(),
+                        &Response::<A>::Rejected(reason),
+                    ),
                 };
                 match answer {
                     Ok(frame) => reply.send(frame).await,

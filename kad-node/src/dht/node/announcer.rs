@@ -12,9 +12,10 @@ use kad_core::record::{MAX_PROVIDER_PAYLOAD, next_issued};
 use kad_core::{Announcement, Key, Keypair, Kind, Record, RecordError, Rules, UnixTime};
 use kad_net::WireAddress;
 use kad_net::wire::announcement::{with_address, without_address};
+use kad_store::Reader;
 
+use crate::dht::environment::Environment;
 use crate::dht::node::{Node, PutOptions, Stored};
-use crate::dht::storage;
 use crate::{BatchReport, KeyOutcome, NodeError};
 
 /// Versions of one announcement that are tried. The third attempt covers holders that report
@@ -28,6 +29,7 @@ const MAX_KEYS: usize = 16_384;
 pub(crate) struct Announcer {
     provider: Keypair,
     rules: Rules,
+    environment: Environment,
     lifetime: Duration,
     /// `None` withdraws.
     payload: Option<Bytes>,
@@ -56,6 +58,7 @@ impl Announcer {
         Self {
             provider: provider.clone(),
             rules: node.inner.rules,
+            environment: node.inner.environment.clone(),
             lifetime,
             payload: Some(announced.into()),
         }
@@ -67,6 +70,7 @@ impl Announcer {
         Self {
             provider: provider.clone(),
             rules: node.inner.rules,
+            environment: node.inner.environment.clone(),
             lifetime: node.inner.rules.max_lifetime,
             payload: None,
         }
@@ -86,7 +90,7 @@ impl Announcer {
             .flatten();
         let mut stored = node.store(self.record(key, issued)?, options).await;
         for _ in 1..MAX_ATTEMPTS {
-            let Some(issued) = issued_for_retry(&stored) else {
+            let Some(issued) = issued_for_retry(&stored, node.now()) else {
                 break;
             };
             stored = node.store(self.record(key, Some(issued))?, options).await;
@@ -122,8 +126,8 @@ impl Announcer {
                 });
                 let on_outcome = |mut one: KeyOutcome<Stored<A>>| {
                     one.position = batch[one.position as usize].0;
-                    if let Some(issued) =
-                        issued_for_retry(&one.outcome).filter(|_| attempt < MAX_ATTEMPTS)
+                    if let Some(issued) = issued_for_retry(&one.outcome, node.now())
+                        .filter(|_| attempt < MAX_ATTEMPTS)
                     {
                         pending.push((one.position, one.key, Some(issued)));
                     } else {
@@ -149,12 +153,11 @@ impl Announcer {
         node: &Node<A>,
         keys: Vec<Key>,
     ) -> Result<Vec<Option<UnixTime>>, NodeError> {
-        let reader = node.inner.reader.clone();
         let payload = self.payload.clone();
         let kind = Kind::Provider;
         let provider = self.provider.node_id();
-        let now = UnixTime::system();
-        let issued = move |key| {
+        let now = node.now();
+        let issued = move |reader: &Reader, key| {
             // If the store fails, the holders still report their versions.
             let stored = reader
                 .get(&Slot {
@@ -168,12 +171,13 @@ impl Announcer {
             // A repeated announcement needs no new version.
             next_issued(stored.seq().saturating_sub(is_same.into()), now)
         };
-        storage::blocking(move || Ok(keys.into_iter().map(issued).collect())).await
+        node.read_store(move |reader| Ok(keys.into_iter().map(|key| issued(reader, key)).collect()))
+            .await
     }
 
     /// Signs the record for one key, by default with the current time.
     fn record(&self, key: Key, issued: Option<UnixTime>) -> Result<Record, RecordError> {
-        let now = UnixTime::system();
+        let now = self.environment.now();
         let issued = issued.map_or(now, |issued| issued.max(now));
         let announcement = Announcement {
             key,
@@ -186,9 +190,9 @@ impl Announcer {
 }
 
 /// The time of issue for another attempt, if a write has lost against a stored version.
-fn issued_for_retry<A>(outcome: &Result<Stored<A>, NodeError>) -> Option<UnixTime> {
+fn issued_for_retry<A>(outcome: &Result<Stored<A>, NodeError>, now: UnixTime) -> Option<UnixTime> {
     match outcome {
-        Err(NodeError::Conflict { current }) => next_issued(*current, UnixTime::system()),
+        Err(NodeError::Conflict { current }) => next_issued(*current, now),
         _ => None,
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::{Either, select};
@@ -19,6 +19,7 @@ use kad_net::quic::{
     QuicTransport,
 };
 use kad_net::{Transport as _, WireAddress as _};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{broadcast::error::RecvError, watch};
 use tokio::time::{Instant, timeout};
 
@@ -125,15 +126,11 @@ impl PeerConnector {
 
     fn peer_records(&self) -> MutexGuard<'_, PeerRecordCache> {
         // Nothing panics while it is locked.
-        self.peer_records
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.peer_records.lock()
     }
 
     fn monitored(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.monitored
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.monitored.lock()
     }
 
     fn hints(&self, peer: &NodeId, found: &KnownAddresses) -> AddressHints {
@@ -229,7 +226,7 @@ impl Node<QuicAddress> {
     ) -> Result<Connection, ConnectError> {
         let Destination { id: peer, address } = peer.into();
         let connector = self.connector_for(peer)?;
-        if self.is_member() {
+        if self.inner.is_linked {
             let known = self
                 .inner
                 .engine
@@ -457,7 +454,10 @@ async fn monitor(
     // `wait_for` also accepts the last value of a closed channel, so check for that.
     while path.wait_for(|path| path.kind.is_none()).await.is_ok() && path.has_changed().is_ok() {
         let Some(inner) = node.upgrade() else { return };
-        let node = Node { inner, task: None };
+        let node = Node {
+            inner,
+            application_tasks: None,
+        };
         let Ok(connector) = node.connector() else {
             return;
         };

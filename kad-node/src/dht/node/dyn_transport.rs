@@ -5,12 +5,12 @@ use bytes::Bytes;
 use kad_core::Contact;
 use kad_net::{BoxFuture, Transport, TransportStats};
 
-use crate::dht::peer::{Peer, identify};
+use crate::dht::peer::{Peer, PeerError, identify};
 
 /// The methods of a [`Transport`] that the handle of a node calls.
 pub(crate) trait DynTransport<A>: Send + Sync {
-    /// Finds the contact at an address; the error is a sentence for the user.
-    fn identify_peer<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, Result<Contact<A>, String>>;
+    /// Finds the contact at an address.
+    fn identify_peer<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, Result<Contact<A>, PeerError>>;
 
     /// Sends a frame that the state machine does not know, and waits for the answer without a time
     /// limit.
@@ -27,7 +27,7 @@ impl<T: Transport> DynTransport<T::Address> for T {
     fn identify_peer<'a>(
         &'a self,
         peer: &'a Peer,
-    ) -> BoxFuture<'a, Result<Contact<T::Address>, String>> {
+    ) -> BoxFuture<'a, Result<Contact<T::Address>, PeerError>> {
         Box::pin(identify(self, peer))
     }
 

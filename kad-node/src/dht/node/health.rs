@@ -1,25 +1,24 @@
 //! The health of a node's data: whether any one machine may now be lost.
 
+use std::error::Error;
 use std::fmt;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use kad_core::QueryError;
 use kad_core::outcome::{Copies, Repaired};
 use kad_core::raw::{Command, Event, Input, MAX_RECORD, NetworkKind, StoringNode};
-use kad_core::{Key, QueryError};
 use kad_net::WireAddress;
+use kad_store::StoreError;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use super::Node;
-use crate::files::tables as pins;
 use crate::{JoinError, JoinState, NodeError};
 
 /// A repair that takes longer is probably transferring records, and the check reports its progress.
 const QUICK_REPAIR: Duration = Duration::from_secs(3);
-
-/// The longest wait for a member to check the files of new pins.
-const QUICK_PINS: Duration = Duration::from_secs(1);
 
 /// The longest wait for a node to join, and for a comparison that has found no difference yet.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,8 +53,7 @@ pub enum HealthState {
 pub enum Problem<A> {
     /// The store fails with this error.
     StoreFails(String),
-    /// The authority has revoked this member.
-    Revoked,
+
     /// The node has no peers, because joining failed.
     NotJoined(JoinError),
     /// The node is [leaving](Node::leave).
@@ -64,17 +62,8 @@ pub enum Problem<A> {
     OneCopy(u64),
     /// This number of further records has fewer replicas than it should.
     UnderReplicated(u64),
-    /// This node lacks records of pinned files.
-    IncompletePins {
-        /// The number of these files.
-        files: u64,
-        /// Why the download of one of them has failed; `None` if no download has.
-        error: Option<String>,
-    },
-    /// No other member is known to have this node's latest pins, services and revocations.
-    NotShared,
-    /// A sampled chunk of this pinned file is on one member at most, and not on this member.
-    FileAtRisk(Key),
+    /// An application on this node has a problem with its data.
+    Application(ApplicationProblem),
     /// About this number of records is left to fetch.
     Fetching(u64),
     /// One of the operator's machines does not answer, and no other one can replace it.
@@ -86,15 +75,70 @@ pub enum Problem<A> {
     Incomplete,
 }
 
+/// The problem of an application, such as a `files::pins::PinProblem` or a
+/// `members::MemberProblem`. Two problems are equal if their messages are equal.
+#[derive(Debug, Clone)]
+pub struct ApplicationProblem {
+    state: HealthState,
+    cause: Arc<dyn Error + Send + Sync>,
+}
+
+impl ApplicationProblem {
+    /// `state` is the verdict on a node with this problem.
+    #[cfg_attr(
+        not(feature = "members"),
+        allow(dead_code, reason = "a hook for applications")
+    )]
+    pub(crate) fn new(state: HealthState, cause: impl Error + Send + Sync + 'static) -> Self {
+        Self {
+            state,
+            cause: Arc::new(cause),
+        }
+    }
+}
+
+impl fmt::Display for ApplicationProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.cause, f)
+    }
+}
+
+impl PartialEq for ApplicationProblem {
+    fn eq(&self, other: &Self) -> bool {
+        self.to_string() == other.to_string()
+    }
+}
+
+impl Eq for ApplicationProblem {}
+
+impl<A> Problem<A> {
+    /// The problem of an application, if it has the type `T`.
+    #[must_use]
+    pub fn downcast_ref<T: Error + 'static>(&self) -> Option<&T> {
+        match self {
+            Self::Application(problem) => problem.cause.downcast_ref(),
+            _ => None,
+        }
+    }
+}
+
 impl<A> Health<A> {
+    /// The result of a check that a problem has ended early.
+    fn of_problem(problem: Problem<A>) -> Self {
+        Self {
+            problems: vec![problem],
+            copies: Copies::default(),
+            left_to_fetch: 0,
+        }
+    }
+
     /// The verdict.
     #[must_use]
     pub fn state(&self) -> HealthState {
         match self.problems.first() {
             None => HealthState::Healthy,
-            Some(Problem::StoreFails(_) | Problem::Revoked | Problem::NotJoined(_)) => {
-                HealthState::Unhealthy
-            }
+            Some(Problem::StoreFails(_) | Problem::NotJoined(_)) => HealthState::Unhealthy,
+            Some(Problem::Application(problem)) => problem.state,
             Some(_) => HealthState::Degraded,
         }
     }
@@ -115,30 +159,12 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
         match self {
             Self::StoreFails(error) => write!(f, "the store fails: {error}"),
             Self::NotJoined(error) => write!(f, "the node has no peers: {error}"),
-            Self::Revoked => {
-                f.write_str("this member was revoked, and the other members refuse it")
-            }
+            Self::Application(problem) => problem.fmt(f),
             Self::Leaving => f.write_str("the node is leaving"),
             Self::OneCopy(1) => f.write_str("1 chunk has no copy on another node"),
             Self::OneCopy(chunks) => write!(f, "{chunks} chunks have no copy on another node"),
             Self::UnderReplicated(1) => f.write_str("1 chunk has too few copies"),
             Self::UnderReplicated(chunks) => write!(f, "{chunks} chunks have too few copies"),
-            Self::IncompletePins { files, error } => {
-                let noun = if *files == 1 { "file is" } else { "files are" };
-                write!(f, "{files} pinned {noun} incomplete")?;
-                error
-                    .as_ref()
-                    .map_or(Ok(()), |error| write!(f, " ({error})"))
-            }
-            Self::NotShared => {
-                f.write_str("no other member has confirmed the list of pins and members")
-            }
-            Self::FileAtRisk(file) => {
-                write!(
-                    f,
-                    "a chunk of the pinned file {file} has fewer than two copies"
-                )
-            }
             Self::Fetching(1) => f.write_str("1 chunk is left to fetch"),
             Self::Fetching(chunks) => write!(f, "{chunks} chunks are left to fetch"),
             Self::Unreachable(StoringNode { contact, .. }) => {
@@ -174,26 +200,23 @@ impl<A: WireAddress> Node<A> {
     /// Dropping the future does not stop the repair.
     pub async fn health(&self) -> Result<Health<A>, NodeError> {
         // The other checks would wait for the store.
-        if let (true, Some(error)) = (self.inner.storage.is_unresponsive(), self.store_error()) {
-            return Ok(Health {
-                problems: vec![Problem::StoreFails(error)],
-                copies: Copies::default(),
-                left_to_fetch: 0,
-            });
+        if self.inner.storage.is_unresponsive()
+            && let Some(error) = self.store_error()
+        {
+            return Ok(Health::of_problem(Problem::StoreFails(error.to_string())));
         }
         let has_joined = timeout(CHECK_TIMEOUT, self.joined()).await.is_ok();
-        if self.members().is_revoked(self.id()) {
-            return Ok(Health {
-                problems: vec![Problem::Revoked],
-                copies: Copies::default(),
-                left_to_fetch: 0,
-            });
+        // The other checks may find the cause of this problem or error.
+        let mut last_resort = Ok(None);
+        for application in &self.inner.applications {
+            match application.before_health_check(self).await {
+                Ok(Some(problem)) if problem.state == HealthState::Unhealthy => {
+                    return Ok(Health::of_problem(Problem::Application(problem)));
+                }
+                result if matches!(last_resort, Ok(None)) => last_resort = result,
+                _ => {}
+            }
         }
-        let of_member = if self.is_member() {
-            self.check_shared_pins().await
-        } else {
-            Ok(None)
-        };
         let (copies, is_complete) = self.compare().await?;
         let (stats, unreachable, is_leaving) = self
             .inner
@@ -209,11 +232,12 @@ impl<A: WireAddress> Node<A> {
         let is_full = is_complete && storage.free_bytes < MAX_RECORD as u64;
         let left_to_fetch = if is_full { 0 } else { stats.left_to_fetch };
 
-        let mut problems = Vec::from_iter(self.store_error().map(Problem::StoreFails));
+        let store_fails = |error: Arc<StoreError>| Problem::StoreFails(error.to_string());
+        let mut problems = Vec::from_iter(self.store_error().map(store_fails));
         // A server whose other machines are down or have left still serves its data.
         let had_peers = !unreachable.is_empty() || stats.contacts_added > 0 || storage.records > 0;
         let is_cut_off = stats.contacts == 0 && (self.is_client() || !had_peers);
-        if let (true, JoinState::Failed(error)) = (is_cut_off, self.join_state()) {
+        if is_cut_off && let JoinState::Failed(error) = self.join_state() {
             problems.push(Problem::NotJoined(error));
         }
         problems.extend(is_leaving.then_some(Problem::Leaving));
@@ -224,27 +248,26 @@ impl<A: WireAddress> Node<A> {
             copies.under_replicated - copies.only_here,
             Problem::UnderReplicated,
         ));
-        match self.read_meta(pins::count_incomplete).await {
-            Ok((0, _)) => {}
-            Ok((files, error)) => problems.push(Problem::IncompletePins { files, error }),
-            Err(NodeError::Store(error)) => problems.insert(0, Problem::StoreFails(error)),
-            Err(error) => return Err(error),
+        let is_alone = stats.contacts == 0 && !self.is_standalone();
+        let has_later_problem = left_to_fetch > 0
+            || !unreachable.is_empty()
+            || is_alone
+            || !matches!(last_resort, Ok(None));
+        for application in &self.inner.applications {
+            let is_degraded = has_later_problem || !problems.is_empty();
+            match application.check_health(self, is_degraded).await {
+                Ok(problem) => problems.extend(problem.map(Problem::Application)),
+                Err(NodeError::Store(error)) => problems.insert(0, store_fails(error)),
+                Err(error) => return Err(error),
+            }
         }
         problems.extend(unless_zero(left_to_fetch, Problem::Fetching));
         problems.extend(unreachable.into_iter().map(Problem::Unreachable));
-        if problems.is_empty() && stats.contacts == 0 && !self.is_standalone() {
+        if problems.is_empty() && is_alone {
             problems.push(Problem::Alone);
         }
         if problems.is_empty() {
-            problems.extend(of_member?);
-        }
-        if problems.is_empty() && self.is_member() {
-            problems.extend(
-                self.pins()
-                    .find_file_at_risk()
-                    .await?
-                    .map(Problem::FileAtRisk),
-            );
+            problems.extend(last_resort?.map(Problem::Application));
         }
         if problems.is_empty() && !(is_complete && has_joined) {
             problems.push(Problem::Incomplete);
@@ -254,24 +277,6 @@ impl<A: WireAddress> Node<A> {
             copies,
             left_to_fetch,
         })
-    }
-
-    /// Fetches the pins of the network, and gives the node a moment to check new and failed files.
-    async fn check_shared_pins(&self) -> Result<Option<Problem<A>>, NodeError> {
-        let mut changes = self.inner.transfers.changed_pins.subscribe();
-        self.inner.transfers.retry_pins();
-        let is_shared = self.shared().synchronize().await?
-            && self.pins().is_imported().await?
-            && self.shared().is_replicated().await?;
-        let deadline = Instant::now() + QUICK_PINS;
-        while !self
-            .read_meta(|meta| pins::INCOMPLETE.list(meta, &[], None, 1))
-            .await?
-            .is_empty()
-            && Instant::now() < deadline
-            && timeout_at(deadline, changes.recv()).await.is_ok()
-        {}
-        Ok((!is_shared).then_some(Problem::NotShared))
     }
 
     /// Counts the records of this node that lack replicas at other nodes, and transfers none.

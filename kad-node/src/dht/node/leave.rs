@@ -15,7 +15,6 @@ use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::{Node, PutOptions};
 use crate::NodeError;
-use crate::dht::storage::blocking;
 
 /// The interval at which the progress of leaving is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -156,8 +155,8 @@ impl<A: WireAddress> Node<A> {
             }
         };
         self.hand_over_lifetimes(copies).await?;
-        if self.is_member() && !self.shared().is_replicated().await? {
-            return Err(NodeError::from(QueryError::Unanswered).into());
+        for application in &self.inner.applications {
+            application.before_leave(self).await?;
         }
         copies.sent = self.stats().await?.core.records_pushed - pushed_before;
         self.notify_gone(self.id()).await?;
@@ -175,8 +174,10 @@ impl<A: WireAddress> Node<A> {
         };
         let mut scan = Some(Scan::all(MAX_PAGE_RECORDS));
         while let Some(from) = scan {
-            let reader = self.inner.reader.clone();
-            let (groups, next) = blocking(move || values_by_expiry(&reader, from)).await?;
+            let now = self.now();
+            let (groups, next) = self
+                .read_store(move |reader| values_by_expiry(reader, from, now))
+                .await?;
             for ((replicas, expiry), keys) in groups {
                 let outcomes = self.renew(keys, replicas, expiry, options).await?.outcomes;
                 copies.under_replicated += outcomes
@@ -290,10 +291,11 @@ type ExpiryGroups = BTreeMap<(ReplicaClass, UnixTime), Vec<Key>>;
 fn values_by_expiry(
     reader: &Reader,
     mut scan: Scan,
+    now: UnixTime,
 ) -> Result<(ExpiryGroups, Option<Scan>), StoreError> {
     let mut groups = ExpiryGroups::new();
     let mut keys = 0;
-    let soon = UnixTime::system() + EXPIRING_LIFETIME;
+    let soon = now + EXPIRING_LIFETIME;
     while keys < MAX_RENEWED_KEYS {
         let (entries, next) = reader.entries(&scan)?;
         for (slot, entry) in entries {

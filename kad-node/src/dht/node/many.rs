@@ -14,7 +14,7 @@ mod batches;
 use futures::stream::{self, StreamExt as _};
 use kad_core::raw::{Command, Read};
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, Keypair, Kind, Record, RecordError, UnixTime, outcome};
+use kad_core::{Key, Keypair, Kind, Record, RecordError, outcome};
 use kad_net::WireAddress;
 
 use self::batches::batches;
@@ -137,7 +137,7 @@ impl<A: WireAddress> Node<A> {
         let rules = *self.rules();
         let records = values.into_iter().map(move |value| {
             let value = value.as_ref();
-            let now = UnixTime::system();
+            let now = self.now();
             let key = immutable_key(Content::PLAIN, value);
             (
                 key,

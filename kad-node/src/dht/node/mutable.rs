@@ -1,11 +1,15 @@
 //! Writing, deleting and reading mutable records.
 
-use std::sync::{MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use kad_core::raw::{QueryStats, Read};
 use kad_core::record::{mutable_key, next_version, precedence};
 use kad_core::{Key, Keypair, Kind, NodeId, PublicKey, QueryError, Record, UnixTime};
+use parking_lot::MutexGuard;
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use tokio::time::Instant;
 
 use super::{MutableValue, Node, PutOptions, Stored, VersionCache};
 use crate::{NodeError, Refusal};
@@ -74,6 +78,22 @@ pub(super) struct NewestVersion {
     pub(super) stats: QueryStats,
 }
 
+/// A lock for each mutable record that is being written.
+#[derive(Default)]
+pub(in crate::dht) struct RecordLocks(AsyncMutex<HashMap<Key, Weak<AsyncMutex<()>>>>);
+
+impl RecordLocks {
+    /// Waits until no other task writes this record.
+    async fn lock(&self, key: Key) -> OwnedMutexGuard<()> {
+        let mut locks = self.0.lock().await;
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(key, Arc::downgrade(&lock));
+        drop(locks);
+        lock.lock_owned().await
+    }
+}
+
 impl<A: kad_net::WireAddress> Node<A> {
     /// Writes a version of the record of `owner` under `salt`.
     ///
@@ -121,7 +141,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let key = mutable_key(owner.node_id(), salt);
         // Two concurrent writes of the same value would sign the same record, and both would
         // succeed.
-        let _turn = self.inner.transfers.lock_record(key).await;
+        let _guard = self.inner.record_locks.lock(key).await;
         let seq_of = |record: &Option<Record>| record.as_ref().map_or(0, |record| record.seq());
         let mut before = self
             .newest_or_cached(key, self.inner.config.read_quorum())
@@ -133,16 +153,12 @@ impl<A: kad_net::WireAddress> Node<A> {
         let current = seq_of(&before);
         // Only this node remembers a version that has expired. Another writer may have begun again
         // at version 1.
-        let live = seq_of(
-            &before
-                .clone()
-                .filter(|record| record.expiry() > UnixTime::system()),
-        );
+        let live = seq_of(&before.clone().filter(|record| record.expiry() > self.now()));
         if options.expected.is_some_and(|expected| expected != live) {
             return Err(NodeError::Conflict { current: live });
         }
         let rules = &self.inner.rules;
-        let now = UnixTime::system();
+        let now = self.now();
         let mut version = next_version(before.as_ref(), salt, value, options.put.ttl, rules, now);
         version.seq = options.seq.unwrap_or(version.seq);
         let record = Record::mutable(owner, &version, rules, now)?;
@@ -214,7 +230,7 @@ impl<A: kad_net::WireAddress> Node<A> {
                 self.inner.config.read_quorum(),
             )
             .await?
-            .version())
+            .version(self.now()))
     }
 
     /// The newest version that this node or `quorum` holders have (all holders, if there are
@@ -228,7 +244,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let record = record.filter(|record| self.inner.policy.admit(record).is_ok());
         if let Some(newest) = record
             .as_ref()
-            .filter(|newest| newest.expiry() > UnixTime::system())
+            .filter(|newest| newest.expiry() > self.now())
             && found.is_none_or(|found| is_older(&found, newest))
             && self.version_cache().try_start_repair(key, Instant::now())
         {
@@ -251,23 +267,19 @@ impl<A: kad_net::WireAddress> Node<A> {
     pub(super) fn remember(&self, key: Key, found: Option<Record>) -> Option<Record> {
         let max_lifetime = self.inner.rules.max_lifetime;
         self.version_cache()
-            .newest(key, found, max_lifetime, UnixTime::system())
+            .newest(key, found, max_lifetime, self.now())
     }
 
     fn version_cache(&self) -> MutexGuard<'_, VersionCache> {
-        // `VersionCache` stays consistent if another thread panics.
-        self.inner
-            .version_cache
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.inner.version_cache.lock()
     }
 }
 
 impl NewestVersion {
     /// The version, unless it is a tombstone or has expired.
-    pub(super) fn version(&self) -> Option<MutableValue> {
+    pub(super) fn version(&self, now: UnixTime) -> Option<MutableValue> {
         let record = self.record.as_ref()?;
-        let live = !record.is_tombstone() && record.expiry() > UnixTime::system();
+        let live = !record.is_tombstone() && record.expiry() > now;
         record.author().filter(|_| live).map(|owner| MutableValue {
             value: record.value(),
             seq: record.seq(),

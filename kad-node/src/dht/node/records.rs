@@ -2,7 +2,7 @@
 
 use kad_core::raw::{Command, Content, Holder, QueryStats, Read};
 use kad_core::record::immutable_key;
-use kad_core::{Key, Keypair, Kind, NodeId, Record, UnixTime, outcome};
+use kad_core::{Key, Keypair, Kind, NodeId, Record, outcome};
 use kad_net::wire::announcement::split_address;
 
 use super::announcer::Announcer;
@@ -29,7 +29,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         value: impl AsRef<[u8]>,
         options: PutOptions,
     ) -> Result<Stored<A>, NodeError> {
-        let now = UnixTime::system();
+        let now = self.now();
         let record = Record::immutable(value.as_ref(), now + options.ttl, &self.inner.rules, now)?;
         self.store(record, options).await
     }

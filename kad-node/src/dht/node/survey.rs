@@ -1,11 +1,9 @@
-//! Asks the closest peers for their space: how many storing nodes there are, and how large a file
-//! still fits.
+//! Asks the closest peers for their free space, and for their numbers of storing nodes.
 
 use futures::future::join_all;
-use kad_core::QueryError;
-use kad_core::raw::{NetworkKind, ReplicaClass, Space};
+use kad_core::raw::{NetworkKind, Space};
 
-use super::{Node, PutOptions};
+use super::Node;
 use crate::NodeError;
 
 impl<A: kad_net::WireAddress> Node<A> {
@@ -24,86 +22,10 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 
     /// The answers of the k closest contacts.
-    async fn survey(&self) -> Result<Vec<Result<Space, NodeError>>, NodeError> {
+    pub(super) async fn survey(&self) -> Result<Vec<Result<Space, NodeError>>, NodeError> {
         let mut contacts = self.contacts().await?;
         contacts.sort_by_key(|(_, contact)| contact.id.distance(self.id().to_key()));
         contacts.truncate(self.inner.config.k);
         Ok(join_all(contacts.into_iter().map(|(_, contact)| self.space(contact))).await)
-    }
-
-    /// The bytes of new records of a class that writes with these options can still store. `None`
-    /// if that is unknown: the network has more than k nodes, or too few of them answer.
-    pub(crate) async fn capacity(
-        &self,
-        replicas: ReplicaClass,
-        options: PutOptions,
-    ) -> Option<u64> {
-        let config = &self.inner.config;
-        let _ = self.joined().await;
-        if self.contacts().await.ok()?.len() >= config.k {
-            return None;
-        }
-        let mut free = Vec::new();
-        let mut storing = 0;
-        for answer in self.survey().await.ok()? {
-            match answer {
-                Ok(space) => {
-                    free.push(space.free);
-                    storing = storing.max(space.storing_nodes.into());
-                }
-                Err(NodeError::Query(QueryError::Refused)) => {}
-                // A late node may have any amount of space.
-                Err(_) => free.push(u64::MAX),
-            }
-        }
-        if self.is_storing() {
-            free.push(self.inner.storage.stats().free_bytes);
-        }
-        let wanted = storing
-            .max(free.len())
-            .min(config.replicas(replicas))
-            .min(config.replicas(options.wanted));
-        let needed = options
-            .min_copies
-            .unwrap_or_else(|| match self.network_kind() {
-                NetworkKind::Own => wanted / 2 + 1,
-                // Full nodes do not count as storing nodes.
-                NetworkKind::Open => 1,
-            });
-        (free.len() >= needed).then(|| capacity(free, config.replicas(replicas), needed))
-    }
-}
-
-/// The bytes that nodes with this free space take until fewer than `needed` of them have space.
-/// Each byte goes to `copies` of the nodes that have space, or to all of them, so these nodes fill
-/// at the same rate.
-fn capacity(mut free: Vec<u64>, copies: usize, needed: usize) -> u64 {
-    free.sort_unstable();
-    let mut total = 0_u64;
-    let mut used = 0;
-    for (nodes, limit) in (needed..=free.len()).rev().zip(free) {
-        let share = (limit - used).saturating_mul(nodes.max(copies) as u64) / copies as u64;
-        total = total.saturating_add(share);
-        used = limit;
-    }
-    total
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn few_nodes_take_as_much_as_the_smallest_of_the_needed_ones() {
-        assert_eq!(capacity(vec![70, 70, 70], 5, 2), 70);
-        assert_eq!(capacity(vec![900, 0, 40], 5, 2), 40);
-        assert_eq!(capacity(vec![900, 0, 40], 5, 1), 900);
-        assert!(capacity(vec![u64::MAX, 0, u64::MAX], 5, 2) > 1 << 60);
-    }
-
-    #[test]
-    fn many_nodes_share_the_copies() {
-        assert_eq!(capacity(vec![100; 10], 5, 3), 200);
-        assert_eq!(capacity([[0; 6], [100; 6]].concat(), 5, 3), 120);
     }
 }

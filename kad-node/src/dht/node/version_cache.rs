@@ -6,10 +6,10 @@
 //! version can be left then.
 
 use std::collections::HashMap;
-use std::time::Instant;
 
 use kad_core::record::precedence;
 use kad_core::{Duration, Key, Record, UnixTime};
+use tokio::time::Instant;
 
 /// Mutable records of which a node remembers the newest version. The least recently used one is
 /// dropped first.

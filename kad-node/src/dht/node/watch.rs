@@ -11,17 +11,17 @@ mod subscriptions;
 mod view;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::ready;
-use std::hash::{BuildHasher as _, RandomState};
+
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
+use kad_core::NodeId;
 use kad_core::{Key, Kind, Record, UnixTime};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 
 use self::refresh::Refresher;
 pub(crate) use self::subscriptions::Subscriptions;
@@ -29,6 +29,7 @@ use self::view::{View, is_live};
 use super::mutable::NewestVersion;
 use super::{MutableValue, Node, Provider};
 use crate::NodeError;
+use crate::dht::tasks::TaskGuard;
 
 /// The longest wait for an expiry. Timers do not follow the wall clock when it is set, or while the
 /// machine sleeps.
@@ -64,10 +65,10 @@ pub enum Change {
 }
 
 impl Change {
-    fn of(newest: &NewestVersion) -> Option<Self> {
+    fn of(newest: &NewestVersion, now: UnixTime) -> Option<Self> {
         match newest.record.as_ref()? {
             record if record.is_tombstone() => Some(Self::Deleted { seq: record.seq() }),
-            _ => newest.version().map(Self::Written),
+            _ => newest.version(now).map(Self::Written),
         }
     }
 
@@ -112,7 +113,7 @@ impl std::fmt::Debug for Watch {
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// Like [`get_mutable`](Self::get_mutable), by the [key](crate::files::Name::key) of the record. It
+    /// Like [`get_mutable`](Self::get_mutable), by the [key](crate::mutable_key) of the record. It
     /// also reports a deletion.
     ///
     /// # Errors
@@ -120,6 +121,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     pub async fn read_mutable(&self, key: Key) -> Result<Option<Change>, NodeError> {
         Ok(Change::of(
             &self.newest(key, self.inner.config.read_quorum()).await?,
+            self.now(),
         ))
     }
 
@@ -134,14 +136,14 @@ impl<A: kad_net::WireAddress> Node<A> {
         key: Key,
         count: usize,
     ) -> BoxStream<'static, Result<Vec<Provider<A>>, NodeError>> {
-        let order = RandomState::new();
+        let order = self.inner.environment.random();
         let lists = self.observe(key, Kind::Provider, move |node, view, now| {
             let live = view.records().filter(|record| {
                 is_live(record, now) && !node.inner.policy.denied().has_record(record)
             });
             let mut providers: Vec<_> =
                 live.filter_map(|record| node.provider_of(record)).collect();
-            providers.sort_by_cached_key(|provider| order.hash_one(provider.id));
+            providers.sort_by_cached_key(|provider| rank(&order, provider.id));
             providers.truncate(count);
             Some(providers)
         });
@@ -200,11 +202,14 @@ impl<A: kad_net::WireAddress> Node<A> {
                 return None;
             }
             let (holders, stats) = view.read?;
-            let change = Change::of(&NewestVersion {
-                record: Some(record.clone()),
-                holders: holders.max(1),
-                stats,
-            })?;
+            let change = Change::of(
+                &NewestVersion {
+                    record: Some(record.clone()),
+                    holders: holders.max(1),
+                    stats,
+                },
+                now,
+            )?;
             last = Some(record);
             Some(change)
         }))
@@ -231,21 +236,26 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 }
 
+/// The position of a node in the random order that `seed` selects. Peers cannot predict it.
+fn rank(seed: &[u8; 32], id: NodeId) -> [u8; 32] {
+    blake3::keyed_hash(seed, &id.to_bytes()).into()
+}
+
 /// The consumer's end of a running watch.
 struct Observer<A> {
     node: Node<A>,
     view: watch::Receiver<View>,
     errors: mpsc::Receiver<NodeError>,
     next_expiry: Option<UnixTime>,
-    _task: JoinSet<Infallible>,
+    _task: TaskGuard,
 }
 
 impl<A: kad_net::WireAddress> Observer<A> {
     fn start(node: Node<A>, key: Key, kind: Kind) -> Self {
         let (sender, view) = watch::channel(View::new(key, kind, node.rules().max_lifetime));
         let (error_sender, errors) = mpsc::channel(1);
-        let mut task = JoinSet::new();
-        task.spawn(Refresher::new(node.clone(), sender).run(error_sender));
+        let refreshing = Refresher::new(node.clone(), sender).run(error_sender);
+        let task = TaskGuard::spawn(refreshing.map(drop));
         Self {
             node,
             view,
@@ -260,10 +270,8 @@ impl<A: kad_net::WireAddress> Observer<A> {
         report: &mut impl FnMut(&Node<A>, &View, UnixTime) -> Option<T>,
     ) -> Option<Result<T, NodeError>> {
         loop {
-            let until_expiry = self.next_expiry.map_or(Duration::MAX, |expiry| {
-                Duration::from_secs(expiry.as_secs())
-                    .saturating_sub(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
-            });
+            let until = |expiry| self.node.inner.environment.until(expiry);
+            let until_expiry = self.next_expiry.map_or(Duration::MAX, until);
             tokio::select! {
                 biased;
                 () = self.node.stopped() => return None,
@@ -272,7 +280,7 @@ impl<A: kad_net::WireAddress> Observer<A> {
                 () = tokio::time::sleep(until_expiry.min(CLOCK_CHECK_INTERVAL)) => {}
             }
             let view = self.view.borrow_and_update();
-            let now = UnixTime::system();
+            let now = self.node.now();
             self.next_expiry = view
                 .records()
                 .map(|record| record.expiry())

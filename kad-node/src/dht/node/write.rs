@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use kad_core::outcome::Votes;
-use kad_core::raw::{Command, MAX_RECORD, QueryStats, ReplicaClass};
+use kad_core::raw::{Command, MAX_RECORD, QueryStats, ReplicaClass, Slot};
 use kad_core::record::MIN_PINNED_LIFETIME;
-use kad_core::{QueryError, QueryId, Record, UnixTime, Verdict, outcome};
+use kad_core::{Key, Kind, QueryError, QueryId, Record, UnixTime, Verdict, outcome};
 use tokio::sync::oneshot;
 
 use super::{CopyCount, DEFAULT_LIFETIME, Node, Stored};
 use crate::NodeError;
 use crate::dht::engine::driver::DriverCommand;
+use crate::dht::storage::slot;
 
 /// Options of a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,7 +117,9 @@ impl<A: kad_net::WireAddress> Node<A> {
         options.check()?;
         self.inner.policy.admit(record)?;
         if options.min_copies.is_none() {
-            self.shared().check_has_met_members().await?;
+            for application in &self.inner.applications {
+                application.before_write(self).await?;
+            }
         }
         let config = &self.inner.config;
         let command = Command::Store {
@@ -202,7 +205,28 @@ impl<A: kad_net::WireAddress> Node<A> {
         count
     }
 
+    /// Ends this node's pins under a key: of the value, of the mutable record, and of this node's
+    /// own announcement. The records are no longer renewed, and stay until they expire. Returns
+    /// their number. A record that a pinned file or a name needs stays pinned, and does not count.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`]; it works on a full disk.
+    pub async fn unpin(&self, key: Key) -> Result<usize, NodeError> {
+        let announcement = Slot {
+            key,
+            kind: Kind::Provider,
+            provider: self.id(),
+        };
+        let slots = vec![
+            slot(key, Kind::Immutable),
+            slot(key, Kind::Mutable),
+            announcement,
+        ];
+        self.inner.storage.unpin(slots).await
+    }
+
     /// Pins a record without publishing it before `due`.
+    #[cfg_attr(not(feature = "files"), allow(dead_code, reason = "a hook for files"))]
     pub(crate) async fn pin_record(&self, record: Record, due: UnixTime) -> Result<(), NodeError> {
         let (answer, verdict) = oneshot::channel();
         let command = DriverCommand::Pin {

@@ -1,9 +1,10 @@
 //! The slots of the signed records that were stored last, in memory, for watches.
 
 use std::collections::VecDeque;
-use std::hash::{BuildHasher as _, RandomState};
 
 use kad_core::raw::Slot;
+
+use crate::dht::environment::Environment;
 
 /// Slots in the log: 520 KiB. A watcher that falls further behind has to read its records again.
 const MAX_SLOTS: usize = 8192;
@@ -15,17 +16,15 @@ pub(crate) struct ChangeLog {
     end: u64,
 }
 
-impl Default for ChangeLog {
+impl ChangeLog {
     /// The first cursor is random, so that the cursors of an earlier run are invalid.
-    fn default() -> Self {
+    pub(super) fn new(environment: &Environment) -> Self {
         Self {
             slots: VecDeque::new(),
-            end: RandomState::new().hash_one(()) >> 1,
+            end: u64::from_le_bytes(environment.random()) >> 1,
         }
     }
-}
 
-impl ChangeLog {
     pub(super) fn push(&mut self, slot: Slot) {
         if self.slots.len() == MAX_SLOTS {
             self.slots.pop_front();
@@ -57,7 +56,7 @@ mod tests {
 
     #[test]
     fn a_cursor_is_valid_only_while_the_log_has_all_later_slots() {
-        let mut log = ChangeLog::default();
+        let mut log = ChangeLog::new(&Environment::default());
         let first = log.end();
         (0..=MAX_SLOTS).for_each(|_| log.push(slot(Key::default(), Kind::Mutable)));
         let counts = [
@@ -65,7 +64,7 @@ mod tests {
             first + 1,
             log.end(),
             log.end() + 1,
-            ChangeLog::default().end(),
+            ChangeLog::new(&Environment::default()).end(),
         ]
         .map(|cursor| log.since(cursor).map(Iterator::count));
         assert_eq!(counts, [None, Some(MAX_SLOTS), Some(0), None, None]);

@@ -1,9 +1,11 @@
 //! Statistics of the store, and whether it works.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use kad_core::UnixTime;
 use kad_store::{CallMonitor, StoreError};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 /// The time without a commit after which a failing store may soon belong to another node. It leaves
@@ -59,20 +61,24 @@ pub struct StorageStats {
     pub full_key: u64,
 }
 
-/// Shared by the store's thread and its handle. The lock is never held during I/O of the store.
+/// Shared by the writer and its handle. The lock is never held during I/O of the store.
 #[derive(Debug)]
 pub(super) struct Health {
     state: Mutex<State>,
     calls: CallMonitor,
     /// Notified when the store works again after a failure.
     pub(super) recoveries: watch::Sender<()>,
+    /// The sender of [`Storage::row_changes`](super::Storage::row_changes).
+    pub(super) row_changes: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     stats: StorageStats,
+    /// When the store has work for an expiry; `None` if it has none until the next write.
+    expiry_due: Option<UnixTime>,
     /// The latest error, while the store fails.
-    error: Option<String>,
+    error: Option<Arc<StoreError>>,
     /// Whether that error is a timeout.
     has_timed_out: bool,
     /// Whether another node has taken over the store. The error does not change afterwards.
@@ -85,11 +91,12 @@ impl Health {
             state: Mutex::default(),
             calls,
             recoveries: watch::Sender::default(),
+            row_changes: watch::Sender::default(),
         }
     }
 
     /// Marks the store as failing. An error of a single record is only logged.
-    pub(super) fn on_error(&self, error: &StoreError) {
+    pub(super) fn on_error(&self, error: &Arc<StoreError>) {
         if !is_lasting(error) {
             tracing::error!(%error, "a record could not be read or written");
         } else if self.set_error(Some(error)) {
@@ -107,15 +114,16 @@ impl Health {
         if self.set_error(None) {
             tracing::info!("the store works again");
             self.recoveries.send_replace(());
+            self.row_changes.send_replace(());
         }
     }
 
-    pub(super) fn error(&self) -> Option<String> {
+    pub(super) fn error(&self) -> Option<Arc<StoreError>> {
         let error = self.lock().error.clone();
         error.or_else(|| {
             self.calls
                 .is_overdue()
-                .then(|| StoreError::Timeout.to_string())
+                .then(|| Arc::new(StoreError::Timeout))
         })
     }
 
@@ -131,6 +139,11 @@ impl Health {
         self.lock().is_fenced
     }
 
+    /// Whether the store has a claim, which heartbeats renew.
+    pub(super) fn has_claim(&self) -> bool {
+        self.calls.claim_age().is_some()
+    }
+
     pub(super) fn may_be_taken_over(&self) -> bool {
         self.is_fenced() || self.calls.claim_age() > Some(CLAIM_LIFETIME) && self.error().is_some()
     }
@@ -141,24 +154,33 @@ impl Health {
         stats
     }
 
+    pub(super) fn is_expiry_due(&self, now: UnixTime) -> bool {
+        self.lock().expiry_due.is_some_and(|due| due <= now)
+    }
+
+    pub(super) fn set_expiry_due(&self, due: Option<UnixTime>) {
+        self.lock().expiry_due = due;
+    }
+
     pub(super) fn count(&self, update: impl FnOnce(&mut StorageStats)) {
         update(&mut self.lock().stats);
     }
 
     /// Returns whether the store was failing before.
-    fn set_error(&self, error: Option<&StoreError>) -> bool {
+    fn set_error(&self, error: Option<&Arc<StoreError>>) -> bool {
         let mut state = self.lock();
         if state.is_fenced {
             return true;
         }
-        state.is_fenced = matches!(error, Some(StoreError::Fenced));
-        state.has_timed_out = matches!(error, Some(StoreError::Timeout));
+        let cause = error.map(Arc::as_ref);
+        state.is_fenced = matches!(cause, Some(StoreError::Fenced));
+        state.has_timed_out = matches!(cause, Some(StoreError::Timeout));
         state.stats.is_failing = error.is_some();
-        std::mem::replace(&mut state.error, error.map(ToString::to_string)).is_some()
+        std::mem::replace(&mut state.error, error.cloned()).is_some()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

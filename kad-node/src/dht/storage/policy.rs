@@ -9,19 +9,20 @@
 //! ```text
 //!   STORE ──► verified ─┐                  ┌─ no ──► the peer gets: denied
 //!   answers ► verified ─┼► list, Validator ┼─ no ──► removed
-//!   put ─────────────────┘                 └─ yes ─► the core ─► the store's thread: list, Validator::may_replace
+//!   put ─────────────────┘                 └─ yes ─► the core ─► the store's writer: list, Validator::may_replace
 //! ```
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use kad_core::raw::{Content, Found, Pinned, RawRecord, Request, Response, StoreReply};
 use kad_core::record::precedence;
 use kad_core::summary::listed_mark;
 use kad_core::{Key, Record, RecordError, Rules, UnixTime};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::DenyList;
 
@@ -118,7 +119,7 @@ impl fmt::Debug for OptionalValidator {
     }
 }
 
-/// The deny list and the validator, shared by the node's tasks and the store's thread.
+/// The deny list and the validator, shared by the node's tasks and the store's writer.
 pub(crate) struct Policy {
     rules: Rules,
     validator: OptionalValidator,
@@ -141,15 +142,12 @@ impl Policy {
 
     /// The current deny list. It is replaced as a whole, so a poisoned lock is harmless.
     pub(crate) fn denied(&self) -> Arc<DenyList> {
-        self.denied
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.denied.read().clone()
     }
 
     /// Replaces the deny list. Records that were refused before may be fetched again.
     pub(crate) fn set_deny_list(&self, list: DenyList) {
-        *self.denied.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(list);
+        *self.denied.write() = Arc::new(list);
         *self.refused() = RefusedRecords::default();
     }
 
@@ -177,7 +175,7 @@ impl Policy {
     }
 
     /// Calls the validator; returns `None` if it panics, as a received record must end neither the
-    /// verifying task nor the store's thread.
+    /// verifying task nor the store's writer.
     fn catch_panic<T>(&self, ask: impl FnOnce() -> T) -> Option<T> {
         // Records are immutable, and the validator is responsible for its own state.
         let answer = catch_unwind(AssertUnwindSafe(ask)).ok();
@@ -240,7 +238,7 @@ impl Policy {
                 );
             }
             StoreReply::Fetched { records, .. } => {
-                records.retain(|record| !denied.has_record(record))
+                records.retain(|record| !denied.has_record(record));
             }
             StoreReply::Due(due) => due.retain(|due| match &due.record {
                 Pinned::Record(record) => !denied.has_record(record),
@@ -263,7 +261,7 @@ impl Policy {
     }
 
     fn refused(&self) -> MutexGuard<'_, RefusedRecords> {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refused.lock()
     }
 
     /// Whether a received record may replace the stored one, which is read only if there is a

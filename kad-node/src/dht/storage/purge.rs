@@ -1,54 +1,84 @@
 //! Removes stored records that are on the deny list.
 
-use kad_core::Kind;
+use std::sync::Arc;
+
 use kad_core::raw::Slot;
+use kad_core::{Kind, Rules};
 use kad_store::{Reader, Scan, StoreError};
 
 use super::Storage;
-use crate::DenyList;
-use crate::dht::storage::policy::Policy;
+use super::deny::DenyList;
+use crate::dht::environment::Environment;
+use crate::dht::error::NodeError;
+use crate::dht::storage::hooks::AllStoreHooks;
 
 /// Records checked at a time, so that other writes are not delayed for long.
 const PAGE_SIZE: usize = 1024;
 
-/// Removes all stored records that are on the deny list, durably, and returns their number. This
-/// reads the whole store and blocks until the disk has written; do not call it from an async task.
+/// Removes all stored records that are on the deny list, and their parts, durably, and returns
+/// their number. This reads the whole store.
 ///
 /// Records accepted under the previous list are flushed before the first page is read, and later
-/// ones are checked against the new list.
+/// records are checked against the new list.
 ///
 /// # Errors
 /// If the store cannot be read or written, or is closed. Some records may have been removed.
-pub(crate) fn purge(
-    reader: &Reader,
+pub(in crate::dht) async fn purge(
     storage: &Storage,
-    policy: &Policy,
-) -> Result<u64, StoreError> {
-    let denied = policy.denied();
+    reader: &Reader,
+    denied: Arc<DenyList>,
+    hooks: &AllStoreHooks,
+    rules: Rules,
+    environment: &Environment,
+) -> Result<u64, NodeError> {
     if denied.is_empty() {
         return Ok(0);
     }
-    // An empty write returns once all earlier ones are flushed.
-    storage.remove(Vec::new())?;
+    // An empty write returns once all earlier writes are flushed.
+    storage.remove(Vec::new()).await?;
     let mut removed = 0;
-    let mut scan = Scan::all(PAGE_SIZE);
-    loop {
-        let (entries, next) = reader.entries(&scan)?;
-        let mut slots = Vec::new();
-        for (slot, _) in entries {
-            if is_denied(&denied, reader, &slot)? {
-                slots.push(slot);
-            }
+    // The parts come first, as only the denied records lead to them.
+    for hook in hooks.iter() {
+        let hook = hook.clone();
+        let reader = reader.clone();
+        let denied = denied.clone();
+        let find_parts = move || hook.parts_of_denied(&reader, &denied, &rules);
+        let parts = environment.blocking(find_parts).await??;
+        for page in parts.chunks(PAGE_SIZE) {
+            storage.remove(page.to_vec()).await?;
         }
+        removed += parts.len() as u64;
+    }
+    let mut next = Some(Scan::all(PAGE_SIZE));
+    while let Some(scan) = next {
+        let reader = reader.clone();
+        let denied = denied.clone();
+        let slots;
+        (slots, next) = environment
+            .blocking(move || denied_page(&denied, &reader, scan))
+            .await??;
         removed += slots.len() as u64;
         if !slots.is_empty() {
-            storage.remove(slots)?;
-        }
-        match next {
-            Some(next) => scan = scan.after(next),
-            None => return Ok(removed),
+            storage.remove(slots).await?;
         }
     }
+    Ok(removed)
+}
+
+/// The denied records of one page, and the scan of the next page.
+fn denied_page(
+    denied: &DenyList,
+    reader: &Reader,
+    scan: Scan,
+) -> Result<(Vec<Slot>, Option<Scan>), StoreError> {
+    let (entries, next) = reader.entries(&scan)?;
+    let mut slots = Vec::new();
+    for (slot, _) in entries {
+        if is_denied(denied, reader, &slot)? {
+            slots.push(slot);
+        }
+    }
+    Ok((slots, next.map(|next| scan.after(next))))
 }
 
 /// Whether the record in a slot is on the deny list. Only mutable records are read, because their

@@ -10,8 +10,10 @@ use std::io::{self, Read as _};
 
 use bytes::Bytes;
 use kad_store::{Backend, StoreError, Table};
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::Storage;
 use super::data_directory::DataDirectory;
@@ -48,11 +50,21 @@ pub(crate) struct SavedState {
     pub(crate) files: Option<DataDirectory>,
     /// The documents in the store at the start; `None` if the store keeps no documents.
     rows: Option<HashMap<Document, Bytes>>,
+    writing: Mutex<()>,
 }
 
 impl SavedState {
     pub(crate) const fn new(files: Option<DataDirectory>) -> Self {
-        Self { files, rows: None }
+        Self {
+            files,
+            rows: None,
+            writing: Mutex::new(()),
+        }
+    }
+
+    /// Blocks until no other thread that has called this is writing.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, ()> {
+        self.writing.lock()
     }
 
     /// Reads the documents of a backend, and saves them in the store from now on. Blocks.
@@ -79,9 +91,7 @@ impl SavedState {
             .as_ref()
             .map(|files| File::open(files.path(document.name())))
         {
-            Some(Ok(file)) => Ok(Some(serde_json::from_reader(io::BufReader::new(
-                file.take(MAX_BYTES),
-            ))?)),
+            Some(Ok(file)) => parse(file).map(Some),
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => {
                 let row = self.rows.as_ref().and_then(|rows| rows.get(&document));
@@ -90,11 +100,18 @@ impl SavedState {
         }
     }
 
-    /// Replaces the file atomically. A failure is only logged, as a node has to run on a full disk.
+    /// Replaces the file atomically, unless it has this value. A failure is only logged, as a node
+    /// has to run on a full disk. Blocks.
     pub(crate) fn write_file(&self, document: Document, value: &impl Serialize) {
-        if let Some(path) = self.files.as_ref().map(|files| files.path(document.name()))
-            && let Err(error) = atomic_file::write_json(&path, value)
-        {
+        let Some(files) = &self.files else { return };
+        let path = files.path(document.name());
+        let saved = File::open(&path)
+            .ok()
+            .and_then(|file| parse::<Value>(file).ok());
+        if saved.is_some() && saved == serde_json::to_value(value).ok() {
+            return;
+        }
+        if let Err(error) = atomic_file::write_json(&path, value) {
             tracing::warn!(path = %path.display(), %error, "the file could not be saved");
         }
     }
@@ -106,4 +123,10 @@ impl SavedState {
             storage.save_row(document.row(), json);
         }
     }
+}
+
+fn parse<T: DeserializeOwned>(file: File) -> io::Result<T> {
+    Ok(serde_json::from_reader(io::BufReader::new(
+        file.take(MAX_BYTES),
+    ))?)
 }

@@ -1,6 +1,8 @@
-//! Tests of the store's thread.
+//! Tests of the store's writer.
 
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::sync_channel;
 
 use kad_core::raw::Content;
 use kad_core::{
@@ -10,6 +12,7 @@ use kad_core::{
 use kad_store::{Limits, MemoryBackend, Reader};
 
 use super::*;
+use crate::dht::storage::hooks::StoreHooks;
 use crate::dht::storage::policy::OptionalValidator;
 use crate::observed::{Call, Observed};
 use crate::{DenyList, Validator};
@@ -40,16 +43,27 @@ impl Validator for Final {
     }
 }
 
+fn policy(validator: OptionalValidator) -> Arc<Policy> {
+    Arc::new(Policy::new(rules(), validator, DenyList::default()))
+}
+
+fn start(store: Store, policy: Arc<Policy>, hooks: AllStoreHooks) -> Storage {
+    let parts = StorageParts {
+        store,
+        calls: CallMonitor::default(),
+        file: None,
+        policy,
+        hooks,
+        environment: Environment::default(),
+    };
+    Storage::start(parts, &Tasks::default())
+}
+
 fn storage(validator: OptionalValidator) -> (Storage, Reader, Arc<Policy>) {
     let store = Store::in_memory(Limits::default());
     let reader = store.reader();
-    let policy = Policy::new(rules(), validator, DenyList::default());
-    let policy = Arc::new(policy);
-    (
-        Storage::start(store, CallMonitor::default(), None, policy.clone()).unwrap(),
-        reader,
-        policy,
-    )
+    let policy = policy(validator);
+    (start(store, policy.clone(), Arc::default()), reader, policy)
 }
 
 pub(crate) fn in_memory() -> Storage {
@@ -74,8 +88,8 @@ fn put(storage: &Storage, records: &[Record], own: bool) -> Vec<Verdict> {
 const UNPINNED: Origin = Origin::Peer(Source::UNKNOWN);
 const DENIED: Verdict = Verdict::Refused(RecordError::Denied);
 
-#[test]
-fn a_validator_chooses_between_versions_in_the_same_write() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_validator_chooses_between_versions_in_the_same_write() {
     let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
     let versions = [
         version(1, 1, b"draft"),
@@ -96,11 +110,11 @@ fn a_validator_chooses_between_versions_in_the_same_write() {
         put(&storage, &[version(1, 5, b"own")], true),
         [Verdict::Stored]
     );
-    storage.close();
+    storage.close().await;
 }
 
-#[test]
-fn versions_in_the_same_write_share_one_flush_also_with_a_validator() {
+#[tokio::test(flavor = "multi_thread")]
+async fn versions_in_the_same_write_share_one_flush_also_with_a_validator() {
     let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
     let mut versions: Vec<Record> = (1..=60).map(|seq| version(1, seq, b"draft")).collect();
     versions.push(version(1, 61, b"final"));
@@ -111,11 +125,11 @@ fn versions_in_the_same_write_share_one_flush_also_with_a_validator() {
         (&[Verdict::Stored; 61][..], DENIED)
     );
     assert_eq!(storage.stats().flushes, 1);
-    storage.close();
+    storage.close().await;
 }
 
-#[test]
-fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
     let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
     let held = version(1, 1, b"final");
     let newer = version(1, 2, b"more");
@@ -123,7 +137,7 @@ fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
         put(&storage, std::slice::from_ref(&held), false),
         [Verdict::Stored]
     );
-    // The callback blocks the store's thread, so the following writes are in one batch.
+    // The callback blocks the writer, so the following writes are in one batch.
     let (answering, is_answering) = sync_channel(0);
     let (open, opened) = sync_channel(0);
     let wait = move |_| {
@@ -134,7 +148,11 @@ fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
     assert!(storage.put(entries, UNPINNED, wait));
     is_answering.recv().unwrap();
     let slots = vec![held.slot()];
-    assert!(storage.send(Write::removal(move |writer| writer.remove(&slots), |_| ())));
+    let remove = move |writer: &mut Writer| {
+        writer.remove(&slots)?;
+        Ok(StoreReply::Expired { more: false })
+    };
+    assert!(storage.send(Write::removal(remove, drop)));
     let (done, replies) = sync_channel(1);
     let sent = storage.put(vec![newer.into()], UNPINNED, move |reply| {
         done.send(reply).unwrap();
@@ -147,11 +165,11 @@ fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
         "{reply:?}"
     );
     assert_eq!(storage.stats().flushes, 3);
-    storage.close();
+    storage.close().await;
 }
 
-#[test]
-fn a_version_that_the_validator_refused_is_not_fetched_again_until_the_current_one_expires() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_version_that_the_validator_refused_is_not_fetched_again_until_the_current_one_expires() {
     let (storage, _, policy) = storage(OptionalValidator(Some(Arc::new(Final))));
     let held = version(1, 1, b"final");
     let newer = version(1, 2, b"more");
@@ -170,7 +188,7 @@ fn a_version_that_the_validator_refused_is_not_fetched_again_until_the_current_o
     };
     assert_eq!(wanted(UnixTime::system()), [false, true]);
     assert_eq!(wanted(held.expiry()), [true, true]);
-    storage.close();
+    storage.close().await;
 }
 
 /// A validator that panics.
@@ -182,8 +200,8 @@ impl Validator for Panicking {
     }
 }
 
-#[test]
-fn a_panic_of_the_validator_refuses_one_record_and_the_thread_continues() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_panic_of_the_validator_refuses_one_record_and_the_writer_continues() {
     let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Panicking))));
     let versions = [
         version(1, 1, b"draft"),
@@ -198,20 +216,33 @@ fn a_panic_of_the_validator_refuses_one_record_and_the_thread_continues() {
         put(&storage, &[version(3, 1, b"y")], false),
         [Verdict::Stored]
     );
-    storage.close();
+    storage.close().await;
 }
 
-#[test]
-fn without_a_validator_the_highest_sequence_number_wins() {
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_validator_the_highest_sequence_number_wins() {
     let (storage, ..) = storage(OptionalValidator::default());
     let versions = [version(1, 2, b"final"), version(1, 3, b"more")];
     assert_eq!(put(&storage, &versions, false), [Verdict::Stored; 2]);
-    storage.close();
+    storage.close().await;
 }
 
-#[test]
-fn purge_removes_exactly_the_records_on_the_new_deny_list_and_they_are_refused_from_then_on() {
+#[tokio::test(flavor = "multi_thread")]
+async fn purge_removes_exactly_the_records_on_the_new_deny_list_and_they_are_refused_from_then_on()
+{
     let (storage, reader, policy) = storage(OptionalValidator::default());
+    let environment = Environment::default();
+    let hooks = AllStoreHooks::default();
+    let purge = || {
+        purge(
+            &storage,
+            &reader,
+            policy.denied(),
+            &hooks,
+            rules(),
+            &environment,
+        )
+    };
     // More records than a page.
     let records: Vec<Record> = (0..2_500u32)
         .map(|n| {
@@ -233,17 +264,14 @@ fn purge_removes_exactly_the_records_on_the_new_deny_list_and_they_are_refused_f
     }
     let signed = [version(1, 1, b"one"), version(2, 1, b"two")];
     assert_eq!(put(&storage, &signed, false), [Verdict::Stored; 2]);
-    assert_eq!(purge(&reader, &storage, &policy).unwrap(), 0);
+    assert_eq!(purge().await.unwrap(), 0);
 
     let mut list = DenyList::default();
     let denied: Vec<&Record> = records.iter().step_by(7).collect();
     denied.iter().for_each(|record| list.deny_key(record.key()));
     list.deny_publisher(Keypair::from_secret(&[2; 32]).node_id());
     policy.set_deny_list(list);
-    assert_eq!(
-        purge(&reader, &storage, &policy).unwrap(),
-        denied.len() as u64 + 1
-    );
+    assert_eq!(purge().await.unwrap(), denied.len() as u64 + 1);
     assert_eq!(
         storage.stats().records,
         (records.len() + 2 - denied.len() - 1) as u64
@@ -260,11 +288,8 @@ fn purge_removes_exactly_the_records_on_the_new_deny_list_and_they_are_refused_f
         put(&storage, &[denied[0].clone(), signed[1].clone()], true),
         [DENIED; 2]
     );
-    storage.close();
-    assert!(matches!(
-        purge(&reader, &storage, &policy),
-        Err(StoreError::Closed)
-    ));
+    storage.close().await;
+    assert!(matches!(purge().await, Err(NodeError::Stopped)));
 }
 
 fn space(storage: &Storage) -> u64 {
@@ -276,17 +301,17 @@ fn space(storage: &Storage) -> u64 {
     }
 }
 
-#[test]
-fn the_space_accounts_for_writes_that_are_still_queued() {
+#[tokio::test(flavor = "multi_thread")]
+async fn the_space_accounts_for_writes_that_are_still_queued() {
     let (storage, ..) = storage(OptionalValidator::default());
     assert_eq!(space(&storage), 990_000_000);
     assert!(storage.put(vec![version(1, 1, b"x").into()], UNPINNED, drop));
     assert_eq!(space(&storage), 990_000_000 - 2048);
-    storage.close();
+    storage.close().await;
 }
 
-#[test]
-fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_there_is_space() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_there_is_space() {
     let is_full = Arc::new(AtomicBool::new(false));
     let before = {
         let is_full = is_full.clone();
@@ -302,12 +327,7 @@ fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_there_i
     };
     let backend = Arc::default();
     let store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
-    let policy = Arc::new(Policy::new(
-        rules(),
-        OptionalValidator(None),
-        DenyList::default(),
-    ));
-    let storage = Storage::start(store, CallMonitor::default(), None, policy).unwrap();
+    let storage = start(store, policy(OptionalValidator(None)), Arc::default());
     let takes = |number: u8| {
         let (done, replies) = sync_channel(1);
         let entries = vec![version(number, 1, b"value").into()];
@@ -324,10 +344,11 @@ fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_there_i
     assert!(
         storage
             .error()
-            .is_some_and(|error| error.contains("cannot access the disk"))
+            .is_some_and(|error| error.to_string().contains("cannot access the disk"))
     );
     storage
         .remove(vec![version(1, 1, b"value").slot()])
+        .await
         .unwrap();
     assert_eq!(storage.stats().records, 0);
     is_full.store(false, Ordering::SeqCst);
@@ -339,11 +360,11 @@ fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_there_i
         );
     }
     assert!(storage.error().is_none());
-    storage.close();
+    storage.close().await;
 }
 
-#[test]
-fn the_queue_is_bounded_in_bytes() {
+#[tokio::test(flavor = "multi_thread")]
+async fn the_queue_is_bounded_in_bytes() {
     let (storage, ..) = storage(OptionalValidator::default());
     let (open, opened) = sync_channel::<()>(0);
     assert!(storage.space(Source::UNKNOWN, move |_| opened.recv().unwrap()));
@@ -355,12 +376,12 @@ fn the_queue_is_bounded_in_bytes() {
         MAX_WAITING_BYTES / (10 * record.as_bytes().len())
     );
     open.send(()).unwrap();
-    storage.remove(Vec::new()).unwrap();
+    storage.remove(Vec::new()).await.unwrap();
     assert!(
         storage.put(write(), UNPINNED, drop),
         "flushed records leave the queue"
     );
-    storage.close();
+    storage.close().await;
 }
 
 fn value(content: Content, value: &[u8]) -> Record {
@@ -375,18 +396,8 @@ fn value(content: Content, value: &[u8]) -> Record {
     .unwrap()
 }
 
-fn storage_of_member(limits: Limits) -> (Storage, Reader) {
-    let store = Store::in_memory(limits).with_shared_set();
-    let reader = store.reader();
-    let policy = Policy::new(rules(), OptionalValidator::default(), DenyList::default());
-    (
-        Storage::start(store, CallMonitor::default(), None, policy.into()).unwrap(),
-        reader,
-    )
-}
-
-#[test]
-fn only_a_member_takes_shared_entries_and_also_when_it_is_full() {
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_store_of_a_closed_network_takes_shared_entries_and_also_when_it_is_full() {
     let records = [
         value(Content::SHARED, b"\x03not JSON"),
         value(Content::PLAIN, b"data"),
@@ -395,57 +406,46 @@ fn only_a_member_takes_shared_entries_and_also_when_it_is_full() {
         put(&in_memory(), &records, false),
         [DENIED, Verdict::Stored]
     );
-    let (full, _) = storage_of_member(Limits {
+    let store = Store::in_memory(Limits {
         max_bytes: 1,
         ..Limits::default()
     });
+    let full = start(
+        store.with_shared_set(),
+        policy(OptionalValidator::default()),
+        Arc::default(),
+    );
     assert_eq!(
         put(&full, &records, false),
         [Verdict::Stored, Verdict::Full]
     );
 }
 
-#[tokio::test]
-async fn a_member_deletes_nothing_before_it_has_compared_the_set_and_retained_its_pins() {
-    let (storage, reader) = storage_of_member(Limits::default());
-    let pinned = value(Content::PLAIN, b"pinned");
-    let other = value(Content::PLAIN, b"other");
-    let file = pinned.key();
-    let edit = format!(
-        r#"{{"add":{{"nonce":"{file}","file":"{file}","reason":{{"label":""}},"since":0}},"remove":[]}}"#
-    );
-    let records = [
-        pinned,
-        other,
-        value(
-            Content::SHARED,
-            &shared::Collection::Pins.entry(edit.as_bytes()),
-        ),
-    ];
-    let left_in_a_year = || {
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_records_stay_while_any_application_forbids_their_deletion() {
+    struct Guard(AtomicBool);
+
+    impl StoreHooks for Guard {
+        fn may_delete(&self, _: &Meta<'_>) -> Result<bool, StoreError> {
+            Ok(self.0.load(Ordering::SeqCst))
+        }
+    }
+
+    let guards = [false, true].map(|may_delete| Arc::new(Guard(may_delete.into())));
+    let store = Store::in_memory(Limits::default());
+    let reader = store.reader();
+    let hooks = guards.iter().map(|guard| guard.clone() as _).collect();
+    let storage = start(store, policy(OptionalValidator::default()), hooks);
+    let record = value(Content::PLAIN, b"data");
+    put(&storage, std::slice::from_ref(&record), false);
+    for may_delete in [[false, true], [true, false], [true, true]] {
+        for (guard, may_delete) in guards.iter().zip(may_delete) {
+            guard.0.store(may_delete, Ordering::SeqCst);
+        }
         let (done, replies) = sync_channel(1);
         let later = UnixTime::system() + Duration::from_secs(365 * 86_400);
         assert!(storage.expire(later, 10, move |reply| done.send(reply).unwrap()));
         replies.recv().unwrap();
-        records
-            .each_ref()
-            .map(|record| reader.may_hold(record.key()))
-    };
-
-    put(&storage, &records[..2], false);
-    assert_eq!(left_in_a_year(), [true, true, false]);
-
-    put(&storage, &records[2..], false);
-    storage.shared.is_current.store(true, Ordering::Release);
-    assert_eq!(left_in_a_year(), [true, true, true]);
-
-    let retained = storage.enqueue(move |store| {
-        store.retain(file)?;
-        store.update_meta(|meta| {
-            pins::UNRETAINED.remove(meta, [file]);
-            Ok(())
-        })
-    });
-    retained.await.await.unwrap();
-    assert_eq!(left_in_a_year(), [true, false, true]);
+        assert_eq!(reader.may_hold(record.key()), may_delete.contains(&false));
+    }
 }

@@ -1,25 +1,29 @@
-//! The loop of the store's thread, which applies, flushes and answers writes, and scrubs the store.
+//! The task that applies, flushes and answers writes, and scrubs the store.
 
 mod upkeep;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use kad_core::raw::{Content, MAX_RECORD, Origin, RawRecord, Slot, Source, StoreEntry, StoreReply};
+use kad_core::raw::{MAX_RECORD, Origin, RawRecord, Slot, Source, StoreEntry, StoreReply};
 use kad_core::{Key, Kind, RecordError, UnixTime, Verdict};
 use kad_store::{Prefetch, Put, Reader, Store, StoreError};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
 
 use self::upkeep::{FIRST_RETRY_DELAY, MAINTENANCE_INTERVAL};
 use super::change_log::ChangeLog;
-use super::disk;
 use super::health::Health;
 use super::policy::Policy;
-use crate::files::tables as pins;
-use crate::members::shared_set::rows::{self as shared, Applied, SharedState};
+use super::{StorageParts, disk};
+use crate::dht::environment::Environment;
+use crate::dht::error::{NodeError, NodeFailure};
+use crate::dht::storage::hooks::AllStoreHooks;
+
+/// The name of the task in errors.
+pub(super) const TASK: &str = "store";
 
 /// The most writes that share one flush, which limits how long the first one waits.
 const MAX_BATCH: usize = 256;
@@ -28,11 +32,7 @@ const MAX_BATCH: usize = 256;
 /// Beyond this number the disk is failing, and no further removal is tried.
 const MAX_UNDELETABLE: usize = 1024;
 
-/// The interval at which an idle writer updates its statistics, as records expire and other
-/// programs fill the disk.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A message to the store's thread.
+/// A message to the writer.
 pub(super) enum Write {
     /// A change, with a callback that gets its result after the next flush, and the slots that it
     /// reads.
@@ -48,20 +48,20 @@ pub(super) enum Write {
     Check,
 }
 
-pub(super) type Change = Box<dyn FnOnce(&mut Writer) -> Result<StoreReply, StoreError> + Send>;
+pub(super) type Change = Box<dyn FnOnce(&mut Writer) -> Result<StoreReply, Arc<StoreError>> + Send>;
 pub(super) type Callback = Box<dyn FnOnce(StoreReply) + Send>;
 
 impl Write {
     pub(super) fn new(
         reads: Prefetch,
-        change: impl FnOnce(&mut Writer) -> Result<StoreReply, StoreError> + Send + 'static,
+        change: impl FnOnce(&mut Writer) -> Result<StoreReply, Arc<StoreError>> + Send + 'static,
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> Self {
         Self::Change(Box::new(change), Box::new(done), reads)
     }
 
     pub(super) fn removal(
-        change: impl FnOnce(&mut Writer) -> Result<StoreReply, StoreError> + Send + 'static,
+        change: impl FnOnce(&mut Writer) -> Result<StoreReply, Arc<StoreError>> + Send + 'static,
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> Self {
         Self::Removal(Box::new(change), Box::new(done))
@@ -77,13 +77,14 @@ pub(super) struct Writer {
     /// since.
     has_warned: bool,
     policy: Arc<Policy>,
-    health: Arc<Health>,
-    shared: Arc<SharedState>,
-    /// The entries of the shared set that were stored since the last flush.
-    unreported: Vec<Applied>,
+    hooks: AllStoreHooks,
+    environment: Environment,
+    pub(super) health: Arc<Health>,
+    /// The updates of rows and the rebuilds of the store that were reported as changes of rows.
+    reported_rows: (u64, u64),
     /// Signed records stored since the last flush, which `reader` does not see. The store flushes
     /// after [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS) slots, which limits its size.
-    unflushed: HashMap<Slot, RawRecord>,
+    unflushed: BTreeMap<Slot, RawRecord>,
     pub(super) change_log: watch::Sender<ChangeLog>,
     undeletable: BTreeSet<Slot>,
     /// Writes that are answered after the next flush.
@@ -96,24 +97,19 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(
-        store: Store,
-        file: Option<PathBuf>,
-        policy: Arc<Policy>,
-        health: Arc<Health>,
-        shared: Arc<SharedState>,
-    ) -> Self {
+    pub(super) fn new(parts: StorageParts) -> Self {
         let mut writer = Self {
-            reader: store.reader(),
-            store,
-            file,
+            reader: parts.store.reader(),
+            store: parts.store,
+            file: parts.file,
             has_warned: false,
-            policy,
-            health,
-            shared,
-            unreported: Vec::new(),
-            unflushed: HashMap::new(),
-            change_log: watch::Sender::default(),
+            policy: parts.policy,
+            hooks: parts.hooks,
+            health: Arc::new(Health::new(parts.calls)),
+            reported_rows: (0, 0),
+            unflushed: BTreeMap::new(),
+            change_log: watch::Sender::new(ChangeLog::new(&parts.environment)),
+            environment: parts.environment,
             undeletable: BTreeSet::new(),
             replies: Vec::new(),
             retry: None,
@@ -125,25 +121,60 @@ impl Writer {
         writer
     }
 
-    /// Runs until all senders are dropped, or another node takes over the store.
-    pub(super) fn run(mut self, waiting: &Receiver<Write>) {
-        while !self.health.is_fenced() {
-            let batch = match waiting.recv_timeout(IDLE_INTERVAL) {
-                Ok(first) => std::iter::once(first)
-                    .chain(waiting.try_iter().take(MAX_BATCH - 1))
-                    .collect(),
-                Err(RecvTimeoutError::Timeout) => Vec::new(),
-                Err(RecvTimeoutError::Disconnected) => break,
+    /// Runs until the store is closed, or its handle is dropped. All calls of the backend are made
+    /// on a thread that may block.
+    pub(super) async fn run(
+        self,
+        mut waiting: mpsc::Receiver<Write>,
+        mut is_closing: watch::Receiver<bool>,
+    ) -> Result<(), NodeFailure> {
+        let environment = self.environment.clone();
+        let mut writer = Box::new(self);
+        let mut deadline = Instant::now() + MAINTENANCE_INTERVAL;
+        loop {
+            let mut batch = Vec::new();
+            let has_ended = tokio::select! {
+                biased;
+                _ = is_closing.changed(), if !waiting.is_closed() => {
+                    waiting.close();
+                    continue;
+                }
+                count = waiting.recv_many(&mut batch, MAX_BATCH) => count == 0,
+                () = sleep_until(deadline) => false,
             };
-            self.begin_batch();
-            self.write_batch(batch);
-            self.heartbeat();
-            self.works();
-            self.maintain();
+            if has_ended {
+                return environment
+                    .blocking(|| writer.release())
+                    .await
+                    .or_else(failure_of);
+            }
+            let turn = move || {
+                let deadline = writer.turn(batch);
+                (writer, deadline)
+            };
+            (writer, deadline) = match environment.blocking(turn).await {
+                Ok(result) => result,
+                Err(error) => return failure_of(error),
+            };
+            if writer.health.is_fenced() {
+                return Err(NodeFailure::Store(Arc::new(StoreError::Fenced)));
+            }
         }
-        if !self.health.is_fenced()
-            && let Err(error) = self.store.release()
-        {
+    }
+
+    /// Writes a batch, which may be empty, and does the upkeep that is due. Returns the time of the
+    /// next upkeep.
+    fn turn(&mut self, batch: Vec<Write>) -> Instant {
+        self.begin_batch();
+        self.write_batch(batch);
+        self.heartbeat();
+        self.works();
+        self.maintain();
+        self.next_upkeep()
+    }
+
+    fn release(self: Box<Self>) {
+        if let Err(error) = self.store.release() {
             tracing::warn!(%error, "the store could not be released, so the next start waits for its takeover");
         }
     }
@@ -194,13 +225,13 @@ impl Writer {
         if self.retry.is_none()
             && let Err(error) = self.store.prefetch(&all)
         {
-            self.on_error(&error);
+            self.on_error(error);
         }
     }
 
     /// Reads the clock and measures the disk.
     fn begin_batch(&mut self) {
-        self.store.set_time(UnixTime::system());
+        self.store.set_time(self.environment.now());
         if let Some(file) = &self.file {
             let budget = disk::budget_of(file);
             self.store.set_disk_budget(budget);
@@ -215,24 +246,29 @@ impl Writer {
             return StoreReply::Failed;
         }
         change(self).unwrap_or_else(|error| {
-            self.on_error(&error);
+            self.on_error(error);
             StoreReply::Failed
         })
     }
 
     fn apply_removal(&mut self, change: Change) -> StoreReply {
-        let removed = change(self).and_then(|reply| self.store.flush().map(|()| reply));
+        let removed = change(self).and_then(|reply| {
+            self.store.flush()?;
+            Ok(reply)
+        });
         // The following writes may use the freed space.
         self.begin_batch();
         self.update_stats();
+        self.report_rows();
         removed.unwrap_or_else(|error| {
-            self.on_error(&error);
+            self.on_error(error);
             self.health.count(|stats| stats.failures += 1);
             StoreReply::Failed
         })
     }
 
     pub(super) fn put(&mut self, entries: Vec<StoreEntry>, origin: Origin) -> StoreReply {
+        let hooks = self.hooks.clone();
         let mut verdicts = Vec::with_capacity(entries.len());
         for entry in entries {
             let record = match &entry.record {
@@ -251,14 +287,10 @@ impl Writer {
                 verdicts.push(Verdict::Refused(RecordError::Denied));
                 continue;
             }
-            let mut applied = Vec::new();
-            if self.write(&mut verdicts, |store| {
-                put_and_list(store, put, &mut applied)
-            }) == Verdict::Stored
-            {
+            let verdict = self.write(&mut verdicts, |store| put_with_hooks(store, &hooks, put));
+            if verdict == Verdict::Stored {
                 self.track_change(record.slot(), record.as_raw());
             }
-            self.unreported.extend(applied);
         }
         StoreReply::Put(verdicts)
     }
@@ -311,7 +343,7 @@ impl Writer {
             result = write(&mut self.store);
         }
         let verdict = result.unwrap_or_else(|error| {
-            self.on_error(&error);
+            self.on_error(error);
             self.health.count(|stats| stats.failures += 1);
             Verdict::Failed
         });
@@ -341,7 +373,7 @@ impl Writer {
         if matches!(put.origin, Origin::Peer(_))
             && let Err(until) = self
                 .policy
-                .may_replace(stored, put.record, UnixTime::system())
+                .may_replace(stored, put.record, self.environment.now())
         {
             // Otherwise each comparison with a holder of this version would fetch it again. If the
             // current record is removed earlier, this version returns with a STORE request or a
@@ -360,12 +392,16 @@ impl Writer {
     }
 
     pub(super) fn expire(&mut self, now: UnixTime, limit: usize) -> Result<StoreReply, StoreError> {
-        self.shared.guard_deletion(&mut self.store)?;
+        let mut may_delete = true;
+        for hook in self.hooks.iter() {
+            may_delete = may_delete && self.store.update_meta(|meta| hook.may_delete(meta))?;
+        }
+        self.store.suspend_deletion(!may_delete);
         let more = self.store.expire(now, limit)? >= limit;
         Ok(StoreReply::Expired { more })
     }
 
-    pub(super) fn remove(&mut self, slots: &[Slot]) -> Result<StoreReply, StoreError> {
+    pub(super) fn remove(&mut self, slots: &[Slot]) -> Result<(), StoreError> {
         for slot in slots {
             match self.store.remove(slot) {
                 Err(StoreError::BatchFull) => {
@@ -373,9 +409,35 @@ impl Writer {
                 }
                 removed => removed?,
             };
-            self.store.update_meta(|meta| pins::on_lost(meta, slot))?;
+            self.on_lost(slot)?;
         }
-        Ok(StoreReply::Expired { more: false })
+        Ok(())
+    }
+
+    /// Ends a pin unless an application needs the record. Returns whether the pin has ended.
+    pub(super) fn unpin(&mut self, slot: &Slot) -> Result<bool, StoreError> {
+        let is_pinned = self
+            .reader
+            .entry(slot)?
+            .is_some_and(|entry| entry.own.is_some());
+        if !is_pinned {
+            return Ok(false);
+        }
+        for hook in self.hooks.iter() {
+            let is_unneeded = self.store.update_meta(|meta| hook.on_unpin(meta, slot))?;
+            if !is_unneeded {
+                return Ok(false);
+            }
+        }
+        self.store.unpin(slot, true)?;
+        Ok(true)
+    }
+
+    fn on_lost(&mut self, slot: &Slot) -> Result<(), StoreError> {
+        for hook in self.hooks.iter() {
+            self.store.update_meta(|meta| hook.on_lost(meta, slot))?;
+        }
+        Ok(())
     }
 
     /// Removes a damaged record. If this fails, it is not tried again.
@@ -389,11 +451,12 @@ impl Writer {
         let discarded = self.store.remove_damaged(&slot);
         let discarded = discarded.and_then(|discarded| {
             if discarded {
-                self.store.update_meta(|meta| pins::on_lost(meta, &slot))?;
+                self.on_lost(&slot)?;
             }
             self.store.flush().map(|()| discarded)
         });
         self.update_stats();
+        self.report_rows();
         match discarded {
             Ok(discarded) => self
                 .health
@@ -415,7 +478,7 @@ impl Writer {
             && self
                 .store
                 .flush()
-                .map_err(|error| self.on_error(&error))
+                .map_err(|error| self.on_error(error))
                 .is_ok();
         if !flushed {
             self.store.roll_back();
@@ -435,13 +498,21 @@ impl Writer {
                 .send_modify(|log| self.unflushed.keys().for_each(|slot| log.push(*slot)));
         }
         self.unflushed.clear();
-        self.unreported
-            .drain(..)
-            .for_each(|applied| self.shared.report(applied));
+        self.hooks.iter().for_each(|hook| hook.on_flushed());
+        self.report_rows();
         for (done, reply) in self.replies.drain(..) {
             done(if flushed { reply } else { StoreReply::Failed });
         }
         flushed
+    }
+
+    /// Wakes the tasks that wait for changes of rows. Call it after a flush.
+    fn report_rows(&mut self) {
+        let current = (self.store.meta_updates(), self.store.rebuilds());
+        if current != self.reported_rows {
+            self.reported_rows = current;
+            self.health.row_changes.send_replace(());
+        }
     }
 
     /// Copies the counters of the store, and warns when it begins to refuse records.
@@ -467,6 +538,13 @@ impl Writer {
         } else if free_bytes > usage.counted_bytes / 10 + MAX_RECORD as u64 {
             self.has_warned = false;
         }
+        // With a shared set, each expiry also decides whether puts may delete expired records.
+        let expiry_due = if self.store.has_shared_set() {
+            Some(UnixTime::default())
+        } else {
+            self.store.first_expiry()
+        };
+        self.health.set_expiry_due(expiry_due);
         let disk_bytes = self.store.disk_bytes();
         let rebuilds = self.store.rebuilds();
         if rebuilds > before.rebuilds {
@@ -494,28 +572,32 @@ impl Writer {
     }
 }
 
-/// Stores a record, and updates the tables of pins and of the shared set for it.
-fn put_and_list(
+/// Stores a record, and calls the hooks of the applications.
+fn put_with_hooks(
     store: &mut Store,
+    hooks: &AllStoreHooks,
     put: Put<'_>,
-    applied: &mut Vec<Applied>,
 ) -> Result<Verdict, StoreError> {
-    let record = put.record;
-    let is_member = store.has_shared_set();
-    // The rows come first, as a full batch may be flushed in between, and repair fetches only a
-    // missing entry.
-    if is_member && record.content() == Content::SHARED {
-        applied.extend(shared::apply(store, record)?);
+    for hook in hooks.iter() {
+        hook.before_put(store, put.record)?;
     }
-    let is_needed = is_member
-        && record.kind() == Kind::Immutable
-        && store.update_meta(|meta| pins::leases::has_file(meta, record.key()))?;
+    // This fails if the batch has no space for rows, which belong in the commit of their record.
+    store.update_meta(|_| Ok(()))?;
     let verdict = store.put(put)?;
-    if is_needed {
-        store.retain(record.key())?;
-    }
-    if matches!(put.origin, Origin::Pin { .. }) && verdict.is_acknowledgement() {
-        store.update_meta(|meta| pins::on_pinned(meta, record))?;
+    for hook in hooks.iter() {
+        hook.after_put(store, put, verdict)?;
     }
     Ok(verdict)
+}
+
+/// The result of the task after its blocking work has failed.
+fn failure_of(error: NodeError) -> Result<(), NodeFailure> {
+    match error {
+        NodeError::Panicked(message) => Err(NodeFailure::TaskPanicked {
+            task: TASK,
+            message,
+        }),
+        // The runtime shuts down.
+        _ => Ok(()),
+    }
 }

@@ -4,9 +4,9 @@
 //! headers are ignored.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use rawzip::time::UtcDateTime;
 use rawzip::{
     CompressionMethod, CreatorSystem, MAX_CENTRAL_DIRECTORY_RECORD_SIZE as MAX_RECORD, ReaderAt,
@@ -235,7 +235,7 @@ struct SharedWindow(Mutex<Window>);
 
 impl SharedWindow {
     fn lock(&self) -> MutexGuard<'_, Window> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -12,7 +12,7 @@ use kad_store::{Meta, StoreError};
 use super::{PinError, Pins};
 use crate::NodeError;
 use crate::files::Name;
-use crate::files::state::Transfers;
+use crate::files::state::State;
 use crate::files::tables::{
     FILES, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, leases,
     request_check,
@@ -144,7 +144,7 @@ impl<A: WireAddress> Pins<'_, A> {
             }?;
             let next = (rows.len() > limit).then(|| Cursor(rows[limit - 1].0));
             let pins = (rows.into_iter().take(limit))
-                .map(|([_, key], row)| describe(meta, &node.inner.transfers, key, row))
+                .map(|([_, key], row)| describe(meta, node.files_state(), key, row))
                 .collect::<Result<_, _>>()?;
             Ok(PinPage { pins, next })
         });
@@ -180,13 +180,10 @@ impl<A: WireAddress> Pins<'_, A> {
     /// Samples up to [`SAMPLE_SIZE`] random files for a record that this node lacks, and that has
     /// fewer than two copies. The census counts only the records of this node.
     pub(crate) async fn find_file_at_risk(self) -> Result<Option<Key>, NodeError> {
-        let files = self.node.read_meta(|meta| {
-            let mut files = BTreeMap::from_iter(FILES.list(
-                meta,
-                &[],
-                Some([leases::new_id()?]),
-                SAMPLE_SIZE,
-            )?);
+        let start = Key::from_bytes(self.node.environment().random());
+        let files = self.node.read_meta(move |meta| {
+            let mut files =
+                BTreeMap::from_iter(FILES.list(meta, &[], Some([start]), SAMPLE_SIZE)?);
             if files.len() < SAMPLE_SIZE {
                 files.extend(FILES.list(meta, &[], None, SAMPLE_SIZE - files.len())?);
             }
@@ -199,7 +196,7 @@ impl<A: WireAddress> Pins<'_, A> {
                 Err(PinError::Node(error)) => return Err(error),
                 Err(_) => return Ok(Some(file)),
             };
-            sample.retain(|record| !self.node.inner.reader.may_hold(*record));
+            sample.retain(|record| !self.node.reader().may_hold(*record));
             let Ok(counts) = self.count_holders(sample).await else {
                 return Ok(Some(file));
             };
@@ -207,8 +204,7 @@ impl<A: WireAddress> Pins<'_, A> {
             // records are found.
             if counts.contains(&0) {
                 self.node
-                    .inner
-                    .storage
+                    .storage()
                     .update_meta(move |meta| request_check(meta, file))
                     .await?;
             }
@@ -256,7 +252,7 @@ impl<A: WireAddress> Pins<'_, A> {
         let tag = reason.tag();
         let pin = self.node.read_meta(move |meta| {
             let row = PINS.get(meta, [tag, key])?;
-            row.map(|row| describe(meta, &node.inner.transfers, key, row))
+            row.map(|row| describe(meta, node.files_state(), key, row))
                 .transpose()
         });
         pin.await?.ok_or(PinError::NotPinned)
@@ -298,12 +294,7 @@ pub(super) fn label_or_default(
         .unwrap_or(Reason::Label(String::new())))
 }
 
-fn describe(
-    meta: &Meta<'_>,
-    transfers: &Transfers,
-    key: Key,
-    row: PinRow,
-) -> Result<Pin, StoreError> {
+fn describe(meta: &Meta<'_>, transfers: &State, key: Key, row: PinRow) -> Result<Pin, StoreError> {
     let mut state = PinState::Pinned;
     let mut bytes = None;
     if row.reason.signed_slot(key).is_none() {
@@ -318,7 +309,7 @@ fn describe(
                 bytes = Some(total);
             }
             (Some(attempts), None) => {
-                state = attempts.error.map_or(PinState::Queued, PinState::Failed)
+                state = attempts.error.map_or(PinState::Queued, PinState::Failed);
             }
         }
     }

@@ -185,7 +185,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
     ) -> Result<Version, PinError> {
         let node = self.node;
         let key = name.key(self.node.id());
-        let _turn = node.inner.transfers.naming.lock().await;
+        let _guard = node.files_state().naming.lock().await;
         if self
             .row(name)
             .await?
@@ -204,10 +204,10 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let version = VersionRow {
             file: file.key,
             seq,
-            expires: (UnixTime::system() + ttl).as_secs(),
+            expires: (node.now() + ttl).as_secs(),
         };
         let qualified = name.qualified(node.id());
-        let proposed = node.inner.storage.update_meta(move |meta| {
+        let proposed = node.storage().update_meta(move |meta| {
             prepare(meta)?;
             table::propose(meta, key, row_or_new(meta, key, qualified)?, version)
         });
@@ -222,7 +222,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let published = async {
             if let Err(error) = write().await {
                 tracing::debug!(%name, %error, "a name could not be written; retrying");
-                tokio::time::sleep(2 * node.inner.config.tuning.rewrite_interval).await;
+                tokio::time::sleep(2 * node.config().tuning.rewrite_interval).await;
                 write().await?;
             }
             self.promote(key, keep).await
@@ -238,7 +238,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
     /// after the store was restored from a backup. The caller holds the lock for naming.
     async fn settle(self, name: &Name) -> Result<(), NodeError> {
         let key = name.key(self.node.id());
-        let storage = &self.node.inner.storage;
+        let storage = self.node.storage();
         // A cancelled write has then passed the driver and the store.
         self.node.stats().await?;
         storage.update_meta(|_| Ok(())).await?;
@@ -255,7 +255,9 @@ impl<'a, A: WireAddress> Names<'a, A> {
             let Some(row) = NAMES.get(meta, [key])? else {
                 return Ok(());
             };
-            let current = row.current.filter(|current| !replaces(found, *current));
+            let current = row
+                .current
+                .filter(|current| !replaces(found, *current, meta.now()));
             if row.proposed.is_some() || current.is_none() {
                 table::propose(meta, key, row, current.unwrap_or(found))?;
             }
@@ -334,18 +336,18 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let key = name.key(self.node.id());
         let qualified = name.qualified(self.node.id());
         let found = self.read(name).await?;
-        let proposed = self.node.inner.storage.update_meta(move |meta| {
+        let proposed = self.node.storage().update_meta(move |meta| {
             let mut row = row_or_new(meta, key, qualified)?;
             row.follower_keep = keep;
             let version = row
                 .latest()
                 .copied()
-                .filter(|latest| !replaces(found, *latest))
+                .filter(|latest| !replaces(found, *latest, meta.now()))
                 .unwrap_or(found);
             table::propose(meta, key, row, version).map(|()| version)
         });
         let version = proposed.await?;
-        self.node.inner.transfers.on_pin_changed(version.file);
+        self.node.files_state().on_pin_changed(version.file);
         Ok(self.version(name, version))
     }
 
@@ -399,7 +401,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
         if !name.belongs_to(node.id()) || !self.is_pinned(name).await? {
             return self.unpin(name).await;
         }
-        let _turn = node.inner.transfers.naming.lock().await;
+        let _guard = node.files_state().naming.lock().await;
         node.pins().stop_renewing_record(name).await?;
         let unpinned = self.unpin(name).await?;
         let deleted = node.delete_mutable(
@@ -417,12 +419,12 @@ impl<'a, A: WireAddress> Names<'a, A> {
     /// that changes faster than its files arrive would never get a version.
     pub(super) async fn update(self, name: &Name) -> Result<(), PinError> {
         if name.belongs_to(self.node.id()) {
-            let _turn = self.node.inner.transfers.naming.lock().await;
+            let _guard = self.node.files_state().naming.lock().await;
             return Ok(self.settle(name).await?);
         }
         let key = name.key(self.node.id());
         let found = self.read(name).await?;
-        let proposed = self.node.inner.storage.update_meta(move |meta| {
+        let proposed = self.node.storage().update_meta(move |meta| {
             table::promote(meta, key, None)?;
             let Some(row) = NAMES.get(meta, [key])? else {
                 return Ok(false);
@@ -434,24 +436,27 @@ impl<'a, A: WireAddress> Names<'a, A> {
             let is_downloading = attempts
                 .flatten()
                 .is_some_and(|attempts| attempts.error.is_none());
-            if is_downloading || row.latest().is_some_and(|latest| !replaces(found, *latest)) {
+            if is_downloading
+                || row
+                    .latest()
+                    .is_some_and(|latest| !replaces(found, *latest, meta.now()))
+            {
                 return Ok(false);
             }
             table::propose(meta, key, row, found).map(|()| true)
         });
         if proposed.await? {
-            self.node.inner.transfers.on_pin_changed(found.file);
+            self.node.files_state().on_pin_changed(found.file);
         }
         Ok(())
     }
 
     pub(super) async fn promote(self, key: Key, keep: Option<u16>) -> Result<(), NodeError> {
         self.node
-            .inner
-            .storage
+            .storage()
             .update_meta(move |meta| table::promote(meta, key, keep))
             .await?;
-        self.node.inner.transfers.on_pin_changed(key);
+        self.node.files_state().on_pin_changed(key);
         Ok(())
     }
 
@@ -460,8 +465,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let name = name.qualified(self.node.id());
         let leases = self
             .node
-            .inner
-            .storage
+            .storage()
             .shrink(move |store| store.update_meta(|meta| table::remove(meta, key, &name)));
         self.node.pins().release(key, leases.await?).await
     }
@@ -528,7 +532,6 @@ fn row_or_new(meta: &Meta<'_>, key: Key, name: Name) -> Result<NameRow, StoreErr
 
 /// Whether a follower changes to a version that it has found. A holder cannot roll a name back, but
 /// an owner whose record has expired begins again at version 1.
-fn replaces(found: VersionRow, known: VersionRow) -> bool {
-    found.seq > known.seq
-        || found.file != known.file && known.expires <= UnixTime::system().as_secs()
+fn replaces(found: VersionRow, known: VersionRow, now: UnixTime) -> bool {
+    found.seq > known.seq || found.file != known.file && known.expires <= now.as_secs()
 }

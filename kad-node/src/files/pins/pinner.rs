@@ -3,11 +3,13 @@
 //!
 //! All its work is listed in the store, so it continues after a restart.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::stream::{self, Stream, TryStreamExt as _};
 use kad_core::raw::NetworkKind;
 use kad_core::{Key, UnixTime};
@@ -15,37 +17,38 @@ use kad_net::WireAddress;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::shared::upkeep;
 use super::{MAX_PAGE, PinError, PinFilter, PinKind};
-use crate::dht::storage::table::Table;
+use crate::dht::tasks::TaskGuard;
 use crate::files::Name;
 use crate::files::lease::Lease;
 use crate::files::tables::leases::UNOWNED;
 use crate::files::tables::names::NAMES;
 use crate::files::tables::{Attempts, FILES, INCOMPLETE, PAGE_SIZE};
+use crate::table::Table;
 use crate::{Node, NodeError, WatchOptions};
 
 /// Downloads that run or wait for their turn. Further files wait in the store.
 const MAX_DOWNLOADS: usize = 32;
 
 /// The delay after the first failed download of a file, which doubles up to [`MAX_RETRY_DELAY`].
-/// Also the longest interval between two looks at the tables.
+/// Also the pause after a failure of the store.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// The shortest interval between two looks at the tables.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The longest interval between two looks at the table of names, and the number of own names that
-/// are read at a time.
+/// The longest delay from a change of the table of names to the next look at it, and the number of
+/// own names that are read at a time.
 const NAMES_INTERVAL: Duration = Duration::from_secs(10);
 const PARALLEL_NAMES: usize = 8;
 
 /// This node's own names are read after the start and then once an hour, unless a write was
 /// interrupted.
-const ROUNDS_PER_OWN_NAME: u32 = 360;
+const OWN_NAMES_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The copies of pins are counted after this time for each contact, as a count asks each node of a
 /// region.
@@ -54,44 +57,46 @@ const COUNT_INTERVAL_PER_CONTACT: Duration = Duration::from_secs(10);
 /// The pause after a count lasts at least this many times as long as the count.
 const COUNT_PAUSE_FACTOR: u32 = 10;
 
-/// Runs until the node stops.
+/// Runs until it is dropped.
 pub(crate) async fn run<A: WireAddress>(node: Node<A>) {
-    let work = async {
-        // If joining fails, the downloads report that.
-        let _ = node.joined().await;
-        let names = async {
-            if node.is_member() {
-                upkeep::run(&node).await
-            } else {
-                tokio::join!(follow_names(&node), settle_names(&node)).0
-            }
-        };
-        tokio::join!(complete_pins(&node), names, count_copies(&node))
+    // If joining fails, the downloads report that.
+    let _ = node.joined().await;
+    let names = async {
+        if node.is_member() {
+            upkeep::run(&node).await
+        } else {
+            tokio::join!(follow_names(&node), settle_names(&node)).0
+        }
     };
-    tokio::select! {
-        () = node.stopped() => {}
-        _ = work => {}
-    }
+    tokio::join!(complete_pins(&node), names, count_copies(&node));
 }
 
 async fn complete_pins<A: WireAddress>(node: &Node<A>) -> Infallible {
     let mut downloads = JoinSet::new();
     let mut checked_rebuilds = 0;
+    let mut row_changes = node.storage().row_changes();
     loop {
+        row_changes.mark_unchanged();
+        let round = async {
+            release_leases(node).await?;
+            if let Some(error) = node.store_error() {
+                return Err(NodeError::Store(error));
+            }
+            check_after_rebuild(node, &mut checked_rebuilds).await?;
+            start_downloads(node, &mut downloads).await
+        };
         // The store reports its own failures.
-        let is_working = release_leases(node).await.is_ok()
-            && node.store_error().is_none()
-            && check_after_rebuild(node, &mut checked_rebuilds)
-                .await
-                .is_ok()
-            && start_downloads(node, &mut downloads).await.is_ok();
-        sleep(if is_working {
-            MIN_INTERVAL
-        } else {
-            RETRY_DELAY
-        })
-        .await;
-        let _ = timeout(RETRY_DELAY, node.inner.transfers.pinner.notified()).await;
+        let Ok(next_retry) = round.await else {
+            sleep(RETRY_DELAY).await;
+            continue;
+        };
+        let retry = sleep(next_retry);
+        sleep(MIN_INTERVAL).await;
+        tokio::select! {
+            () = retry => {}
+            () = node.files_state().pinner.notified() => {}
+            _ = row_changes.changed() => {}
+        }
     }
 }
 
@@ -100,7 +105,7 @@ async fn check_after_rebuild<A: WireAddress>(
     node: &Node<A>,
     checked: &mut u64,
 ) -> Result<(), NodeError> {
-    let rebuilds = node.inner.storage.stats().rebuilds;
+    let rebuilds = node.storage().stats().rebuilds;
     if rebuilds > *checked {
         node.pins().check_all().await?;
         *checked = rebuilds;
@@ -118,13 +123,17 @@ async fn release_leases<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError>
     Ok(())
 }
 
+/// Returns the time until the next failed download is due.
 async fn start_downloads<A: WireAddress>(
     node: &Node<A>,
     downloads: &mut JoinSet<()>,
-) -> Result<(), NodeError> {
+) -> Result<Duration, NodeError> {
+    let mut next_retry = Duration::MAX;
     let mut incomplete = pin!(rows(node, &INCOMPLETE));
     while let Some(([key], attempts)) = incomplete.try_next().await? {
-        if !is_due(&attempts, *node.inner.transfers.retry_before.borrow()) {
+        let retry_before = *node.files_state().retry_before.borrow();
+        if let Some(due) = postponed_until(&attempts, retry_before, node.now()) {
+            next_retry = next_retry.min(node.environment().until(due));
             continue;
         }
         while downloads.len() >= MAX_DOWNLOADS {
@@ -134,23 +143,34 @@ async fn start_downloads<A: WireAddress>(
         }
         let node = node.clone();
         downloads.spawn(async move {
-            if let Err(error) = download(&node, key, attempts).await {
-                tracing::debug!(%key, %error, "the state of a pin could not be saved");
+            let attempt = AssertUnwindSafe(download(&node, key, attempts)).catch_unwind();
+            match attempt.await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => {
+                    tracing::debug!(%key, %error, "the state of a pin could not be saved");
+                    // No row has changed, so nothing else would cause another attempt.
+                    sleep(RETRY_DELAY).await;
+                    node.files_state().pinner.notify_one();
+                }
+                // The panic hook has logged the message. The failure delays the next attempt.
+                Err(_) => node.pins().record_panic(key).await,
             }
         });
     }
-    Ok(())
+    Ok(next_retry)
 }
 
-/// A restart or a new contact may have removed the cause of a failure, and the clock may have been
-/// set back.
-fn is_due(attempts: &Attempts, retry_before: UnixTime) -> bool {
-    let delay =
-        RETRY_DELAY.saturating_mul(2_u32.saturating_pow(attempts.failures.saturating_sub(1)));
+/// The time of the next attempt, unless it is due.
+fn postponed_until(attempts: &Attempts, retry_before: UnixTime, now: UnixTime) -> Option<UnixTime> {
     let failed_at = UnixTime::from_secs(attempts.failed_at);
-    let now = UnixTime::system();
-    failed_at < retry_before && retry_before <= now
-        || !(failed_at..failed_at + delay.min(MAX_RETRY_DELAY)).contains(&now)
+    // A restart or a new contact may have removed the cause of the failure.
+    if failed_at < retry_before && retry_before <= now {
+        return None;
+    }
+    let factor = 2_u32.saturating_pow(attempts.failures.saturating_sub(1));
+    let due = failed_at + RETRY_DELAY.saturating_mul(factor).min(MAX_RETRY_DELAY);
+    // The clock may have been set back.
+    (failed_at..due).contains(&now).then_some(due)
 }
 
 async fn download<A: WireAddress>(
@@ -187,22 +207,39 @@ async fn download<A: WireAddress>(
 
 /// Runs one task for each followed name.
 async fn follow_names<A: WireAddress>(node: &Node<A>) -> Infallible {
-    let mut tasks = HashMap::<Key, JoinSet<()>>::new();
+    let mut tasks = BTreeMap::<Key, TaskGuard>::new();
+    let mut row_changes = node.storage().row_changes();
     loop {
-        let mut changed_pins = node.inner.transfers.changed_pins.subscribe();
+        row_changes.mark_unchanged();
+        let mut changed_pins = node.files_state().changed_pins.subscribe();
         let names = rows(node, &NAMES).map_ok(|([key], row)| (key, row.name));
         // The store reports its own failures.
-        if let Ok(mut names) = names.try_collect::<HashMap<_, _>>().await {
+        let names = names.try_collect::<BTreeMap<_, _>>().await;
+        let has_failed = names.is_err();
+        if let Ok(mut names) = names {
             names.retain(|_, name| !name.belongs_to(node.id()));
             tasks.retain(|key, _| names.contains_key(key));
             for (key, name) in names {
-                tasks
-                    .entry(key)
-                    .or_insert_with(|| JoinSet::from_iter([follow(node.clone(), name)]));
+                tasks.entry(key).or_insert_with(|| {
+                    TaskGuard::spawn(
+                        node.tasks()
+                            .finite("followed name", follow(node.clone(), name)),
+                    )
+                });
             }
         }
         sleep(MIN_INTERVAL).await;
-        let _ = timeout(NAMES_INTERVAL, changed_pins.recv()).await;
+        // Uploads change rows all the time, so those changes are checked less often.
+        let other_change = async {
+            if !has_failed {
+                let _ = row_changes.changed().await;
+            }
+            sleep(NAMES_INTERVAL).await;
+        };
+        tokio::select! {
+            _ = changed_pins.recv() => {}
+            () = other_change => {}
+        }
     }
 }
 
@@ -226,7 +263,7 @@ async fn follow<A: WireAddress>(node: Node<A>, name: Name) {
         let was_complete = is_complete().await;
         match node.names().update(&name).await {
             Err(PinError::Node(error)) => {
-                tracing::debug!(%name, %error, "a name could not be read")
+                tracing::debug!(%name, %error, "a name could not be read");
             }
             _ if was_complete && is_complete().await => delay = Duration::MAX,
             _ => {}
@@ -236,22 +273,34 @@ async fn follow<A: WireAddress>(node: Node<A>, name: Name) {
 
 /// Makes the pins of this node's own names agree with their records.
 async fn settle_names<A: WireAddress>(node: &Node<A>) -> Infallible {
-    let mut round = 0;
+    let mut row_changes = node.storage().row_changes();
+    let mut next_full_round = Instant::now();
     loop {
-        let updates =
-            rows(node, &NAMES).try_for_each_concurrent(PARALLEL_NAMES, |(_, row)| async move {
-                if (round == 0 || row.proposed.is_some())
-                    && row.name.belongs_to(node.id())
+        row_changes.mark_unchanged();
+        let is_full_round = Instant::now() >= next_full_round;
+        if is_full_round {
+            next_full_round = Instant::now() + OWN_NAMES_INTERVAL;
+        }
+        let mut has_proposal = false;
+        let updates = rows(node, &NAMES).try_for_each_concurrent(PARALLEL_NAMES, |(_, row)| {
+            let is_own = row.name.belongs_to(node.id());
+            has_proposal |= is_own && row.proposed.is_some();
+            async move {
+                if is_own
+                    && (is_full_round || row.proposed.is_some())
                     && let Err(error) = node.names().update(&row.name).await
                 {
                     tracing::debug!(name = %row.name, %error, "a name could not be read");
                 }
                 Ok(())
-            });
+            }
+        });
         // The store reports its own failures.
-        let _ = updates.await;
+        let has_failed = updates.await.is_err();
         sleep(NAMES_INTERVAL).await;
-        round = (round + 1) % ROUNDS_PER_OWN_NAME;
+        if !has_proposal && !has_failed {
+            let _ = timeout_at(next_full_round, row_changes.changed()).await;
+        }
     }
 }
 
@@ -259,15 +308,22 @@ async fn settle_names<A: WireAddress>(node: &Node<A>) -> Infallible {
 /// count, because a peer that has lost records compares its store with this node's.
 async fn count_copies<A: WireAddress>(node: &Node<A>) -> Infallible {
     let mut pause = COUNT_INTERVAL_PER_CONTACT;
+    let mut row_changes = node.storage().row_changes();
     loop {
         sleep(pause).await;
+        row_changes.mark_unchanged();
+        let files = node.read_meta(|meta| FILES.list(meta, &[], None, 1));
+        if files.await.is_ok_and(|files| files.is_empty()) {
+            // The node has the sender.
+            let _ = row_changes.changed().await;
+            continue;
+        }
         let Ok(stats) = node.stats().await else {
             continue;
         };
         let began = Instant::now();
         let is_compared = node.is_storing() && node.network_kind() == NetworkKind::Own;
-        let files = node.read_meta(|meta| FILES.list(meta, &[], None, 1));
-        if !is_compared && files.await.is_ok_and(|files| !files.is_empty()) {
+        if !is_compared {
             // The next count makes up for a failure.
             let _ = node.count(true).await;
         }

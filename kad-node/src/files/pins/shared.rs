@@ -5,7 +5,7 @@ mod import;
 mod names;
 pub(super) mod upkeep;
 
-use kad_core::{Key, Record, UnixTime};
+use kad_core::{Key, Record};
 use kad_net::WireAddress;
 use kad_store::{Meta, StoreError};
 use tokio::io::AsyncRead;
@@ -14,7 +14,7 @@ use super::{Pin, PinError, Pins, Unpinned, labelled, list};
 use crate::NodeError;
 use crate::files::lease::Lease;
 use crate::files::tables::additions::{self, Addition, AdditionId, Edit};
-use crate::files::tables::{self as tables, PAGE_SIZE, PINS, PinRow, Reason, UNRETAINED, leases};
+use crate::files::tables::{self as tables, PAGE_SIZE, PINS, PinRow, Reason, UNRETAINED};
 use crate::files::{GetFileError, Name, Progress, PutFileOptions, StoredFile};
 use crate::members::shared_set::Collection;
 
@@ -40,12 +40,13 @@ impl<'a, A: WireAddress> Pins<'a, A> {
             .parse()
             .ok()
             .map(|name: Name| Reason::Name(name.without_owner()));
+        let now = self.node.now();
         let mut restored = Vec::new();
         let mut availability = Ok(());
         for reason in [labelled(label)?].into_iter().chain(name) {
             for removed in self
                 .node
-                .read_meta(move |meta| additions::restorable(meta, &reason))
+                .read_meta(move |meta| additions::restorable(meta, &reason, now))
                 .await?
             {
                 let Addition {
@@ -93,7 +94,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         let (stored, lease) = self.upload(reader, options, progress).await?;
         let file = stored.key;
         let bytes = stored.bytes;
-        let pin = PinRow::new(reason, None);
+        let pin = PinRow::new(reason, None, self.node.now());
         self.keep_copy(lease, &stored, &pin).await?;
         let entries = self
             .edit_locally(move |meta| addition_of(meta, file, pin, Some(bytes)))
@@ -116,7 +117,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
             .node
             .read_meta(move |meta| list::label_or_default(meta, file, given))
             .await?;
-        let pin = PinRow::new(reason.clone(), None);
+        let pin = PinRow::new(reason.clone(), None, self.node.now());
         self.edit(move |meta| addition_of(meta, file, pin, bytes))
             .await?;
         Ok(reason)
@@ -185,7 +186,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         if pins.is_empty() {
             return Ok(None);
         }
-        let expires = Some(UnixTime::system() + self.node.shared().lifetime());
+        let expires = Some(self.node.now() + self.node.shared().lifetime());
         let unpinned = Unpinned {
             pins: pins.len() as u64,
             freed_bytes: 0,
@@ -293,6 +294,9 @@ impl<'a, A: WireAddress> Pins<'a, A> {
             mut add,
             mut remove,
         } = self.node.read_meta(plan).await?;
+        if let Some(addition) = &mut add {
+            addition.nonce = Key::from_bytes(self.node.environment().random());
+        }
         let most =
             (self.node.rules().max_value.saturating_sub(ADDITION_BYTES) / REMOVAL_BYTES).max(1);
         let mut entries = Vec::new();
@@ -314,11 +318,10 @@ impl<'a, A: WireAddress> Pins<'a, A> {
 
     async fn set_partial(self, file: Key, is_partial: bool) -> Result<(), NodeError> {
         self.node
-            .inner
-            .storage
+            .storage()
             .update_meta(move |meta| additions::set_partial(meta, file, is_partial))
             .await?;
-        self.node.inner.transfers.on_pin_changed(file);
+        self.node.files_state().on_pin_changed(file);
         Ok(())
     }
 }
@@ -341,7 +344,8 @@ fn addition_of(
     let remove = ids_of(meta, &[(file, pin.clone())])?;
     Ok(Edit {
         add: Some(Addition {
-            nonce: leases::new_id()?,
+            // `edit_locally` draws the nonce.
+            nonce: Key::default(),
             file,
             pin,
             bytes,

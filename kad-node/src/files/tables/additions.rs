@@ -15,7 +15,7 @@ use super::{
     leases, rows_of_reason,
 };
 use crate::as_text;
-use crate::dht::storage::table::Table;
+use crate::table::Table;
 
 /// The additions that are not removed.
 const ADDITIONS: Table<1, Addition> = Table::new("addition/");
@@ -134,12 +134,16 @@ pub(crate) fn versions(meta: &Meta<'_>, name: &Reason) -> Result<Vec<(Key, PinRo
 }
 
 /// The pins with this label or name that were removed within [`RETAINED_LIFETIME`].
-pub(crate) fn restorable(meta: &Meta<'_>, reason: &Reason) -> Result<Vec<Addition>, StoreError> {
+pub(crate) fn restorable(
+    meta: &Meta<'_>,
+    reason: &Reason,
+    now: UnixTime,
+) -> Result<Vec<Addition>, StoreError> {
     let rows = rows_of_reason(&RESTORABLE, meta, reason)?;
-    let now = UnixTime::system().as_secs();
+
     Ok(rows
         .into_iter()
-        .filter_map(|(_, (addition, until))| (until > now).then_some(addition))
+        .filter_map(|(_, (addition, until))| (until > now.as_secs()).then_some(addition))
         .collect())
 }
 
@@ -171,7 +175,10 @@ fn track_file(meta: &mut Meta<'_>, addition: &Addition) -> Result<(), StoreError
                 ..file
             },
         ),
-        None => super::attach(meta, key, leases::new_id()?, addition.bytes)?,
+        None => {
+            let lease = leases::new_id(meta, key)?;
+            super::attach(meta, key, lease, addition.bytes)?;
+        }
     }
     let is_partial =
         known.is_none_or(|file| file.is_partial) && MIRRORED.get(meta, [tag])?.is_none();
@@ -199,7 +206,7 @@ fn update_pin(meta: &mut Meta<'_>, file: Key, reason: &Reason) -> Result<(), Sto
 
 fn remember(meta: &mut Meta<'_>, addition: Addition) -> Result<(), StoreError> {
     let row = [addition.pin.reason.tag(), addition.file];
-    let now = UnixTime::system();
+    let now = meta.now();
     for (old, (_, until)) in RESTORABLE.list(meta, &row[..1], Some(row), PRUNED_PER_ROW)? {
         if until <= now.as_secs() {
             RESTORABLE.remove(meta, old);

@@ -1,16 +1,13 @@
 //! Leases: the sets of records that files and uploads keep pinned.
 
-use std::io;
-
-use kad_core::raw::ID_BYTES;
 use kad_core::{Key, Kind, UnixTime};
 use kad_store::{Meta, Prefetch, Store, StoreError};
 
 use super::PAGE_SIZE;
-use crate::dht::storage::slot;
-use crate::dht::storage::table::Table;
+use crate::dht::slot;
+use crate::table::Table;
 
-/// The random id of a lease.
+/// The id of a lease: random for an upload, and otherwise from [`new_id`].
 pub(crate) type LeaseId = Key;
 
 /// Pairs of a lease and one of its records.
@@ -25,10 +22,15 @@ pub(super) const OWNERS: Table<2> = Table::new("owner/");
 /// The leases without a file: those of uploads, and those that wait for their release.
 pub(crate) const UNOWNED: Table<1> = Table::new("unowned/");
 
-pub(crate) fn new_id() -> Result<LeaseId, StoreError> {
-    let mut id = [0; ID_BYTES];
-    getrandom::fill(&mut id).map_err(|error| StoreError::Io(io::Error::other(error)))?;
-    Ok(Key::from_bytes(id))
+/// The number of ids that [`new_id`] has returned, in its only row.
+const COUNT: Table<0, u64> = Table::new("lease-count");
+
+/// An id for a new lease of a file, which differs from the ids of its earlier leases.
+pub(crate) fn new_id(meta: &mut Meta<'_>, file: Key) -> Result<LeaseId, StoreError> {
+    let count = COUNT.get(meta, [])?.unwrap_or_default();
+    COUNT.insert(meta, [], &count.wrapping_add(1));
+    let id = blake3::keyed_hash(&file.to_bytes(), &count.to_be_bytes());
+    Ok(Key::from_bytes(id.into()))
 }
 
 /// Adds a record to a lease, which begins to exist with its first record.

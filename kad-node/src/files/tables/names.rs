@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::leases::LeaseId;
 use super::{FILES, INCOMPLETE, PAGE_SIZE, PINS, PinRow, Reason, rows_of_reason};
 use crate::as_text;
-use crate::dht::storage::table::Table;
 use crate::files::name::Name;
+use crate::table::Table;
 
 /// The names by the key of their record.
 pub(crate) const NAMES: Table<1, NameRow> = Table::new("name/");
@@ -197,7 +197,8 @@ mod tests {
         for seq in 1..=count as u64 {
             store.update_meta(|meta| {
                 let file = Key::from_limbs([0, 0, 0, seq]);
-                attach(meta, file, leases::new_id()?, Some(1))?;
+                let lease = leases::new_id(meta, file)?;
+                attach(meta, file, lease, Some(1))?;
                 let row = NAMES
                     .get(meta, [key])?
                     .unwrap_or_else(|| NameRow::new(name.clone()));

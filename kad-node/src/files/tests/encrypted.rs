@@ -6,6 +6,7 @@ use super::super::Secret;
 use super::super::encryption::SaltedSecret;
 use super::super::encryption::tests::secret;
 use super::*;
+use crate::dht::environment::Environment;
 
 /// Bytes of an encrypted chunk, half of them its authentication tag.
 const CHUNK_BYTES: u64 = 32;
@@ -100,9 +101,9 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         runtime.block_on(async {
             let map = Map::default();
-            let secret = Secret::generate().unwrap();
+            let secret = Secret::generate();
             let options = plain().encrypt(true);
-            let given = SaltedSecret::generate(secret.clone()).ok();
+            let given = Some(SaltedSecret::new(secret.clone(), &Environment::default()));
             let stored = put::store(&map, plan(parallel), options, given, &bytes[..], |_| ()).await.unwrap();
             for (_, value) in map.values.lock().unwrap().values() {
                 for part in bytes.windows(8).chain(secret.bytes().windows(8)) {
@@ -161,7 +162,7 @@ async fn swapped_missing_repeated_and_foreign_chunks_are_reported_as_forged() {
     let other = store(
         &map,
         &bytes,
-        &SaltedSecret::generate(secret(1).secret).unwrap(),
+        &SaltedSecret::new(secret(1).secret, &Environment::default()),
     )
     .await;
     let genuine = chunk_keys(&map, stored.key);

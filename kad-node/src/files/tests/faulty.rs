@@ -10,7 +10,8 @@ use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, QueryError, QueryId, UnixTime};
 use tokio::time::Instant;
 
-use crate::dht::node::Renewed;
+use crate::dht::Renewed;
+use crate::dht::environment::Environment;
 use crate::files::chunk_store::ChunkStore;
 use crate::{CopyCount, NodeError, PutOptions, Stored, Value};
 
@@ -43,6 +44,7 @@ pub(super) struct Map {
     pub(super) clustered: HashSet<Key>,
     /// Keys whose operations never complete.
     pub(super) stuck: HashSet<Key>,
+    pub(super) environment: Environment,
 }
 
 #[derive(Default)]
@@ -143,6 +145,10 @@ fn too_few_copies() -> NodeError {
 
 impl ChunkStore for Map {
     type Address = u32;
+
+    fn environment(&self) -> &Environment {
+        &self.environment
+    }
 
     async fn put(
         &self,

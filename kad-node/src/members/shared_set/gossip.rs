@@ -5,7 +5,7 @@
 //! node compares with a contact whenever either fingerprint has changed since their last
 //! comparison, and each change spreads in both directions.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -56,23 +56,20 @@ impl Partner {
     }
 }
 
-/// Runs until a member stops. Other nodes have no shared set.
-pub(crate) async fn run<A: WireAddress>(node: &Node<A>) {
-    if node.is_member() {
-        let Err(_stopped) = exchange(node).await;
-    }
+/// Runs until the node stops.
+pub(in crate::members) async fn run<A: WireAddress>(node: &Node<A>) {
+    let Err(_stopped) = exchange(node).await;
 }
 
 async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeError> {
     let shared = node.shared();
     let mut events = node.events();
     let mut changes = Collection::EACH.map(|collection| shared.changes(collection));
-    let mut partners = HashMap::<NodeId, Partner>::new();
+    let mut partners = BTreeMap::<NodeId, Partner>::new();
     let mut comparisons = FuturesUnordered::new();
     loop {
         let own = node
-            .inner
-            .reader
+            .reader()
             .fingerprint(Segment::SHARED)
             .map_err(|_| NodeError::Stopped)?;
         let mut peers = node.peers().await?;
@@ -121,7 +118,7 @@ async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeErro
 /// Waits until a contact is added, or has a new fingerprint that differs from `own`. Cancel-safe.
 async fn next_news<A: Clone>(
     events: &mut broadcast::Receiver<Event<A>>,
-    partners: &mut HashMap<NodeId, Partner>,
+    partners: &mut BTreeMap<NodeId, Partner>,
     own: Fingerprint,
 ) -> Result<(), NodeError> {
     loop {

@@ -4,6 +4,7 @@
 //! collection. Its rows are written in the commit of the entry, and do not depend on the order in
 //! which entries arrive.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -11,15 +12,22 @@ use kad_core::raw::Content;
 use kad_core::{Key, Record};
 use kad_net::membership::Revocation;
 use kad_store::{Meta, Store, StoreError};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::watch;
 
-use crate::files::tables::{PAGE_SIZE, UNRETAINED, additions};
+use crate::members::pin_list::PinList;
 
 /// The prefix of the rows with the entries that could not be read. The key of the entry follows.
 const UNREAD: &[u8] = b"shared/unread/";
 
-/// The largest entries then take 16 MiB.
+/// A row that exists if an entry of [`Collection::Pins`] has arrived at a node without a
+/// [`PinList`].
+const HAS_UNREAD_PINS: &str = "shared/unread-pins";
+
+/// Unread entries that are applied in one commit; at most 16 MiB.
 const UNREAD_PER_COMMIT: usize = 64;
+
+/// Rows that one read returns.
+const PAGE_SIZE: usize = 1024;
 
 /// A part of the shared set, with its number in entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,52 +56,127 @@ impl Collection {
     }
 }
 
-/// The state that the store's thread shares with the tasks of a member.
-pub(crate) struct SharedState {
+/// Derives rows from the entries, and notifies the tasks of the member.
+pub(in crate::members) struct SharedRows {
+    pins: Option<Arc<dyn PinList>>,
     /// For each collection; changes when a new entry is durable.
-    pub(crate) changes: [watch::Sender<()>; Collection::EACH.len()],
-    /// The files whose pins a durable entry has changed.
-    pub(crate) changed_files: broadcast::Sender<Key>,
+    pub(super) changes: [watch::Sender<()>; Collection::EACH.len()],
+    /// For each collection, whether it has an entry that waits for its flush.
+    is_unreported: [AtomicBool; Collection::EACH.len()],
     /// Whether the node has compared the set with another member since it last had no contact, or
     /// is the only member.
-    pub(crate) is_current: AtomicBool,
+    pub(in crate::members) is_current: AtomicBool,
 }
 
-/// The effect of an entry, which is reported once the entry is durable.
-pub(crate) struct Applied {
-    collection: Collection,
-    files: Vec<Key>,
-}
-
-impl Default for SharedState {
-    fn default() -> Self {
+impl SharedRows {
+    pub(in crate::members) fn new(pins: Option<Arc<dyn PinList>>) -> Self {
         Self {
+            pins,
             changes: Default::default(),
-            changed_files: broadcast::Sender::new(PAGE_SIZE),
+            is_unreported: Default::default(),
             is_current: false.into(),
         }
     }
-}
 
-impl SharedState {
-    pub(crate) fn report(&self, applied: Applied) {
-        self.changes[applied.collection as usize].send_replace(());
-        for file in applied.files {
-            // There may be no receivers.
-            let _ = self.changed_files.send(file);
+    pub(in crate::members) fn pins(&self) -> Option<&dyn PinList> {
+        self.pins.as_deref()
+    }
+
+    /// Reports the entries that were applied since the last call. Call it after a flush.
+    pub(in crate::members) fn report_changes(&self) {
+        for (is_unreported, changes) in self.is_unreported.iter().zip(&self.changes) {
+            if is_unreported.swap(false, Ordering::Relaxed) {
+                changes.send_replace(());
+            }
         }
     }
 
-    /// Lets a member delete expired records only if it knows that no pin of the network needs them.
-    pub(crate) fn guard_deletion(&self, store: &mut Store) -> Result<(), StoreError> {
-        if store.has_shared_set() {
-            let is_safe = self.is_current.load(Ordering::Acquire)
-                && store
-                    .update_meta(|meta| UNRETAINED.list(meta, &[], None, 1))?
-                    .is_empty();
-            store.suspend_deletion(!is_safe);
+    /// Whether the list of pins has all pins of the network, as far as the node can know. Otherwise
+    /// a pin may need an expired record.
+    pub(in crate::members) fn knows_all_pins(&self, meta: &Meta<'_>) -> Result<bool, StoreError> {
+        if !self.is_current.load(Ordering::Acquire) {
+            return Ok(false);
         }
-        Ok(())
+        Ok(meta.get(HAS_UNREAD_PINS.as_bytes())?.is_none())
+    }
+
+    /// Derives the rows of an entry. Idempotent. An entry that this program cannot read is stored
+    /// and passed on, and waits for [`apply_unread`](Self::apply_unread) of a later start.
+    pub(in crate::members) fn apply(
+        &self,
+        store: &mut Store,
+        entry: &Record,
+    ) -> Result<(), StoreError> {
+        // The next expiry finds out whether the entry has pinned a new file.
+        store.suspend_deletion(true);
+        store.update_meta(|meta| {
+            let is_read = self.derive_rows(meta, entry.key(), &entry.value())?;
+            if !is_read {
+                meta.insert(
+                    [UNREAD, &entry.key().to_bytes()].concat(),
+                    entry.value().to_vec(),
+                );
+            }
+            Ok(())
+        })
+    }
+
+    /// Applies the entries that an earlier program has stored but could not read, as repair does
+    /// not fetch them again. Blocks.
+    pub(in crate::members) fn apply_unread(&self, store: &mut Store) -> Result<(), StoreError> {
+        let mut after = None::<Bytes>;
+        loop {
+            let page =
+                store.update_meta(|meta| meta.list(UNREAD, after.as_deref(), UNREAD_PER_COMMIT))?;
+            store.update_meta(|meta| {
+                for (row, value) in &page {
+                    let Some(&key) = row.last_chunk() else {
+                        continue;
+                    };
+                    let is_read = self.derive_rows(meta, Key::from_bytes(key), value)?;
+                    if is_read {
+                        meta.remove([UNREAD, row].concat());
+                    }
+                }
+                if page.is_empty()
+                    && self.pins.is_some()
+                    && meta.get(HAS_UNREAD_PINS.as_bytes())?.is_some()
+                {
+                    meta.remove(HAS_UNREAD_PINS);
+                }
+                Ok(())
+            })?;
+            store.flush()?;
+            match page.last() {
+                Some((row, _)) => after = Some(row.clone()),
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Returns whether this program can read the entry.
+    fn derive_rows(&self, meta: &mut Meta<'_>, key: Key, value: &[u8]) -> Result<bool, StoreError> {
+        let Some((number, payload)) = value.split_first() else {
+            return Ok(false);
+        };
+        let Some(&collection) = Collection::EACH.get(usize::from(*number)) else {
+            return Ok(false);
+        };
+        self.is_unreported[collection as usize].store(true, Ordering::Relaxed);
+        match (collection, &self.pins) {
+            (Collection::Pins, Some(pins)) => pins.apply(meta, key, payload),
+            (Collection::Pins, None) => {
+                meta.insert(HAS_UNREAD_PINS, Vec::new());
+                Ok(false)
+            }
+            _ => {
+                meta.insert(
+                    [&collection.prefix()[..], &key.to_bytes()].concat(),
+                    payload.to_vec(),
+                );
+                Ok(true)
+            }
+        }
     }
 }
 
@@ -101,72 +184,6 @@ impl SharedState {
 pub(crate) fn revocation_of(record: &Record) -> Option<Revocation> {
     let value = (record.content() == Content::SHARED).then(|| record.value())?;
     Revocation::parse(value.strip_prefix(&[Collection::Revocations as u8])?)
-}
-
-/// Derives the rows of an entry. Idempotent. An entry that this release cannot read is stored and
-/// passed on, and waits for [`apply_unread`] of a later release.
-pub(crate) fn apply(store: &mut Store, entry: &Record) -> Result<Option<Applied>, StoreError> {
-    // The next call of `guard_deletion` finds out whether the entry has pinned a new file.
-    store.suspend_deletion(true);
-    store.update_meta(|meta| {
-        let applied = derive_rows(meta, entry.key(), &entry.value())?;
-        if applied.is_none() {
-            meta.insert(
-                [UNREAD, &entry.key().to_bytes()].concat(),
-                entry.value().to_vec(),
-            );
-        }
-        Ok(applied)
-    })
-}
-
-/// Applies the entries that an earlier release has stored but could not read, as repair does not
-/// fetch them again. Blocks.
-pub(crate) fn apply_unread(store: &mut Store) -> Result<(), StoreError> {
-    let mut after = None::<Bytes>;
-    loop {
-        let page =
-            store.update_meta(|meta| meta.list(UNREAD, after.as_deref(), UNREAD_PER_COMMIT))?;
-        if page.is_empty() {
-            return Ok(());
-        }
-        store.update_meta(|meta| {
-            for (row, value) in &page {
-                if let Some(&key) = row.last_chunk()
-                    && derive_rows(meta, Key::from_bytes(key), value)?.is_some()
-                {
-                    meta.remove([UNREAD, row].concat());
-                }
-            }
-            Ok(())
-        })?;
-        store.flush()?;
-        after = page.last().map(|(row, _)| row.clone());
-    }
-}
-
-/// Returns `None`, and writes nothing, if this release cannot read the entry.
-fn derive_rows(meta: &mut Meta<'_>, key: Key, value: &[u8]) -> Result<Option<Applied>, StoreError> {
-    let Some(&collection) = value
-        .first()
-        .and_then(|number| Collection::EACH.get(usize::from(*number)))
-    else {
-        return Ok(None);
-    };
-    let files = match collection {
-        Collection::Pins => match serde_json::from_slice(&value[1..]) {
-            Ok(edit) => additions::apply(meta, key, edit)?,
-            Err(_) => return Ok(None),
-        },
-        _ => {
-            meta.insert(
-                [&collection.prefix()[..], &key.to_bytes()].concat(),
-                value[1..].to_vec(),
-            );
-            Vec::new()
-        }
-    };
-    Ok(Some(Applied { collection, files }))
 }
 
 /// The payloads of a collection other than [`Collection::Pins`], in the order of their keys.

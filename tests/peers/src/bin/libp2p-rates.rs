@@ -1,8 +1,8 @@
 //! Lookups, puts and gets per second among nodes of rust-libp2p in one process, over QUIC. Prints
 //! one JSON object.
 //!
-//! The work equals the scenario `rates` of `tests/benches/benches/network`. A failed or wrong operation
-//! fails the program.
+//! The work equals the scenario `rates` of `tests/benches/benches/network`. A failed or wrong
+//! operation fails the program.
 //!
 //! ```text
 //! libp2p-rates NODES OPERATIONS

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use kad_core::NodeId;
+use parking_lot::Mutex;
 
 use super::{Completion, Service, connection};
 use crate::Reply as _;
-use crate::mutex::Mutex;
 use crate::nat::agent::{NoAnswer, Response, delegated};
 use crate::peer::reachability::circuits::{Circuit, CircuitInfo};
 use crate::peer::reachability::client::{REQUEST_TIMEOUT, ask};

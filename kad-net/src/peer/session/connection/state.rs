@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::OptionFuture;
+use parking_lot::Mutex;
 use quinn::{StoppedError, StreamId, VarInt};
 use tokio::sync::mpsc::Sender;
 use tokio::sync::{Semaphore, watch};
 
 use super::{Connection, ConnectionError, Handle, Protocol};
-use crate::mutex::Mutex;
 use crate::peer::session::accept;
 use crate::peer::session::header::{Answer, ConnectionId, Header, read_array};
 use crate::peer::session::{Path, PeerSession, Window, wait_for_path};

@@ -7,6 +7,7 @@ use kad_node::api::types::{Code, Problem};
 use kad_node::files::GetFileError;
 use kad_node::files::directory::{DirectoryError, ExtractError, PackError};
 use kad_node::identity::KeyFileError;
+use kad_node::members::AdoptionError;
 use kad_node::{DenyFileError, JoinError, NodeError, SpawnError, StoreError};
 
 use super::{EXIT_USAGE, Failure};
@@ -29,7 +30,7 @@ impl From<JoinError> for Failure {
                  --data DIR",
             )
             .with_hint("or join a network with --bootstrap HOST:PORT, KAD_BOOTSTRAP or --mainline"),
-            JoinError::Unreachable(_) => Self::new(
+            JoinError::Unreachable { .. } => Self::new(
                 Code::NoPeers,
                 format!("no bootstrap node can be used: {error}"),
             )
@@ -63,12 +64,15 @@ impl From<SpawnError> for Failure {
             SpawnError::Store(StoreError::OtherNode { .. } | StoreError::OtherNetwork { .. }) => {
                 "; or start once with --reassign-store"
             }
-            SpawnError::OtherMember { .. } => {
-                "; give another directory with --data, or start once with --reassign-store"
-            }
-            SpawnError::NeedsMembership { .. } => {
-                "; give that file with --join, or use an empty store"
-            }
+            SpawnError::Application(cause) => match cause.downcast_ref() {
+                Some(AdoptionError::OtherMember { .. }) => {
+                    "; give another directory with --data, or start once with --reassign-store"
+                }
+                Some(AdoptionError::NeedsMembership { .. }) => {
+                    "; give that file with --join, or use an empty store"
+                }
+                _ => "",
+            },
             SpawnError::Store(_) => "; move it away, or give another directory with --data",
             SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => io_hint(source),
             SpawnError::Key(
@@ -103,7 +107,8 @@ impl From<StoreError> for Failure {
                 marker: Some(marker),
                 ..
             } => usage.with_hint(format!(
-                "if the large records are lost, create the empty file {} to keep the pins and names",
+                "if the large records are lost, create the empty file {} to keep the pins and \
+                 names",
                 marker.display()
             )),
             StoreError::MissingDatabase { .. }

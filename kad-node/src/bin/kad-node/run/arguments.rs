@@ -157,7 +157,8 @@ pub(super) struct Start {
 }
 
 impl Args {
-    /// The saved settings, overridden by the config file, and then by the environment and the flags.
+    /// The saved settings, overridden by the config file, and then by the environment and the
+    /// flags.
     pub(super) fn start(&self) -> Result<Start, Failure> {
         let node = &self.join.network.node;
         let changes = Changes {

@@ -14,6 +14,7 @@ use kad_core::{Contact, NodeId, outcome};
 use kad_net::{Transport, WireAddress};
 
 use crate::dht::engine::handle::WeakDriverHandle;
+use crate::dht::environment::Environment;
 use crate::dht::peer::{Peer, identify};
 
 /// The interval in which a joined node may ask a bootstrap node; the whole network sends one
@@ -25,15 +26,19 @@ pub(super) const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) async fn check_for_partition<T: Transport>(
     transport: &T,
     engine: &WeakDriverHandle<T::Address>,
+    environment: &Environment,
     peers: &[Peer],
 ) {
     let size = engine.network_size().await.unwrap_or_default();
-    let (Some(0), Some(index)) = (random_below(size), random_below(peers.len() as u64)) else {
+    if environment.random_below(size) != Some(0) {
+        return;
+    }
+    let Some(index) = environment.random_below(peers.len() as u64) else {
         return;
     };
     match identify(transport, &peers[index as usize]).await {
         Ok(contact) => merge_partitions(engine, transport.local().id, contact).await,
-        Err(error) => tracing::debug!(error, "a bootstrap node does not answer"),
+        Err(error) => tracing::debug!(%error, "a bootstrap node does not answer"),
     }
 }
 
@@ -59,9 +64,4 @@ pub(crate) async fn merge_partitions<A: WireAddress>(
         // After a failure, a later check tries again.
         let _ = engine.bootstrap(vec![contact]).await;
     }
-}
-
-/// A uniform random number below `bound`; `None` if `bound` is 0, or without entropy.
-pub(crate) fn random_below(bound: u64) -> Option<u64> {
-    getrandom::u64().ok()?.checked_rem(bound)
 }

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::raw::{MAX_SEEDS, Request, Response};
-use kad_core::{Contact, NodeId, UnixTime};
+use kad_core::{Contact, NodeId};
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::reachability::ProbeProgress;
 use kad_net::wire::Codec;
@@ -31,6 +31,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::dht::connectivity::mode::{Mode, Reachability};
+use crate::dht::environment::Environment;
 use crate::dht::peer::identify_at;
 
 /// Bootstrap nodes that are dialled for the check: helpers in two address groups.
@@ -65,6 +66,7 @@ const PROGRESS_FACTOR: u32 = 4;
 pub(crate) struct ReachabilityCheck<A> {
     pub(crate) reachability: watch::Receiver<Reachability<A>>,
     pub(crate) codec: Codec,
+    pub(crate) environment: Environment,
     /// The timeout without progress.
     pub(crate) timeout: Duration,
 }
@@ -196,12 +198,12 @@ impl<A: WireAddress> ReachabilityCheck<A> {
         };
         let frame = self
             .codec
-            .encode_request(UnixTime::system(), true, &request)
+            .encode_request(self.environment.now(), true, &request)
             .ok()?;
         let answer = transport.request(contact, frame).await.ok()?;
         match self
             .codec
-            .decode_response(UnixTime::system(), answer.frame, &request)
+            .decode_response(self.environment.now(), answer.frame, &request)
         {
             Ok(Response::Nodes { closer, .. }) => Some(closer),
             _ => None,

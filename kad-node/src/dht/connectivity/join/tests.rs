@@ -37,6 +37,7 @@ fn fixture(remembers_contact: bool, uses_mdns: bool) -> Fixture {
     let (sender, state) = watch::channel(JoinState::Joining);
     let recent_contacts = remembers_contact.then_some(contact);
     let joiner = Joiner {
+        environment: Environment::default(),
         transport: Arc::new(transport),
         engine: engine.downgrade(),
         peers: Vec::new(),
@@ -100,6 +101,7 @@ async fn an_unresponsive_bootstrap_node_does_not_delay_joining_through_another()
     let peers = [&silent, &other].map(|peer| Peer::from(peer.local().address));
     let fixture = fixture(false, false);
     let joiner = Joiner {
+        environment: Environment::default(),
         transport: Arc::new(own),
         engine: fixture._engine.downgrade(),
         peers: Vec::new(),

@@ -1,7 +1,6 @@
 //! The task that drives a Mainline client for each address family, and its first contacts.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,9 +15,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep_until, timeout};
 
 use crate::atomic_file;
-use crate::dht::clock::Clock;
+use crate::dht::environment::{Clock, Environment};
 use crate::dht::error::JoinError;
-use crate::dht::peer::Peer;
+use crate::dht::peer::{Peer, PeerError};
+use crate::dht::tasks::Tasks;
 
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 
@@ -57,36 +57,35 @@ pub(crate) struct Dht {
 }
 
 impl Dht {
-    /// # Errors
-    /// If the system has no entropy.
     pub(crate) fn start(
         socket: KrpcSocket,
         scope: Scope,
         entry_points: Vec<Peer>,
         file: Option<PathBuf>,
-    ) -> io::Result<Self> {
-        let clock = Clock::new();
-        let client = || {
-            let mut secret = [0; 32];
-            getrandom::fill(&mut secret).map_err(io::Error::other)?;
-            io::Result::Ok(Client::new(scope, secret, clock.now()))
-        };
+        environment: &Environment,
+        tasks: &Tasks,
+    ) -> Self {
+        let clock = Clock::new(environment.clone());
+        let client = || Client::new(scope, environment.random(), clock.now());
         let (operations, waiting) = mpsc::channel(MAX_OPERATIONS);
         let (updates, contacts) = watch::channel(Vec::new());
-        tokio::spawn(drive(
-            [client()?, client()?],
-            socket,
-            clock,
-            waiting,
-            updates,
-        ));
-        Ok(Self {
+        tasks.spawn_finite(
+            "Mainline client",
+            drive(
+                [client(), client()],
+                socket,
+                clock.clone(),
+                waiting,
+                updates,
+            ),
+        );
+        Self {
             operations,
             contacts,
             clock,
             entry_points,
             file,
-        })
+        }
     }
 
     /// Runs an operation of the client of one family, and returns its answers.
@@ -165,7 +164,7 @@ impl Dht {
         }
         // A name without an answer must not delay the others.
         let ask_entry_point =
-            async |entry_point: &Peer| Ok(ask(entry_point.resolve().await?).await);
+            async |entry_point: &Peer| Ok::<_, PeerError>(ask(entry_point.resolve().await?).await);
         let mut attempts: FuturesUnordered<_> =
             self.entry_points.iter().map(ask_entry_point).collect();
         let mut unresolved = Vec::new();
@@ -173,7 +172,7 @@ impl Dht {
             match attempt {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
-                Err(error) => unresolved.push(error),
+                Err(error) => unresolved.push(error.to_string()),
             }
         }
         Err(unresolved)

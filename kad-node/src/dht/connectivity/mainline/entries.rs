@@ -176,7 +176,7 @@ impl DialCounts {
                 *failures.entry(account).or_default() += usize::from(dial.is_charged);
             }
             let (count, latest) = tries.entry(dial.to).or_insert((0, dial.at));
-            *count = *count + 1;
+            *count += 1;
             *latest = dial.at;
         }
         Self {

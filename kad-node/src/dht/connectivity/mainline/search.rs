@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use kad_core::mainline::{Answer, Client, Id, Item};
-use kad_core::{Contact, Keypair, NodeId, PublicKey, UnixTime};
+use kad_core::{Contact, Keypair, NodeId, PublicKey};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::nat::observation::Family;
 use kad_net::peer_record::PeerRecord;
@@ -32,10 +32,11 @@ use super::dht::Dht;
 use super::entries::Entries;
 use super::rendezvous::Rendezvous;
 use crate::dht::connectivity::backoff::Backoff;
-use crate::dht::connectivity::join::partition::{merge_partitions, random_below};
+use crate::dht::connectivity::join::partition::merge_partitions;
 use crate::dht::connectivity::mode::{Mode, ModePolicy};
 use crate::dht::engine::handle::WeakDriverHandle;
 use crate::dht::engine::join_state::{JoinState, TableState, wait_until};
+use crate::dht::environment::Environment;
 use crate::dht::error::JoinError;
 use crate::dht::peer::identify_at;
 
@@ -79,6 +80,7 @@ const MAX_PINGED: usize = 8;
 /// The task that searches for members, and announces this node.
 pub(crate) struct Search<A> {
     pub(crate) dht: Dht,
+    pub(crate) environment: Environment,
     pub(crate) rendezvous: Rendezvous,
     /// Whether to use the info hashes; otherwise only the records of `operators` are read.
     pub(crate) announces: bool,
@@ -202,7 +204,11 @@ impl<A: WireAddress> Search<A> {
                     ROUND_INTERVAL
                 }
             };
-            let jitter = Duration::from_secs(random_below(delay.as_secs() / 4).unwrap_or_default());
+            let jitter = Duration::from_secs(
+                self.environment
+                    .random_below(delay.as_secs() / 4)
+                    .unwrap_or_default(),
+            );
             tokio::select! {
                 () = sleep(delay - jitter) => {}
                 () = self.poll(&mut state) => {}
@@ -238,7 +244,7 @@ impl<A: WireAddress> Search<A> {
 
     /// Looks up the info hashes, and replaces the entries.
     async fn look_up(&self, state: &mut RoundState, families: &[Family]) -> Result<(), JoinError> {
-        let hashes = self.rendezvous.info_hashes(UnixTime::system());
+        let hashes = self.rendezvous.info_hashes(self.environment.now());
         let look_up = async |family, hash| {
             let answers = self
                 .dht
@@ -402,7 +408,7 @@ impl<A: WireAddress> Search<A> {
             Ok(contact) if expected.is_none_or(|expected| expected == contact.id) => contact.id,
             Ok(_) => return false,
             Err(error) => {
-                tracing::debug!(%address, error, "no member is at an address from the Mainline DHT");
+                tracing::debug!(%address, %error, "no member is at an address from the Mainline DHT");
                 return false;
             }
         };
@@ -504,7 +510,7 @@ impl<A: WireAddress> Search<A> {
             .filter_map(|answer| answer.item.as_ref()?.seq())
             .max();
         let seq = newest.map_or(0, |seq| seq.saturating_add(1));
-        let seq = seq.max(UnixTime::system().as_secs().cast_signed());
+        let seq = seq.max(self.environment.now().as_secs().cast_signed());
         Item::signed(
             keypair,
             &self.rendezvous.salt(),
@@ -517,7 +523,9 @@ impl<A: WireAddress> Search<A> {
     /// Whether this server announces itself in this round.
     async fn is_announcer(&self) -> bool {
         let size = self.engine.network_size().await.unwrap_or_default();
-        random_below(size).is_some_and(|number| number < ANNOUNCERS)
+        self.environment
+            .random_below(size)
+            .is_some_and(|number| number < ANNOUNCERS)
     }
 
     fn report(&self) -> watch::Receiver<NetworkReport> {

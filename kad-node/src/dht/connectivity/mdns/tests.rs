@@ -10,6 +10,7 @@ use super::local_peers::LocalPeer;
 use super::{Announcement, Dial, Discovery};
 use crate::dht::connectivity::mode::Mode;
 use crate::dht::engine::join_state::TableState;
+use crate::dht::tasks::Tasks;
 
 /// Timeout, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,6 +52,7 @@ fn node(n: u8, network: &str, port: u16, listens: u16) -> TestNode {
             mode_receiver,
             table_states,
             Recorder(dialled),
+            &Tasks::default(),
         ),
         dialled: dials,
         mode,
@@ -83,14 +85,14 @@ async fn nodes_find_each_other_only_within_their_network() {
     );
     assert_eq!(dialled(&mut two).await.id, one.id);
     let peers = one.discovery.peers.clone();
-    assert_eq!(peers.lock().unwrap().addresses(&two.id).len(), 1);
-    assert!(peers.lock().unwrap().addresses(&outsider.id).is_empty());
+    assert_eq!(peers.lock().addresses(&two.id).len(), 1);
+    assert!(peers.lock().addresses(&outsider.id).is_empty());
     // The third node belongs to another network.
     assert!(outsider.dialled.try_recv().is_err());
     // A withdrawn announcement is removed.
     two.discovery.close().await;
     let expired = async {
-        while !(peers.lock().unwrap().addresses(&two.id)).is_empty() {
+        while !peers.lock().addresses(&two.id).is_empty() {
             tokio::task::yield_now().await;
         }
     };

@@ -118,7 +118,7 @@ mod tests {
                 }
                 now = until;
                 if changes {
-                    version = version + 1;
+                    version += 1;
                     changed = now;
                 }
             }

@@ -1,6 +1,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use kad_core::UnixTime;
 use kad_net::memory::{Conditions, Network};
 use kad_net::nat::candidates::Candidate;
 use kad_net::nat::observation::NatMapping;
@@ -38,7 +39,7 @@ async fn started(
         1 => builder,
         _ => builder.bootstrap(address(1)),
     };
-    let node = builder.spawn_on(keypair(n), Arc::new(transport), reachability);
+    let node = builder.spawn_on(keypair(n), Arc::new(transport), reachability, Vec::new());
     let node = node.await.unwrap();
     if n > 1 {
         node.joined().await.unwrap();
@@ -84,6 +85,7 @@ fn publisher(
     PeerRecordPublisher {
         keypair: node.keypair().clone(),
         rules: *node.rules(),
+        environment: node.environment().clone(),
         reachability,
         join,
         engine,
@@ -177,7 +179,7 @@ async fn changed_addresses_are_published() {
     let (network, nodes) = network(3).await;
     let client = node(&network, 9, Node::builder().mode(ModePolicy::Client)).await;
     let (sender, reachability) = watch::channel(relayed(2));
-    let handle = publisher(&client, reachability).start();
+    let handle = publisher(&client, reachability).start(&Tasks::default());
     wait_until_found(
         &nodes[0],
         client.id(),
@@ -226,9 +228,9 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
     let client = node(&network, 9, Node::builder().mode(ModePolicy::Client)).await;
     let other = node(&network, 10, Node::builder().mode(ModePolicy::Client)).await;
     let (sender, reachability) = watch::channel(relayed(2));
-    let handle = publisher(&client, reachability).start();
+    let handle = publisher(&client, reachability).start(&Tasks::default());
     let (other_sender, reachability) = watch::channel(relayed(2));
-    let _other = publisher(&other, reachability).start();
+    let _other = publisher(&other, reachability).start(&Tasks::default());
     for (silent, relay) in [(unproven, 3), (nothing, 4)] {
         sender.send_replace(relayed(relay));
         wait_until_found(
@@ -279,7 +281,7 @@ async fn a_node_whose_clock_was_set_back_is_found() {
         .unwrap();
     let client = node(&network, 9, Node::builder().mode(ModePolicy::Client)).await;
     let (_sender, reachability) = watch::channel(relayed(2));
-    let _publisher = publisher(&client, reachability).start();
+    let _publisher = publisher(&client, reachability).start(&Tasks::default());
     wait_until_found(
         &nodes[1],
         client.id(),
@@ -318,7 +320,7 @@ async fn peer_records_of_denied_nodes_are_not_returned() {
     let (network, nodes) = network(5).await;
     let client = node(&network, 9, Node::builder().mode(ModePolicy::Client)).await;
     let (_sender, reachability) = watch::channel(relayed(2));
-    let _publisher = publisher(&client, reachability).start();
+    let _publisher = publisher(&client, reachability).start(&Tasks::default());
     wait_until_found(
         &nodes[0],
         client.id(),

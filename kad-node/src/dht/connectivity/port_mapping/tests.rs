@@ -15,6 +15,7 @@ use self::gateway::{Gateway, Protocol};
 use super::route::{Granted, Route};
 use super::router::{DefaultRouter, Router};
 use super::{LocalPort, PortMapping};
+use crate::dht::tasks::Tasks;
 
 const PORT: NonZeroU16 = NonZeroU16::new(4001).unwrap();
 
@@ -77,7 +78,11 @@ impl Fixture {
             calls,
         };
         Self {
-            mapping: PortMapping::with(std::future::ready(Some((router, PORT))), changes),
+            mapping: PortMapping::with(
+                std::future::ready(Some((router, PORT))),
+                changes,
+                &Tasks::default(),
+            ),
             answer,
             is_same_router,
             calls: call_receiver,

@@ -1,14 +1,17 @@
 //! Executes the outputs of the state machine.
 
+use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use kad_core::raw::{
-    Event, Input, Origin, Output, ReplyId, Request, RequestId, Response, StoreId, StoreOp,
+    Event, Failure, Input, Origin, Output, ReplyId, Request, RequestId, Response, StoreId, StoreOp,
     StoreReply,
 };
 use kad_core::{Contact, Now, QueryId, Record, UnixTime, Verdict};
 use kad_net::{Reply as _, Transport};
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
@@ -50,11 +53,12 @@ impl<T: Transport> Driver<T> {
             let report = |sent| {
                 reporter.send_replace(sent);
             };
-            let mut response = pin!(rpc.request(&to, client_mode, &request, &report));
+            let response = rpc.request(&to, client_mode, &request, &report);
+            let mut response = pin!(AssertUnwindSafe(response).catch_unwind());
             let result = loop {
                 tokio::select! {
                     biased;
-                    result = &mut response => break result,
+                    result = &mut response => break result.unwrap_or(Err(Failure::Local)),
                     Ok(()) = progress.changed() => {
                         let sent = *progress.borrow_and_update();
                         let _ = completions.send(Completion::Input(Input::Progress { id, sent })).await;
@@ -73,8 +77,9 @@ impl<T: Transport> Driver<T> {
         }
         if let Some(reply) = self.replies.remove(&reply_to) {
             let codec = self.parts.rpc.codec.clone();
+            let now = self.parts.rpc.environment.now();
             tokio::spawn(async move {
-                match codec.encode_response(UnixTime::system(), &response) {
+                match codec.encode_response(now, &response) {
                     Ok(frame) => reply.send(frame).await,
                     Err(error) => tracing::error!(%error, "a response could not be encoded"),
                 }
@@ -85,7 +90,7 @@ impl<T: Transport> Driver<T> {
     fn store(&mut self, now: Now, id: StoreId, op: StoreOp, started: Option<QueryId>) {
         let reader = &self.parts.reader;
         let storage = &self.parts.storage;
-        // Set for a key without records, and if the store's queue is full.
+        // Set if the answer is known without the store, and if the store's queue is full.
         let immediate_reply = match op {
             StoreOp::Get { query }
                 if !reader.may_hold(query.key) || self.parts.rpc.policy.denies_key(query.key) =>
@@ -93,6 +98,13 @@ impl<T: Transport> Driver<T> {
                 let found = Vec::new();
                 let next = None;
                 Some(StoreReply::Found { found, next })
+            }
+            // The state machine asks for these two each minute, which must not wake the store.
+            StoreOp::Due(_) if storage.stats().pinned_bytes == 0 => {
+                Some(StoreReply::Due(Vec::new()))
+            }
+            StoreOp::Expire { now, .. } if !storage.is_expiry_due(now) => {
+                Some(StoreReply::Expired { more: false })
             }
             StoreOp::Put { entries, origin } => {
                 let is_queued = storage.put(entries, origin, self.on_written(id));
@@ -141,12 +153,16 @@ impl<T: Transport> Driver<T> {
         let _ = self.parts.storage.put(entries, origin, on_written);
     }
 
-    /// Returns the callback with which the store's thread answers the state machine.
+    /// Returns the callback with which the store's writer answers the state machine.
     fn on_written(&self, id: StoreId) -> impl FnOnce(StoreReply) + Send + use<T> {
         let completions = self.completions.clone();
         move |reply| {
-            // The driver may have stopped.
-            let _ = completions.blocking_send(Completion::Input(Input::Store { id, reply }));
+            let completion = Completion::Input(Input::Store { id, reply });
+            // The driver may have stopped. The state machine limits its operations, and so these
+            // tasks.
+            if let Err(TrySendError::Full(completion)) = completions.try_send(completion) {
+                tokio::spawn(async move { completions.send(completion).await.is_ok() });
+            }
         }
     }
 

@@ -143,6 +143,7 @@ impl<T: Transport> Driver<T> {
         let rules = *self.parts.rpc.codec.rules();
         let policy = self.parts.rpc.policy.clone();
         let owner = self.parts.keypair.clone();
+        let environment = self.parts.rpc.environment.clone();
         let on_damage = on_damage(storage.clone());
         let is_page = matches!(&op, StoreOp::Get { query } if query.kind == Kind::Provider);
         let limit = if is_page {
@@ -153,20 +154,22 @@ impl<T: Transport> Driver<T> {
         .clone();
         let read = async move {
             let permit = limit.acquire_owned().await;
-            tokio::task::spawn_blocking(move || {
-                let _permit = permit;
-                let reply = answer::read(&reader, &op, Some(&owner), &rules, now, on_damage);
-                reply.map(|reply| policy.filter_reply(reply, UnixTime::system()))
-            })
-            .await
+            let clock = environment.clone();
+            environment
+                .blocking(move || {
+                    let _permit = permit;
+                    let reply = answer::read(&reader, &op, Some(&owner), &rules, now, on_damage);
+                    reply.map(|reply| policy.filter_reply(reply, clock.now()))
+                })
+                .await
         };
         tokio::spawn(async move {
             let mut read = pin!(read);
             loop {
                 match timeout(SLOW_READ, &mut read).await {
                     Ok(Ok(Ok(reply))) => return reply,
-                    Ok(Ok(Err(error))) => storage.on_read_error(&error),
-                    Ok(Err(error)) => tracing::error!(%error, "reading the store panicked"),
+                    Ok(Ok(Err(error))) => storage.on_read_error(error),
+                    Ok(Err(error)) => tracing::error!(%error, "the store could not be read"),
                     Err(_) if storage.is_unresponsive() => {}
                     Err(_) => continue,
                 }

@@ -3,14 +3,13 @@
 //! this *refresh* when a subscription ends.
 
 use std::convert::Infallible;
-use std::hash::{BuildHasher as _, RandomState};
-use std::sync::PoisonError;
+
 use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::raw::{Event, QueryStats, Read, sort_holders};
-use kad_core::{Contact, Key, Kind, NodeId, QueryError, UnixTime};
+use kad_core::{Contact, Key, Kind, NodeId, QueryError};
 use kad_net::WireAddress;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -141,13 +140,13 @@ impl<A: WireAddress> Refresher<A> {
     /// them.
     fn by_preference(&self, mut holders: Vec<Contact<A>>) -> Vec<Contact<A>> {
         let node = &self.node.inner;
-        let random = RandomState::new();
+        let order = node.environment.random();
         sort_holders(&mut holders, self.key, node.network_kind);
         let first = node.config.k.div_ceil(2).min(holders.len());
         holders[..first].sort_by_cached_key(|holder| {
             (
                 !node.subscriptions.has_session(holder.id),
-                random.hash_one(holder.id),
+                super::rank(&order, holder.id),
             )
         });
         holders.sort_by_key(|holder| Some(holder.id) == self.failed);
@@ -177,7 +176,7 @@ impl<A: WireAddress> Refresher<A> {
         self.view.send_modify(|view| {
             view.read = Some(read);
             for record in &records {
-                view.merge(record, None, UnixTime::system());
+                view.merge(record, None, self.node.now());
             }
         });
         Ok(())
@@ -200,13 +199,7 @@ impl<A: WireAddress> Refresher<A> {
     }
 
     fn warn(&self) {
-        let mut next = self
-            .node
-            .inner
-            .subscriptions
-            .next_warning
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.node.inner.subscriptions.next_warning.lock();
         if *next <= Instant::now() {
             *next = Instant::now() + WARNING_INTERVAL;
             tracing::warn!(key = %self.key,

@@ -3,22 +3,23 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::raw::RawRecord;
-use kad_core::{Contact, NodeId, Record, UnixTime};
+use kad_core::{Contact, NodeId, Record};
 use kad_net::WireAddress;
 use kad_net::quic::QuicLimits;
 use kad_net::wire::watch::{Changes, Filter, MAX_FILTERS, MAX_WAIT, Watch};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::view::View;
 use crate::Node;
 use crate::dht::engine::watchers::ChangeFeed;
+use crate::dht::tasks::TaskGuard;
 
 /// Watches that look up their holders and read at a time, so that other queries need not wait.
 /// Further watches wait.
@@ -46,7 +47,7 @@ pub(crate) struct Subscriptions {
 /// The task that keeps a request waiting at one holder. It ends with its last subscription.
 struct Session {
     subscribers: mpsc::Sender<Subscriber>,
-    _task: JoinSet<()>,
+    _task: TaskGuard,
 }
 
 /// While it lasts, the changes at one holder reach one view.
@@ -102,13 +103,13 @@ impl Subscriptions {
             return None;
         }
         let (subscribers, arrivals) = mpsc::channel(MAX_REFRESHES);
-        let mut task = JoinSet::new();
+
         let mut requester = Requester {
             node: node.clone(),
             holder: holder.clone(),
             subscribers: BTreeMap::new(),
         };
-        task.spawn(async move {
+        let task = TaskGuard::spawn(async move {
             let Err(error) = requester.run(arrivals).await;
             tracing::debug!(peer = %requester.holder.id, error, "a holder reports no further changes");
         });
@@ -121,7 +122,7 @@ impl Subscriptions {
     }
 
     fn sessions(&self) -> MutexGuard<'_, HashMap<NodeId, Weak<Session>>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock()
     }
 }
 
@@ -258,7 +259,7 @@ impl<A: WireAddress> Requester<A> {
     /// news.
     fn deliver(&mut self, records: Vec<Bytes>) -> bool {
         let node = &self.node.inner;
-        let now = UnixTime::system();
+        let now = self.node.now();
         let mut has_news = false;
         let verify =
             |bytes| Record::verify(RawRecord::parse(bytes, now).ok()?, &node.rules, now).ok();

@@ -33,7 +33,7 @@ impl<A: WireAddress> Pins<'_, A> {
         if self.is_imported().await? {
             return Ok(());
         }
-        let _turn = node.inner.transfers.naming.lock().await;
+        let _guard = node.files_state().naming.lock().await;
         while node.shared().is_current()
             && let Some((key, row)) = node.read_meta(names::next_to_import).await?
         {
@@ -70,7 +70,7 @@ impl<A: WireAddress> Pins<'_, A> {
         let name = self.free_name(&row).await?;
         let known = self.versions(&name).await?;
         for (file, seq) in self.versions_to_import(row.clone()).await? {
-            let pin = PinRow::new(Reason::Name(name.clone()), Some(seq));
+            let pin = PinRow::new(Reason::Name(name.clone()), Some(seq), self.node.now());
             if known.iter().all(|(other, _)| *other != file) {
                 self.edit_locally(move |meta| addition_of(meta, file, pin, None))
                     .await?;
@@ -78,8 +78,7 @@ impl<A: WireAddress> Pins<'_, A> {
             self.set_partial(file, false).await?;
         }
         self.node
-            .inner
-            .storage
+            .storage()
             .update_meta(move |meta| names::remove(meta, key, &row.name).map(drop))
             .await
     }

@@ -2,6 +2,7 @@
 //! has no signed record.
 
 use futures::stream::{self, BoxStream, StreamExt as _};
+use kad_core::UnixTime;
 use kad_core::{Key, QueryError, Record};
 use kad_net::WireAddress;
 use tokio::io::AsyncRead;
@@ -29,9 +30,10 @@ impl<A: WireAddress> Pins<'_, A> {
         let (stored, lease) = self.upload(reader, options, progress).await?;
         // This fetches the versions that other members have stored during the upload.
         check_secret(self.node, name, secret.as_ref()).await?;
-        let turn = self.node.inner.transfers.naming.lock().await;
+        let turn = self.node.files_state().naming.lock().await;
         let version = self.next_version(name, stored.key).await?;
-        self.keep_copy(lease, &stored, &pin_of(&version)).await?;
+        self.keep_copy(lease, &stored, &pin_of(&version, self.node.now()))
+            .await?;
         let entries = self.add_version(&version, Some(stored.bytes), keep).await?;
         drop(turn);
         self.confirm(entries, &stored, min_copies).await?;
@@ -47,7 +49,7 @@ impl<A: WireAddress> Pins<'_, A> {
     ) -> Result<Version, PinError> {
         self.refresh().await?;
         self.verify(file, |_| ()).await?;
-        let _turn = self.node.inner.transfers.naming.lock().await;
+        let _guard = self.node.files_state().naming.lock().await;
         let version = self.next_version(name, file).await?;
         for entry in self.add_version(&version, None, keep).await? {
             self.node.shared().offer(entry).await?;
@@ -85,11 +87,11 @@ impl<A: WireAddress> Pins<'_, A> {
 
     async fn set_mirrored(self, name: &Name, is_mirrored: bool) -> Result<(), NodeError> {
         let tag = reason_of(name).tag();
-        let updated = self.node.inner.storage.update_meta(move |meta| {
+        let updated = self.node.storage().update_meta(move |meta| {
             if is_mirrored {
-                MIRRORED.insert(meta, [tag], &())
+                MIRRORED.insert(meta, [tag], &());
             } else {
-                MIRRORED.remove(meta, [tag])
+                MIRRORED.remove(meta, [tag]);
             }
             Ok(())
         });
@@ -169,9 +171,10 @@ impl<A: WireAddress> Pins<'_, A> {
         let seq = match self.current_version(name).await? {
             Some(current) => current.seq.saturating_add((current.key != key).into()),
             None => {
+                let now = self.node.now();
                 let removed = self
                     .node
-                    .read_meta(move |meta| additions::restorable(meta, &reason))
+                    .read_meta(move |meta| additions::restorable(meta, &reason, now))
                     .await?;
                 removed
                     .iter()
@@ -196,7 +199,7 @@ impl<A: WireAddress> Pins<'_, A> {
         keep: Option<u16>,
     ) -> Result<Vec<Record>, NodeError> {
         let file = version.key;
-        let pin = pin_of(version);
+        let pin = pin_of(version, self.node.now());
         let edited = self.edit_locally(move |meta| {
             let mut dropped = Vec::new();
             if let Some(keep) = keep {
@@ -216,6 +219,6 @@ fn reason_of(name: &Name) -> Reason {
     Reason::Name(name.without_owner())
 }
 
-fn pin_of(version: &Version) -> PinRow {
-    PinRow::new(reason_of(&version.name), Some(version.seq))
+fn pin_of(version: &Version, now: UnixTime) -> PinRow {
+    PinRow::new(reason_of(&version.name), Some(version.seq), now)
 }

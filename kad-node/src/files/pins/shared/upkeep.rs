@@ -14,24 +14,34 @@ use crate::files::tables::{self as tables, FILES, FileRow, SKIPPED, UNRETAINED};
 use crate::files::{GetFileError, Progress};
 use crate::{Node, NodeError};
 
-/// The interval at which the node looks for pins that are not in the shared set.
+/// The shortest interval at which the node looks for pins that are not in the shared set.
 const IMPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
 pub(in crate::files::pins) async fn run<A: WireAddress>(node: &Node<A>) -> Infallible {
     // The store reports its own failures.
     let importing = async {
-        while node.inner.config.stores && resume_skipped(node).await.is_err() {
-            sleep(IMPORT_INTERVAL).await;
+        while node.config().stores {
+            match resume_skipped(node).await {
+                Ok(()) => break,
+                Err(_) => sleep(IMPORT_INTERVAL).await,
+            }
         }
+        let mut rows = node.storage().row_changes();
         loop {
+            rows.mark_unchanged();
             let _ = node.pins().import().await;
+            let is_imported = matches!(node.pins().is_imported().await, Ok(true));
             sleep(IMPORT_INTERVAL).await;
+            if is_imported {
+                // The node has the sender.
+                let _ = rows.changed().await;
+            }
         }
     };
     tokio::select! {
         never = importing => never,
-        never = report_changes(node) => never,
+
         never = follow_holders(node) => never,
     }
 }
@@ -39,24 +49,12 @@ pub(in crate::files::pins) async fn run<A: WireAddress>(node: &Node<A>) -> Infal
 /// Repair gives a storing member the chunks of all pins, also of pins from a run in which it stored
 /// nothing.
 async fn resume_skipped<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError> {
-    while !node
-        .inner
-        .storage
-        .update_meta(tables::resume_skipped)
-        .await?
-    {}
-    node.inner.transfers.retry_pins();
-    Ok(())
-}
-
-async fn report_changes<A: WireAddress>(node: &Node<A>) -> Infallible {
-    let mut files = node.inner.storage.shared.changed_files.subscribe();
-    loop {
-        // The node has the sender, and the files of missed changes are in the tables.
-        if let Ok(file) = files.recv().await {
-            node.inner.transfers.on_pin_changed(file);
-        }
+    let mut is_done = false;
+    while !is_done {
+        is_done = node.storage().update_meta(tables::resume_skipped).await?;
     }
+    node.retry_pins();
+    Ok(())
 }
 
 /// Checks failed files again when a member appears, and all files when a storing member no longer
@@ -70,10 +68,15 @@ async fn follow_holders<A: WireAddress>(node: &Node<A>) -> Infallible {
         if known.iter().all(|id| storing.contains(id)) || node.pins().check_all().await.is_ok() {
             known = storing;
         }
-        while events.recv().await.is_ok_and(|event| {
-            !matches!(event, Event::ContactAdded(_) | Event::StoringNodesChanged)
-        }) {}
-        node.inner.transfers.retry_pins();
+        loop {
+            // A receiver that lags may have missed such an event.
+            if let Ok(Event::ContactAdded(_) | Event::StoringNodesChanged) | Err(_) =
+                events.recv().await
+            {
+                break;
+            }
+        }
+        node.retry_pins();
     }
 }
 
@@ -88,12 +91,10 @@ impl<A: WireAddress> Pins<'_, A> {
         lease: &Lease<'_, A>,
         progress: Option<&mut (dyn FnMut(Progress) + Send)>,
     ) -> Result<Result<Option<u64>, GetFileError>, NodeError> {
-        let stores = self.node.inner.config.stores;
+        let stores = self.node.config().stores;
         // A member that has stored before may have the last copy of a chunk.
-        let has_part = stores
-            || !file.is_partial
-            || progress.is_some()
-            || self.node.inner.reader.may_hold(key);
+        let has_part =
+            stores || !file.is_partial || progress.is_some() || self.node.reader().may_hold(key);
         if !stores
             || file.bytes.is_none()
             || self
@@ -110,7 +111,7 @@ impl<A: WireAddress> Pins<'_, A> {
             // records.
             if retained.is_ok() || file.bytes.is_none() {
                 let check = lease.loss_check();
-                let finished = self.node.inner.storage.update_meta(move |meta| {
+                let finished = self.node.storage().update_meta(move |meta| {
                     if FILES.get(meta, [key])? == Some(file) {
                         UNRETAINED.remove(meta, [key]);
                         if !has_part {
@@ -142,8 +143,7 @@ impl<A: WireAddress> Pins<'_, A> {
         let mut after = None;
         while let Some(last) = self
             .node
-            .inner
-            .storage
+            .storage()
             .update_meta(move |meta| tables::mark_incomplete(meta, after))
             .await?
         {

@@ -11,6 +11,7 @@ use kad_net::quic::{NatConfig, QuicAddress, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;
 
 use super::*;
+use crate::dht::tasks::Tasks;
 use crate::{Builder, Node};
 
 /// Timeout, long enough for a busy machine.
@@ -44,9 +45,10 @@ fn transport(n: u8, mode: ModePolicy) -> Arc<QuicTransport> {
 }
 
 async fn node(n: u8, transport: &Arc<QuicTransport>, builder: Builder) -> Node {
-    let reachability = Reachability::follow(transport.reachability().network_report());
+    let reachability =
+        Reachability::follow(transport.reachability().network_report(), &Tasks::default());
     let builder = builder.network("proof").scope(Scope::Any);
-    let node = builder.spawn_on(key(n), transport.clone(), Some(reachability));
+    let node = builder.spawn_on(key(n), transport.clone(), Some(reachability), Vec::new());
     node.await.unwrap()
 }
 
@@ -166,6 +168,7 @@ impl Fixture {
             &Parameters::default(),
         );
         let check = ReachabilityCheck {
+            environment: Environment::default(),
             reachability,
             codec: Codec::new(rules, Scope::Any),
             timeout: CHECK_TIMEOUT,

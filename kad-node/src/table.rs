@@ -23,6 +23,7 @@ impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
         }
     }
 
+    #[cfg(feature = "files")]
     pub(crate) fn get(&self, meta: &Meta<'_>, key: [Key; N]) -> Result<Option<V>, StoreError> {
         let value = meta.get(&self.row(&key))?;
         value
@@ -57,6 +58,7 @@ impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
     }
 
     /// Whether the key of a row begins with this id.
+    #[cfg(feature = "files")]
     pub(crate) fn has_any(&self, meta: &Meta<'_>, first: Key) -> Result<bool, StoreError> {
         meta.has_prefix(&self.row(&[first]))
     }

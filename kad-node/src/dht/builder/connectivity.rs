@@ -1,0 +1,223 @@
+//! Starts the tasks that keep a node connected to its network.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use kad_core::raw::Config;
+use kad_core::{Keypair, Rules};
+use kad_net::Transport;
+use kad_net::quic::QuicTransport;
+use kad_net::wire::{Codec, Scope};
+use tokio::sync::watch;
+
+use super::Builder;
+use super::local_network::LocalNetwork;
+use crate::dht::connectivity::duplicate::{self, Conflict};
+use crate::dht::connectivity::firewall;
+use crate::dht::connectivity::join::{Joiner, ReachabilityCheck};
+#[cfg(feature = "mainline")]
+use crate::dht::connectivity::mainline::{Dht, Rendezvous, Search};
+use crate::dht::connectivity::mode::{Reachability, update_mode};
+use crate::dht::connectivity::peer_record::{
+    MIN_WRITE_INTERVAL, PeerRecordPublisher, PublisherHandle,
+};
+use crate::dht::engine::handle::DriverHandle;
+use crate::dht::engine::join_state::{JoinState, RecentContacts, TableState};
+use crate::dht::storage::saved_state::SavedState;
+use crate::dht::tasks::Tasks;
+use crate::{Mode, ModePolicy};
+
+/// The parts of a starting node that these tasks need.
+pub(super) struct Connectivity<'a, T: Transport> {
+    pub(super) builder: &'a Builder,
+    pub(super) keypair: &'a Keypair,
+    pub(super) config: &'a Config,
+    pub(super) transport: &'a Arc<T>,
+    /// `transport` with its concrete type, if it is QUIC.
+    pub(super) quic: Option<&'a Arc<QuicTransport>>,
+    /// `None` if the transport does not detect it.
+    pub(super) reachability: Option<&'a watch::Receiver<Reachability<T::Address>>>,
+    pub(super) engine: &'a DriverHandle<T::Address>,
+    pub(super) tasks: &'a Tasks,
+    pub(super) table_state: &'a watch::Receiver<TableState>,
+    pub(super) join: &'a watch::Receiver<JoinState>,
+    pub(super) mode: &'a watch::Receiver<Mode>,
+}
+
+impl<T: Transport> Connectivity<'_, T> {
+    /// Reports whether another process uses this node's key.
+    pub(super) fn detect_duplicate_key(&self) -> watch::Receiver<Conflict> {
+        let (sender, conflict) = watch::channel(Conflict::None);
+        if let Some(quic) = self.quic {
+            let bootstrap = self.builder.peers.clone();
+            let detecting = duplicate::detect(
+                quic.key_conflicts(),
+                self.config.network_kind,
+                bootstrap,
+                sender,
+            );
+            self.tasks.spawn_finite("duplicate key", detecting);
+        }
+        conflict
+    }
+
+    pub(super) fn watch_local_network(&self) -> LocalNetwork {
+        let Some(quic) = self.quic else {
+            return LocalNetwork::default();
+        };
+        LocalNetwork::start(
+            self.builder,
+            quic,
+            self.transport,
+            self.engine.downgrade(),
+            self.table_state,
+            self.mode,
+            self.tasks,
+        )
+    }
+
+    /// Joins the network, and reports the progress to `state`.
+    #[cfg_attr(
+        not(feature = "mainline"),
+        expect(unused_variables, reason = "`saved` is for Mainline")
+    )]
+    pub(super) fn join(
+        &self,
+        local_network: &LocalNetwork,
+        saved: &SavedState,
+        recent_contacts: RecentContacts<T::Address>,
+        state: watch::Sender<JoinState>,
+    ) {
+        #[cfg(feature = "mainline")]
+        let bootstrap_failed = self.search_mainline(local_network, saved, &state);
+        #[cfg(not(feature = "mainline"))]
+        let bootstrap_failed = None;
+        let joiner = Joiner {
+            environment: self.builder.environment.clone(),
+            transport: self.transport.clone(),
+            engine: self.engine.downgrade(),
+            table_state: self.table_state.clone(),
+            peers: self.builder.peers.clone(),
+            uses_mdns: local_network.mdns_addresses().is_some(),
+            reachability: self.reachability.cloned(),
+            recent_contacts,
+            state,
+            bootstrap_failed,
+        };
+        let joining = joiner.run(self.reachability_check(), local_network.changes());
+        self.tasks.spawn("joining", joining);
+    }
+
+    /// Only a client that may become a server has to check its reachability before it joins. A
+    /// server becomes such a client if a bootstrap name resolves to a public address after the
+    /// start.
+    fn reachability_check(&self) -> Option<ReachabilityCheck<T::Address>> {
+        let builder = self.builder;
+        let has_name = builder
+            .peers
+            .iter()
+            .any(|peer| peer.host.parse::<IpAddr>().is_err());
+        let may_be_client = self.config.client_mode || has_name;
+        if builder.mode != ModePolicy::Auto || !may_be_client {
+            return None;
+        }
+        Some(ReachabilityCheck {
+            reachability: self.reachability?.clone(),
+            codec: Codec::new(self.rules(), builder.scope.unwrap_or(Scope::Global)),
+            timeout: builder.reachability_timeout,
+            environment: builder.environment.clone(),
+        })
+    }
+
+    /// Returns the sender with which the joining task starts the search; `None` if the node does
+    /// not use the Mainline DHT.
+    #[cfg(feature = "mainline")]
+    fn search_mainline(
+        &self,
+        local_network: &LocalNetwork,
+        saved: &SavedState,
+        state: &watch::Sender<JoinState>,
+    ) -> Option<watch::Sender<bool>> {
+        let builder = self.builder;
+        let quic = self.quic?;
+        let entry_points = builder.mainline.entry_points();
+        if entry_points.is_empty() {
+            return None;
+        }
+        let scope = quic.reachability().network_report().borrow().scope;
+        let socket = quic.krpc_socket().expect("the transport is new");
+        let file = saved
+            .files
+            .as_ref()
+            .map(|files| files.path("mainline.json"));
+        let seed = builder
+            .closed_network
+            .as_ref()
+            .map(|network| network.mainline_seed);
+        let search = Search {
+            dht: Dht::start(
+                socket,
+                scope,
+                entry_points,
+                file,
+                &builder.environment,
+                self.tasks,
+            ),
+            environment: builder.environment.clone(),
+            rendezvous: Rendezvous::new(builder.network_id(), seed),
+            announces: builder.mainline.announces,
+            operators: builder.mainline.operators.clone(),
+            keypair: builder.peer_record.then(|| self.keypair.clone()),
+            scope,
+            mode_policy: builder.mode,
+            transport: quic.clone(),
+            engine: self.engine.downgrade(),
+            table_state: self.table_state.clone(),
+            join: state.clone(),
+        };
+        let (sender, bootstrap_failed) = watch::channel(false);
+        let searching = search.run(bootstrap_failed, self.mode.clone(), local_network.changes());
+        self.tasks.spawn_finite("Mainline search", searching);
+        Some(sender)
+    }
+
+    /// With [`ModePolicy::Auto`], sets `mode` to server mode while other nodes can reach this node.
+    pub(super) fn follow_reachability(&self, mode: watch::Sender<Mode>) {
+        let (ModePolicy::Auto, Some(reachability)) = (self.builder.mode, self.reachability) else {
+            return;
+        };
+        let updating = update_mode(reachability.clone(), self.engine.downgrade(), mode);
+        self.tasks.spawn("mode", updating);
+        if let Some(quic) = self.quic {
+            let testing = firewall::test_while_client(
+                Arc::downgrade(quic),
+                self.engine.downgrade(),
+                self.mode.clone(),
+                self.join.clone(),
+            );
+            self.tasks.spawn("firewall", testing);
+        }
+    }
+
+    /// `None` if the node publishes no peer record.
+    pub(super) fn publish_peer_record(&self) -> Option<PublisherHandle> {
+        if !self.builder.peer_record {
+            return None;
+        }
+        let publisher = PeerRecordPublisher {
+            keypair: self.keypair.clone(),
+            rules: self.rules(),
+            environment: self.builder.environment.clone(),
+            reachability: self.reachability?.clone(),
+            join: self.join.clone(),
+            engine: self.engine.downgrade(),
+            quorum: self.config.write_quorum(),
+            min_interval: MIN_WRITE_INTERVAL,
+        };
+        Some(publisher.start(self.tasks))
+    }
+
+    fn rules(&self) -> Rules {
+        Rules::new(self.builder.network_id(), &self.builder.parameters)
+    }
+}

@@ -1,0 +1,74 @@
+//! The hooks of applications in the store.
+
+use std::sync::Arc;
+
+use kad_core::raw::Slot;
+use kad_core::{Record, Rules, Verdict};
+use kad_store::{Backend, Meta, Put, Reader, Store, StoreError};
+
+use super::deny::DenyList;
+use crate::dht::error::SpawnError;
+
+/// The hooks of an application in the store. They may block, except for
+/// [`on_received`](Self::on_received). Rows that a hook changes are committed with the record.
+#[expect(unused_variables, reason = "the names document the hooks")]
+pub(crate) trait StoreHooks: Send + Sync + 'static {
+    /// Refuses a database before the node claims or changes it.
+    fn check_store(&self, backend: &dyn Backend, may_reassign: bool) -> Result<(), SpawnError> {
+        Ok(())
+    }
+
+    /// The store is open, and the node has no connection yet.
+    fn on_open(&self, store: &mut Store, rules: &Rules) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// A valid record has arrived from a peer, also while the store fails.
+    fn on_received(&self, record: &Record) {}
+
+    /// The store is about to decide on a record. The call may be repeated.
+    fn before_put(&self, store: &mut Store, record: &Record) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// The store has decided on a record. The call may be repeated.
+    fn after_put(
+        &self,
+        store: &mut Store,
+        put: Put<'_>,
+        verdict: Verdict,
+    ) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// The preceding changes are durable, or were rolled back.
+    fn on_flushed(&self) {}
+
+    /// The store has dropped a damaged or denied record.
+    fn on_lost(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// [`Node::unpin`] is about to end a pin. Returns false if the application needs the record.
+    fn on_unpin(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
+        Ok(true)
+    }
+
+    /// Whether the store may delete expired records now.
+    fn may_delete(&self, meta: &Meta<'_>) -> Result<bool, StoreError> {
+        Ok(true)
+    }
+
+    /// The stored records that only denied records refer to. The node removes them too.
+    fn parts_of_denied(
+        &self,
+        reader: &Reader,
+        denied: &DenyList,
+        rules: &Rules,
+    ) -> Result<Vec<Slot>, StoreError> {
+        Ok(Vec::new())
+    }
+}
+
+/// The store hooks of all applications of a node, in the order of their calls.
+pub(in crate::dht) type AllStoreHooks = Arc<[Arc<dyn StoreHooks>]>;

@@ -1,0 +1,205 @@
+//! The state of the members on one node, and its hooks in the DHT node.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures::future::BoxFuture;
+use kad_core::raw::Content;
+use kad_core::{QueryError, Record, Rules};
+use kad_net::WireAddress;
+use kad_net::membership::Membership;
+use kad_store::{Backend, Meta, Store, StoreError};
+use tokio::sync::Mutex;
+
+use super::entries::Entries;
+use super::join_file::JoinFile;
+use super::pin_list::PinList;
+use super::shared_set::gossip;
+use super::shared_set::rows::{SharedRows, revocation_of};
+use super::{adoption, upkeep};
+use crate::dht::ClosedNetwork;
+use crate::dht::environment::Environment;
+use crate::dht::hooks::{Application, HookFuture, StoreHooks};
+use crate::{ApplicationProblem, Builder, HealthState, Node, NodeError, SpawnError};
+
+/// A reason why a member is not healthy; see
+/// [`Problem::downcast_ref`](crate::Problem::downcast_ref).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum MemberProblem {
+    /// The authority has revoked this member.
+    #[error("this member was revoked, and the other members refuse it")]
+    Revoked,
+    /// No other member is known to have this node's latest pins, services and revocations.
+    #[error("no other member has confirmed the list of pins and members")]
+    NotShared,
+}
+
+impl From<MemberProblem> for ApplicationProblem {
+    fn from(problem: MemberProblem) -> Self {
+        let state = match problem {
+            MemberProblem::Revoked => HealthState::Unhealthy,
+            MemberProblem::NotShared => HealthState::Degraded,
+        };
+        Self::new(state, problem)
+    }
+}
+
+/// The state of the members on one node.
+pub(crate) struct State {
+    /// `None` outside a network of members.
+    pub(super) member: Option<Member>,
+    pub(super) rows: SharedRows,
+    /// Held while a member is added, so that two concurrent calls cannot give one name.
+    pub(super) adding: Mutex<()>,
+    environment: Environment,
+}
+
+/// What makes a node a member.
+pub(super) struct Member {
+    pub(super) file: JoinFile,
+    /// Shared with the transport.
+    pub(super) membership: Membership,
+}
+
+impl State {
+    /// Also applies the join file to the builder.
+    pub(crate) fn new(mut builder: Builder, pins: Option<Arc<dyn PinList>>) -> (Builder, Self) {
+        let member = builder.setting::<JoinFile>().map(|file| Member {
+            membership: file.membership(),
+            file: file.clone(),
+        });
+        if let Some(Member { file, membership }) = &member {
+            builder = builder.closed_network(ClosedNetwork {
+                id: file.network_id(),
+                parameters: file.parameters,
+                keypair: file.keypair().clone(),
+                membership: membership.clone(),
+                copies: file.copies,
+                stores: file.certificate().stores(),
+                bootstrap: file.bootstrap.clone(),
+                mainline_seed: file.mainline_seed,
+            });
+        }
+        let state = Self {
+            member,
+            rows: SharedRows::new(pins),
+            adding: Mutex::default(),
+            environment: builder.environment().clone(),
+        };
+        (builder, state)
+    }
+
+    /// Records whether the node has compared the shared set with another member.
+    pub(crate) fn set_current(&self, is_current: bool) {
+        self.rows.is_current.store(is_current, Ordering::Release);
+    }
+}
+
+impl StoreHooks for State {
+    fn check_store(&self, backend: &dyn Backend, may_reassign: bool) -> Result<(), SpawnError> {
+        let file = self.member.as_ref().map(|member| &member.file);
+        adoption::check(backend, file, may_reassign)
+    }
+
+    fn on_open(&self, store: &mut Store, rules: &Rules) -> Result<(), StoreError> {
+        let Some(Member { file, membership }) = &self.member else {
+            return Ok(());
+        };
+        store.suspend_deletion(true);
+        let adoption = adoption::Adoption {
+            file,
+            rules,
+            pins: self.rows.pins(),
+            environment: &self.environment,
+        };
+        adoption.run(store)?;
+        // A node has to start on a full disk.
+        if let Err(error) = self.rows.apply_unread(store) {
+            store.roll_back();
+            tracing::warn!(%error, "entries that an earlier version could not read wait for the next start");
+        }
+        // The revocations apply before the transport accepts a connection.
+        store
+            .reader()
+            .read_meta(|meta| Entries::load(meta, membership))?;
+        Ok(())
+    }
+
+    /// A revocation takes effect before it is stored, as a member whose store fails still provides
+    /// its services.
+    fn on_received(&self, record: &Record) {
+        if let Some(member) = &self.member
+            && let Some(revocation) = revocation_of(record)
+        {
+            member.membership.revoke(revocation);
+        }
+    }
+
+    /// The rows come first, as a full batch may be flushed in between, and repair fetches only a
+    /// missing entry.
+    fn before_put(&self, store: &mut Store, record: &Record) -> Result<(), StoreError> {
+        if self.member.is_some() && record.content() == Content::SHARED {
+            self.rows.apply(store, record)?;
+        }
+        Ok(())
+    }
+
+    fn on_flushed(&self) {
+        self.rows.report_changes();
+    }
+
+    fn may_delete(&self, meta: &Meta<'_>) -> Result<bool, StoreError> {
+        Ok(self.member.is_none() || self.rows.knows_all_pins(meta)?)
+    }
+}
+
+impl<A: WireAddress> Application<A> for State {
+    fn name(&self) -> &'static str {
+        "members"
+    }
+
+    fn run(&self, node: Node<A>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let Some(member) = &node.members_state().member else {
+                return pending().await;
+            };
+            tokio::select! {
+                () = gossip::run(&node) => {}
+                never = upkeep::run(&node, &member.membership, &member.file) => match never {},
+            }
+        })
+    }
+
+    fn before_write<'a>(&'a self, node: &'a Node<A>) -> HookFuture<'a, ()> {
+        Box::pin(node.shared().check_has_met_members())
+    }
+
+    fn before_leave<'a>(&'a self, node: &'a Node<A>) -> HookFuture<'a, ()> {
+        Box::pin(async move {
+            if node.is_member() && !node.shared().is_replicated().await? {
+                return Err(NodeError::from(QueryError::Unanswered));
+            }
+            Ok(())
+        })
+    }
+
+    fn before_health_check<'a>(
+        &'a self,
+        node: &'a Node<A>,
+    ) -> HookFuture<'a, Option<ApplicationProblem>> {
+        Box::pin(async move {
+            if node.members().is_revoked(node.id()) {
+                return Ok(Some(MemberProblem::Revoked.into()));
+            }
+            // A list of pins checks the set itself, once it has added its entries.
+            if !node.is_member() || self.rows.pins().is_some() {
+                return Ok(None);
+            }
+            let is_shared =
+                node.shared().synchronize().await? && node.shared().is_replicated().await?;
+            Ok((!is_shared).then(|| MemberProblem::NotShared.into()))
+        })
+    }
+}

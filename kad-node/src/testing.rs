@@ -1,0 +1,486 @@
+//! Whole nodes in virtual time, for the tests of an application.
+//!
+//! A [`Network`] starts real [`Node`]s with your own [`Builder`] settings, on a transport in
+//! memory. A test sets latency and loss, makes and heals partitions, crashes nodes, moves their
+//! clocks, and lets days pass. Time advances whenever all tasks wait, so a test takes only the time
+//! of its computations.
+//!
+//! ```
+//! use std::time::Duration;
+//!
+//! use kad_node::{Node, PutOptions, testing};
+//!
+//! const HOUR: Duration = Duration::from_secs(3600);
+//!
+//! testing::run(7, async |network| {
+//!     network.set_latency(Duration::from_millis(20)..=Duration::from_millis(80));
+//!     let nodes = network.start_many(10, Node::builder()).await?;
+//!
+//!     let options = PutOptions::default().ttl(HOUR);
+//!     let note = nodes[0].put("for an hour", options).await?;
+//!     let pinned = nodes[0].put("for good", options.pin(true)).await?;
+//!
+//!     // The writer loses its power for a while, and returns with its store.
+//!     network.crash(&nodes[0]).await;
+//!     network.sleep(HOUR / 2).await;
+//!     assert!(nodes[1].get(note.key).await?.is_some());
+//!     network.restart(&nodes[0]).await?;
+//!
+//!     // Two days later, only the pinned value is left.
+//!     network.sleep(48 * HOUR).await;
+//!     assert!(nodes[1].get(note.key).await?.is_none());
+//!     assert!(nodes[1].get(pinned.key).await?.is_some());
+//!     Ok::<_, Box<dyn std::error::Error>>(())
+//! })?;
+//! # Ok::<_, Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! Turn on the feature `testing` in your `dev-dependencies`. In your own code, take the time from
+//! [`Node::now`] and from `tokio::time`. Days pass several times faster with `opt-level = 2` in
+//! `[profile.dev.package."*"]` of your workspace.
+//!
+//! # Repeating a run
+//! The seed determines the keys and addresses of the nodes, all their random numbers, and the
+//! delays and losses. Tokio also draws random numbers, in `select!` and when it wakes tasks, and
+//! accepts a seed for these only in a build with `RUSTFLAGS="--cfg tokio_unstable"`. With that
+//! flag, two calls of [`run`] with one seed have the same [messages](Network::observe) at the same
+//! times. Without it, they differ in the order of simultaneous events.
+//!
+//! # What is not simulated
+//! - QUIC, and so NATs, connections between applications, members and services.
+//! - Packets: whole requests and answers are lost, and fail after a timeout.
+//! - Disks: a store is in memory, and answers at once. [`Builder::data`] has no effect. Packing a
+//!   directory and saving a download use the real file system and real threads, which time waits
+//!   for, and whose order does not repeat.
+//! - The time of computations.
+
+mod machine;
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use kad_core::{Keypair, NodeId, UnixTime};
+use kad_net::Transport;
+use kad_net::line::Line;
+pub use kad_net::memory::Delivery;
+use kad_net::memory::{self, Conditions, MemoryTransport};
+use kad_store::MemoryBackend;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+
+use self::machine::{Disk, Machine, START};
+use crate::dht::environment::Environment;
+use crate::{Builder, Node, SpawnError};
+
+/// A node of a [`Network`].
+pub type TestNode = Node<SocketAddr>;
+
+/// The running nodes through which a new node joins, unless its builder has bootstrap nodes.
+const BOOTSTRAP_NODES: usize = 3;
+
+/// Runs a test in virtual time, on a new runtime with one thread, and returns its result.
+///
+/// # Panics
+/// If the test panics, or if it is called within another runtime.
+pub fn run<T>(seed: u64, test: impl AsyncFnOnce(Network) -> T) -> T {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_time().start_paused(true);
+    #[cfg(tokio_unstable)]
+    runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+    let runtime = runtime
+        .build()
+        .expect("a runtime without I/O needs nothing from the system");
+    runtime.block_on(async { test(Network::new(seed)).await })
+}
+
+/// A network of nodes in virtual time. It has no latency and no loss at first. Clones refer to the
+/// same network.
+///
+/// A node runs until it is shut down or crashed, or until the last clone of its network and the
+/// last of its handles are dropped. A method that takes a node panics if the node is from another
+/// network.
+#[derive(Clone)]
+pub struct Network(Arc<Shared>);
+
+struct Shared {
+    seed: u64,
+    started: Instant,
+    transport: memory::Network,
+    /// The nodes by their addresses.
+    entries: Mutex<BTreeMap<SocketAddr, Entry>>,
+}
+
+/// All that outlasts a crash of a node, and its latest process.
+#[derive(Clone)]
+struct Entry {
+    /// The number of nodes that were started before.
+    number: usize,
+    builder: Builder,
+    keypair: Keypair,
+    line: Line,
+    machine: Arc<Machine>,
+    disk: Disk,
+    /// `None` while the node starts, and after a crash.
+    node: Option<TestNode>,
+}
+
+impl Network {
+    /// An empty network on the current runtime, for a test with
+    /// `#[tokio::test(start_paused = true)]`. Unlike with [`run`], tokio gets no seed.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        Self(Arc::new(Shared {
+            seed,
+            started: Instant::now(),
+            transport: memory::Network::new(seed, Conditions::default()),
+            entries: Mutex::default(),
+        }))
+    }
+
+    /// Starts a node, and waits until it has joined, has failed to join, or knows no other node.
+    ///
+    /// The node gets a public address in a subnet of its own. Unless the builder has them, it also
+    /// gets a key, a store in memory, and the three oldest running nodes as bootstrap nodes. A
+    /// [store](Builder::store) of the builder is called on the thread of the test, and must not
+    /// wait for a task.
+    ///
+    /// # Errors
+    /// As for [`Builder::spawn_with`].
+    pub async fn start(&self, builder: Builder) -> Result<TestNode, SpawnError> {
+        self.start_behind(builder, Line::IDEAL).await
+    }
+
+    /// Like [`start`](Self::start), behind an access line with limited bandwidth.
+    ///
+    /// # Errors
+    /// As for [`Builder::spawn_with`].
+    pub async fn start_behind(&self, builder: Builder, line: Line) -> Result<TestNode, SpawnError> {
+        let address = self.add_entry(None, builder, line);
+        self.boot_and_join(address).await
+    }
+
+    /// Starts a node at a chosen address, for tests of subnets, of private addresses or of joining.
+    ///
+    /// Unlike [`start`](Self::start), it adds no bootstrap nodes, and returns before the node has
+    /// [joined](Node::joined). An earlier node at this address is [crashed](Self::crash), and no
+    /// longer belongs to the network.
+    ///
+    /// # Errors
+    /// As for [`Builder::spawn_with`].
+    pub async fn spawn_at(
+        &self,
+        address: SocketAddr,
+        builder: Builder,
+    ) -> Result<TestNode, SpawnError> {
+        self.replace_entry(address, builder).await;
+        self.boot(address, Vec::new(), spawn_boxed).await
+    }
+
+    /// Like [`spawn_at`](Self::spawn_at), on the transport that `wrap` makes of the node's
+    /// transport. The wrapper can drop, change or forge the messages of a faulty node. It does not
+    /// outlast a [restart](Self::restart).
+    ///
+    /// # Errors
+    /// As for [`Builder::spawn_with`].
+    pub async fn spawn_wrapped<T: Transport<Address = SocketAddr>>(
+        &self,
+        address: SocketAddr,
+        builder: Builder,
+        wrap: impl FnOnce(MemoryTransport) -> T,
+    ) -> Result<TestNode, SpawnError> {
+        self.replace_entry(address, builder).await;
+        let spawn =
+            |builder: Builder, keypair, transport| builder.spawn_with(keypair, wrap(transport));
+        self.boot(address, Vec::new(), spawn).await
+    }
+
+    /// [Starts](Self::start) nodes with the same settings, one after the other. The builder should
+    /// have neither a key nor a store, as all nodes would share them.
+    ///
+    /// # Errors
+    /// As for [`Builder::spawn_with`]. The nodes before keep running.
+    pub async fn start_many(
+        &self,
+        count: usize,
+        builder: Builder,
+    ) -> Result<Vec<TestNode>, SpawnError> {
+        let mut nodes = Vec::with_capacity(count);
+        for _ in 0..count {
+            nodes.push(self.start(builder.clone()).await?);
+        }
+        Ok(nodes)
+    }
+
+    /// Stops a node as a loss of power does: it notifies no peer, and writes nothing more. Its
+    /// store keeps the acknowledged records. All handles of the node then report that it has
+    /// stopped.
+    pub async fn crash(&self, node: &TestNode) {
+        let address = node.local().address;
+        let running = self.with_entry(node, |entry| {
+            entry.disk.cut_power();
+            entry.node.take()
+        });
+        self.0.transport.disconnect(address);
+        if let Some(running) = running {
+            // The node may have stopped before.
+            let _ = running.shutdown().await;
+        }
+    }
+
+    /// Starts a node again with its settings, key, address, clock and store, and returns the new
+    /// handle. A running node is [crashed](Self::crash) first. It waits as
+    /// [`start`](Self::start) does.
+    ///
+    /// # Errors
+    /// As for [`Builder::spawn_with`].
+    pub async fn restart(&self, node: &TestNode) -> Result<TestNode, SpawnError> {
+        self.restart_with(node, |builder| builder).await
+    }
+
+    /// Like [`restart`](Self::restart), with other settings from now on. `change` gets the current
+    /// settings. A new key or a new store replaces the old key or store.
+    ///
+    /// # Errors
+    /// As for [`Builder::spawn_with`].
+    pub async fn restart_with(
+        &self,
+        node: &TestNode,
+        change: impl FnOnce(Builder) -> Builder,
+    ) -> Result<TestNode, SpawnError> {
+        self.crash(node).await;
+        let builder = change(self.with_entry(node, |entry| entry.builder.clone()));
+        self.with_entry(node, |entry| {
+            entry.disk = match builder.given_backend() {
+                Some(backend) => Disk::new(backend),
+                None => entry.disk.with_power(),
+            };
+            if let Some(keypair) = builder.given_keypair() {
+                entry.keypair = keypair.clone();
+            }
+            entry.builder = builder;
+        });
+        self.boot_and_join(node.local().address).await
+    }
+
+    /// Lets virtual time pass, while the nodes and all other tasks run.
+    pub async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+
+    /// The virtual time since the network was created.
+    #[must_use]
+    pub fn elapsed(&self) -> Duration {
+        self.0.started.elapsed()
+    }
+
+    /// The time on a correct clock. Each network begins on 1 January 2030.
+    #[must_use]
+    pub fn now(&self) -> UnixTime {
+        START + self.elapsed()
+    }
+
+    /// Sets the wall clock of a node to this number of seconds ahead of the [correct
+    /// time](Self::now), or behind it if negative. The timers of the node do not change.
+    pub fn set_clock_offset(&self, node: &TestNode, seconds: i64) {
+        self.with_entry(node, |entry| entry.machine.set_clock_offset(seconds));
+    }
+
+    /// Sets the one-way delay, which is drawn from this range for each request and each answer.
+    pub fn set_latency(&self, delay: RangeInclusive<Duration>) {
+        let transport = &self.0.transport;
+        transport.set_conditions(Conditions {
+            delay,
+            ..transport.conditions()
+        });
+    }
+
+    /// Sets the share of requests and of answers that are lost.
+    ///
+    /// # Panics
+    /// Unless `loss` is from 0 to 1.
+    pub fn set_loss(&self, loss: f64) {
+        assert!(
+            (0.0..=1.0).contains(&loss),
+            "the loss must be from 0 to 1, not {loss}"
+        );
+        let transport = &self.0.transport;
+        transport.set_conditions(Conditions {
+            loss,
+            ..transport.conditions()
+        });
+    }
+
+    /// Separates these nodes from all other nodes until [`heal`](Self::heal), also across their
+    /// restarts. A second call replaces the first.
+    pub fn partition<'a>(&self, nodes: impl IntoIterator<Item = &'a TestNode>) {
+        let addresses = nodes.into_iter().map(|node| node.local().address);
+        self.0.transport.partition(addresses);
+    }
+
+    /// Ends the [`partition`](Self::partition). Messages that were in flight across it stay lost.
+    pub fn heal(&self) {
+        self.0.transport.heal();
+    }
+
+    /// Separates a node from all other nodes until [`reconnect`](Self::reconnect) or its restart.
+    /// The node keeps running.
+    pub fn disconnect(&self, node: &TestNode) {
+        self.0.transport.disconnect(node.local().address);
+    }
+
+    /// Reverts [`disconnect`](Self::disconnect).
+    pub fn reconnect(&self, node: &TestNode) {
+        self.0.transport.reconnect(node.local().address);
+    }
+
+    /// Calls `observer` with the [`elapsed`](Self::elapsed) time for each request and each answer
+    /// that arrives from now on. A network has one observer; later calls have no effect.
+    pub fn observe(&self, observer: impl Fn(Duration, Delivery<'_>) + Send + Sync + 'static) {
+        let started = self.0.started;
+        self.0
+            .transport
+            .observe(move |delivery| observer(started.elapsed(), delivery));
+    }
+
+    /// Adds a transport without a node, for a test that plays a peer itself. Its address must not
+    /// be that of a node.
+    #[must_use]
+    pub fn add_transport(&self, id: NodeId, address: SocketAddr) -> MemoryTransport {
+        self.0.transport.join(id, address)
+    }
+
+    /// Adds an entry at the chosen address, or else at a free public address.
+    fn add_entry(&self, chosen: Option<SocketAddr>, builder: Builder, line: Line) -> SocketAddr {
+        let mut entries = self.entries();
+        let last = entries.values().map(|entry| entry.number).max();
+        let number = last.map_or(0, |last| last + 1);
+        let machine = Arc::new(Machine::new(self.0.seed, number, self.0.started));
+        let secret = Environment::new(machine.clone()).random();
+        let keypair = builder.given_keypair().cloned();
+        let backend = builder.given_backend();
+        let entry = Entry {
+            number,
+            keypair: keypair.unwrap_or_else(|| Keypair::from_secret(&secret)),
+            disk: Disk::new(backend.unwrap_or_else(|| Arc::new(MemoryBackend::default()))),
+            builder,
+            line,
+            machine,
+            node: None,
+        };
+        let address = chosen.unwrap_or_else(|| {
+            let mut addresses = (number..).map(address_of);
+            let free = addresses.find(|address| !entries.contains_key(address));
+            free.expect("a network has fewer nodes than addresses")
+        });
+        entries.insert(address, entry);
+        address
+    }
+
+    /// Adds an entry in place of the entry at an address, and crashes the node of that entry.
+    async fn replace_entry(&self, address: SocketAddr, builder: Builder) {
+        let earlier = self
+            .entries()
+            .get(&address)
+            .and_then(|entry| entry.node.clone());
+        if let Some(earlier) = earlier {
+            self.crash(&earlier).await;
+        }
+        self.add_entry(Some(address), builder, Line::IDEAL);
+    }
+
+    /// Starts the process of an entry, and waits for its first attempt to join.
+    async fn boot_and_join(&self, address: SocketAddr) -> Result<TestNode, SpawnError> {
+        let node = self
+            .boot(address, self.oldest_running(), spawn_boxed)
+            .await?;
+        // A node that cannot join keeps trying.
+        let _ = node.joined().await;
+        Ok(node)
+    }
+
+    /// Starts the process of an entry. Bootstrap nodes of its builder replace `default_bootstrap`.
+    async fn boot<F: Future<Output = Result<TestNode, SpawnError>>>(
+        &self,
+        address: SocketAddr,
+        default_bootstrap: Vec<SocketAddr>,
+        spawn: impl FnOnce(Builder, Keypair, MemoryTransport) -> F,
+    ) -> Result<TestNode, SpawnError> {
+        let entry = self.entries()[&address].clone();
+        let mut builder = entry
+            .builder
+            .with_environment(Environment::new(entry.machine))
+            .store(entry.disk);
+        if !builder.has_bootstrap_nodes() {
+            for address in default_bootstrap {
+                builder = builder.bootstrap(address);
+            }
+        }
+        let transport = self
+            .0
+            .transport
+            .join_over(entry.keypair.node_id(), address, entry.line);
+        let node = spawn(builder, entry.keypair, transport).await?;
+        self.with_entry(&node, |entry| entry.node = Some(node.clone()));
+        Ok(node)
+    }
+
+    /// The addresses of the first servers that still run.
+    fn oldest_running(&self) -> Vec<SocketAddr> {
+        let entries = self.entries();
+        let is_usable =
+            |node: &TestNode| !node.is_client() && node.stopped().now_or_never().is_none();
+        let mut running = Vec::from_iter(
+            entries
+                .iter()
+                .filter(|(_, entry)| entry.node.as_ref().is_some_and(is_usable)),
+        );
+        running.sort_by_key(|(_, entry)| entry.number);
+        running
+            .iter()
+            .take(BOOTSTRAP_NODES)
+            .map(|(address, _)| **address)
+            .collect()
+    }
+
+    fn with_entry<T>(&self, node: &TestNode, change: impl FnOnce(&mut Entry) -> T) -> T {
+        let mut entries = self.entries();
+        let entry = entries.get_mut(&node.local().address);
+        change(entry.expect("the node belongs to this network"))
+    }
+
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Entry>> {
+        self.0.entries.lock()
+    }
+}
+
+impl std::fmt::Debug for Network {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Network")
+            .field("seed", &self.0.seed)
+            .field("nodes", &self.entries().len())
+            .finish_non_exhaustive()
+    }
+}
+
+/// Compiles the node in this crate, so that it is optimised if the dependencies of a test are.
+#[inline(never)]
+fn spawn_boxed(
+    builder: Builder,
+    keypair: Keypair,
+    transport: MemoryTransport,
+) -> BoxFuture<'static, Result<TestNode, SpawnError>> {
+    Box::pin(builder.spawn_with(keypair, transport))
+}
+
+/// A public address. The first 20,480 nodes have a /16 of their own, and further nodes a /24.
+fn address_of(number: usize) -> SocketAddr {
+    let second = (number % 256) as u8;
+    let first = 11 + (number / 256 % 80) as u8;
+    let third = (number / 256 / 80) as u8;
+    (Ipv4Addr::new(first, second, third, 1), 4000).into()
+}
