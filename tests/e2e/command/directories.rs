@@ -279,7 +279,7 @@ fn only_an_encrypted_put_stores_a_file_with_a_secret() {
     let server = Daemon::first_member(root, "server");
     let written = [
         "standalone/key",
-        "standalone/network.json",
+        "standalone/standalone.key",
         "standalone/token",
         "standalone/token.read",
         "server/authority.key",

@@ -413,7 +413,7 @@ async fn a_peer_that_opens_no_stream_does_not_block_a_listener() {
     let silent = loop {
         match stranger.connect(id, protocol.clone()).await {
             Err(ConnectError::NotFound { .. }) => {
-                tokio::time::sleep(Duration::from_millis(100)).await
+                tokio::time::sleep(Duration::from_millis(100)).await;
             }
             connected => break connected.unwrap(),
         }

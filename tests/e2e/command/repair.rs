@@ -14,6 +14,9 @@ use crate::command::process::DEADLINE;
 const K: usize = 4;
 const VALUES: usize = 60;
 
+/// The delay of a repair after the arrival of a node, as in `kad-core`.
+const ARRIVAL_DELAY: Duration = Duration::from_secs(1);
+
 /// Machines that all join through the first machine.
 struct Network {
     machines: Machines,
@@ -27,6 +30,17 @@ impl Network {
             machines.add(None);
         }
         Self { machines }
+    }
+
+    /// Waits for the repairs that the arrival of a daemon has caused. They would hand over the
+    /// records of a leaving daemon before that daemon sends any.
+    fn finish_repairs_after_arrivals(&self) {
+        // No event shows that a repair is scheduled.
+        std::thread::sleep(ARRIVAL_DELAY);
+        for machine in self.machines.running() {
+            // This waits for a repair that begins after any running repair.
+            machine.run(&["status", "--wait", "--json"]).json();
+        }
     }
 
     /// Stores values, and returns their keys.

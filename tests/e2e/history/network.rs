@@ -1,14 +1,13 @@
-//! Nodes in one process, and clients that write and read one record through them and record the
+//! Nodes in virtual time, and clients that write and read one record through them and record the
 //! history.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use kad_core::raw::Config;
 use kad_core::{Distance, Duration, Keypair, Parameters};
-use kad_net::memory::{Conditions, Network};
 use kad_node::Node;
+use kad_node::testing::{Network, TestNode};
 use kad_store::store::PutRule;
 
 use crate::history::check::History;
@@ -23,65 +22,48 @@ const MAX_ROUNDS: usize = 30;
 /// A network, and the history of one record of it.
 pub(crate) struct World {
     pub(crate) network: Network,
-    pub(crate) nodes: Vec<Node<SocketAddr>>,
+    pub(crate) nodes: Vec<TestNode>,
     pub(crate) history: Arc<History>,
     owner: Keypair,
-}
-
-pub(crate) fn address(number: usize) -> SocketAddr {
-    SocketAddr::from(([10, 0, (number / 256) as u8, (number % 256) as u8], 4000))
 }
 
 impl World {
     /// The given number of nodes. A node that breaks the rules has its own put rule.
     pub(crate) async fn new(
-        seed: u8,
+        network: Network,
         count: usize,
         put_rule: impl Fn() -> Option<PutRule>,
     ) -> Self {
+        // The messages of concurrent operations overtake each other.
+        network.set_latency(Duration::from_millis(1)..=Duration::from_millis(20));
         let mut world = Self {
-            network: Network::new(seed.into(), Conditions::default()),
+            network,
             nodes: Vec::new(),
             history: Arc::default(),
-            owner: Keypair::from_secret(&[seed; 32]),
+            owner: Keypair::from_secret(&[1; 32]),
         };
         for _ in 0..count {
-            world.add(seed, put_rule()).await;
+            world.add(put_rule()).await;
         }
         world
     }
 
-    /// One more node, which joins through the first.
-    pub(crate) async fn add(&mut self, seed: u8, put_rule: Option<PutRule>) {
-        let number = self.nodes.len();
-        let mut secret = [seed; 32];
-        secret[..8].copy_from_slice(&number.to_be_bytes());
-        let keypair = Keypair::from_secret(&secret);
-        let transport = self.network.join(keypair.node_id(), address(number));
+    /// Starts one more node.
+    pub(crate) async fn add(&mut self, put_rule: Option<PutRule>) {
         let parameters = Parameters {
             k: K,
             ..Parameters::default()
         };
-        let mut config = Config::for_network(&parameters);
-        // Peers are asked again soon after a partition.
-        config.tuning.failed_peer_timeout = Duration::from_secs(1);
-        // Concurrent writers write as fast as they can.
-        config.tuning.rewrite_interval = Duration::ZERO;
-        // There are no disks and no distances here, so timeouts are shorter.
-        config.tuning.timeouts.initial = Duration::from_millis(500);
-        config.tuning.timeouts.store_floor = Duration::from_secs(1);
-        let mut builder = Node::builder().parameters(parameters).config(config);
-        if number > 0 {
-            builder = builder.bootstrap(address(0));
-        }
+        let mut builder = Node::builder().parameters(parameters).tune(|config| {
+            // Peers are asked again soon after a partition.
+            config.tuning.failed_peer_timeout = Duration::from_secs(1);
+            // Concurrent writers write as fast as they can.
+            config.tuning.rewrite_interval = Duration::ZERO;
+        });
         if let Some(put_rule) = put_rule {
             builder = builder.put_rule(put_rule);
         }
-        let node = builder.spawn_with(keypair, transport).await.unwrap();
-        if number > 0 {
-            node.joined().await.unwrap();
-        }
-        self.nodes.push(node);
+        self.nodes.push(self.network.start(builder).await.unwrap());
     }
 
     /// A client that acts through one of the nodes.
@@ -97,7 +79,7 @@ impl World {
     /// Makes a node join again through another one.
     pub(crate) async fn rejoin(&self, node: usize, other: usize) {
         self.nodes[node]
-            .bootstrap(&[address(other).into()])
+            .bootstrap(&[self.nodes[other].local().address.into()])
             .await
             .unwrap();
     }

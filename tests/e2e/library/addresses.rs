@@ -2,51 +2,50 @@
 
 use std::net::SocketAddr;
 
-use kad_core::{Key, Keypair};
-use kad_net::memory::{Conditions, Network};
+use kad_core::Key;
+use kad_node::testing::{self, Network, TestNode};
 use kad_node::{Builder, DiskSpace, NetworkKind, Node, Scope};
 
 const PUBLIC: [u8; 4] = [8, 8, 8, 8];
 const PRIVATE: [u8; 4] = [10, 0, 0, 1];
 
-async fn start(network: &Network, ip: [u8; 4], builder: Builder) -> Node<SocketAddr> {
-    let keypair = Keypair::from_secret(&[ip[3]; 32]);
-    let transport = network.join(keypair.node_id(), SocketAddr::from((ip, 4000)));
-    let node = builder.spawn_with(keypair, transport).await.unwrap();
+async fn start(network: &Network, ip: [u8; 4], builder: Builder) -> TestNode {
+    let node = network.spawn_at((ip, 4000).into(), builder).await.unwrap();
     // The first node has no bootstrap node.
     let _ = node.joined().await;
     node
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_public_peer_cannot_direct_a_node_at_a_private_address_unless_that_is_allowed() {
-    let network = Network::new(1, Conditions::default());
-    let through_public = || Node::builder().bootstrap(SocketAddr::from((PUBLIC, 4000)));
-    let public = start(&network, PUBLIC, Node::builder()).await;
-    let private = start(&network, PRIVATE, through_public()).await;
-    public.ping(*private.local()).await.unwrap();
-    let finds_private = async |node: &Node<SocketAddr>| {
-        let closest = node.closest(Key::default()).await.unwrap();
-        closest.contacts.contains(private.local())
-    };
+#[test]
+fn a_public_peer_cannot_direct_a_node_at_a_private_address_unless_that_is_allowed() {
+    testing::run(1, async |network| {
+        let through_public = || Node::builder().bootstrap(SocketAddr::from((PUBLIC, 4000)));
+        let public = start(&network, PUBLIC, Node::builder()).await;
+        let private = start(&network, PRIVATE, through_public()).await;
+        public.ping(*private.local()).await.unwrap();
+        let finds_private = async |node: &TestNode| {
+            let closest = node.closest(Key::default()).await.unwrap();
+            closest.contacts.contains(private.local())
+        };
 
-    let careful = start(
-        &network,
-        [10, 0, 0, 2],
-        through_public().mode(kad_node::ModePolicy::Client),
-    )
-    .await;
-    assert!(!finds_private(&careful).await);
-    let ignored: Vec<_> = careful
-        .ignored_addresses()
-        .iter()
-        .map(|it| (it.address, it.returned_by))
-        .collect();
-    assert_eq!(ignored, [(private.local().address, public.local().address)]);
+        let careful = start(
+            &network,
+            [10, 0, 0, 2],
+            through_public().mode(kad_node::ModePolicy::Client),
+        )
+        .await;
+        assert!(!finds_private(&careful).await);
+        let ignored: Vec<_> = careful
+            .ignored_addresses()
+            .iter()
+            .map(|it| (it.address, it.returned_by))
+            .collect();
+        assert_eq!(ignored, [(private.local().address, public.local().address)]);
 
-    let trusting = start(&network, [10, 0, 0, 3], through_public().scope(Scope::Any)).await;
-    assert!(finds_private(&trusting).await);
-    assert_eq!(trusting.ignored_addresses(), []);
+        let trusting = start(&network, [10, 0, 0, 3], through_public().scope(Scope::Any)).await;
+        assert!(finds_private(&trusting).await);
+        assert_eq!(trusting.ignored_addresses(), []);
+    });
 }
 
 #[tokio::test]

@@ -1,8 +1,10 @@
 //! Slow, damaged and failing databases below a node. A damaged record is detected, served to no
 //! peer, and fetched again from the others.
+//!
+//! Tests of disks and of the threads that call a database run in real time.
 
 #[path = "../../../kad-store/tests/backends/observed.rs"]
-mod observed;
+pub(super) mod observed;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,16 +13,16 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kad_core::raw::Config;
-use kad_core::{Key, Keypair, Kind, Parameters, UnixTime};
+use kad_core::{Key, Keypair, Kind, UnixTime};
 use kad_net::memory::{Conditions, Network};
 use kad_node::files::PutFileOptions;
-use kad_node::{DenyList, Node, PutOptions};
+use kad_node::{DenyList, Node, PutOptions, testing};
 use kad_store::{
     Backend, Limits, MemoryBackend, RedbBackend, RedbConfig, SCRUB_PERIOD, Store, StoreError, Table,
 };
 
 use self::observed::{Call, Observed};
+use super::support::{HOUR, eventually, with_k};
 
 /// Also the number of nodes, so that each holds every record.
 const K: u16 = 4;
@@ -47,33 +49,18 @@ const fn address(n: u8) -> SocketAddr {
     )
 }
 
-/// The nth node, with a database.
+/// The nth node in real time, with a database.
 async fn node(
     network: &Network,
     n: u8,
     backend: impl Backend,
     repair: Duration,
 ) -> Node<SocketAddr> {
-    republishing_node(network, n, backend, repair, LONG_INTERVAL).await
-}
-
-async fn republishing_node(
-    network: &Network,
-    n: u8,
-    backend: impl Backend,
-    repair: Duration,
-    republish: Duration,
-) -> Node<SocketAddr> {
-    let parameters = Parameters {
-        k: K,
-        ..Parameters::default()
-    };
-    let mut config = Config::for_network(&parameters);
-    config.repair_interval = repair;
-    config.republish_interval = republish;
-    config.tuning.max_pending_requests = MAX_PENDING;
     let transport = network.join(keypair(n).node_id(), address(n));
-    let mut builder = Node::builder().parameters(parameters).config(config);
+    let mut builder = with_k(K).tune(move |config| {
+        config.repair_interval = repair;
+        config.tuning.max_pending_requests = MAX_PENDING;
+    });
     if n > 1 {
         builder = builder.bootstrap(address(1));
     }
@@ -107,18 +94,18 @@ async fn put(nodes: &[Node<SocketAddr>], last: &Node<SocketAddr>, value: &[u8]) 
 
 /// Polls until a node reports a replica of the key.
 async fn until_held(client: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) {
-    let waiting = async { while !holds(client, node, key).await {} };
-    tokio::time::timeout(TIMEOUT, waiting)
-        .await
-        .expect("it never holds it");
+    eventually("the node holds the record", async || {
+        holds(client, node, key).await
+    })
+    .await;
 }
 
 /// Polls until a node has discarded the given number of damaged records.
 async fn until_discarded(node: &Node<SocketAddr>, records: u64) {
-    let waiting = async { while node.stats().await.unwrap().storage.discarded < records {} };
-    tokio::time::timeout(TIMEOUT, waiting)
-        .await
-        .expect("it never discards it");
+    eventually("the node discards the record", async || {
+        node.stats().await.unwrap().storage.discarded >= records
+    })
+    .await;
 }
 
 /// Whether a node reports a replica of the key to another.
@@ -174,20 +161,25 @@ async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_record_damaged_while_the_node_runs_is_discarded_when_requested() {
-    let network = Network::new(2, Conditions::default());
-    let nodes = healthy(&network).await;
-    let backend = Arc::new(MemoryBackend::default());
-    let last = node(&network, 4, backend.clone(), SHORT_INTERVAL).await;
-    let key = put(&nodes, &last, b"as it was put").await;
-    observed::damage(&backend, key);
-    assert!(
-        !holds(&nodes[0], &last, key).await,
-        "the record is not served"
-    );
-    until_discarded(&last, 1).await;
-    until_held(&nodes[0], &last, key).await;
+#[test]
+fn a_record_damaged_while_the_node_runs_is_discarded_when_requested() {
+    testing::run(2, async |network| {
+        let nodes = network.start_many(3, with_k(K)).await.unwrap();
+        let backend = Arc::new(MemoryBackend::default());
+        let last = network
+            .start(with_k(K).store(backend.clone()))
+            .await
+            .unwrap();
+        let key = put(&nodes, &last, b"as it was put").await;
+        observed::damage(&backend, key);
+        assert!(
+            !holds(&nodes[0], &last, key).await,
+            "the record is not served"
+        );
+        until_discarded(&last, 1).await;
+        network.sleep(2 * HOUR).await;
+        assert!(holds(&nodes[0], &last, key).await, "repair restores it");
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -217,57 +209,55 @@ async fn the_scrub_finds_a_damaged_chunk_that_is_never_requested_and_repair_rest
     until_held(&nodes[0], &last, key).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn republishing_repairing_checking_listing_and_removing_a_pin_touch_no_chunk() {
-    let network = Network::new(10, Conditions::default());
-    let _nodes = healthy(&network).await;
-    let touched = Arc::new(AtomicUsize::new(0));
-    let counter = touched.clone();
-    let before = move |backend: &MemoryBackend, call: Call<'_>| {
-        let bodies = match call {
-            Call::Get(Table::Bodies, keys) => backend.get(Table::Bodies, keys)?,
-            Call::Commit(commit) => commit
-                .changes
-                .iter()
-                .map(|change| change.value.clone())
-                .collect(),
-            _ => Vec::new(),
+#[test]
+fn republishing_repairing_checking_listing_and_removing_a_pin_touch_no_chunk() {
+    testing::run(10, async |network| {
+        network.start_many(3, with_k(K)).await.unwrap();
+        let touched = Arc::new(AtomicUsize::new(0));
+        let counter = touched.clone();
+        let before = move |backend: &MemoryBackend, call: Call<'_>| {
+            let bodies = match call {
+                Call::Get(Table::Bodies, keys) => backend.get(Table::Bodies, keys)?,
+                Call::Commit(commit) => commit
+                    .changes
+                    .iter()
+                    .map(|change| change.value.clone())
+                    .collect(),
+                _ => Vec::new(),
+            };
+            let chunks = bodies.iter().flatten().filter(|body| body.len() > 10_000);
+            counter.fetch_add(chunks.count(), Ordering::Relaxed);
+            Ok(())
         };
-        let chunks = bodies.iter().flatten().filter(|body| body.len() > 10_000);
-        counter.fetch_add(chunks.count(), Ordering::Relaxed);
-        Ok(())
-    };
-    let backend = Arc::default();
-    let last = republishing_node(
-        &network,
-        4,
-        Observed { backend, before },
-        SHORT_INTERVAL,
-        SHORT_INTERVAL,
-    )
-    .await;
-    let content = Vec::from_iter((0..150_000_u32).flat_map(u32::to_be_bytes));
-    let file = last
-        .files()
-        .put(&content[..], PutFileOptions::default(), |_| ())
-        .await
-        .unwrap();
-    let pin = async || {
-        last.pins().add(file.key, None, |_| ()).await.unwrap();
-    };
-    pin().await;
-    assert!(touched.swap(0, Ordering::Relaxed) > 0);
-    let records = last.stats().await.unwrap().storage.records;
-    let republished = async {
-        while last.stats().await.unwrap().core.records_republished < records {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, republished).await.unwrap();
-    pin().await;
-    last.pins().remove(file.key, None).await.unwrap();
-    let pinned = last.stats().await.unwrap().storage.pinned_bytes;
-    assert_eq!((pinned, touched.load(Ordering::Relaxed)), (0, 0));
+        let backend = Arc::default();
+        let builder = with_k(K)
+            .store(Observed { backend, before })
+            .tune(|config| {
+                config.repair_interval = SHORT_INTERVAL;
+                config.republish_interval = SHORT_INTERVAL;
+            });
+        let last = network.start(builder).await.unwrap();
+        let content = Vec::from_iter((0..150_000_u32).flat_map(u32::to_be_bytes));
+        let file = last
+            .files()
+            .put(&content[..], PutFileOptions::default(), |_| ())
+            .await
+            .unwrap();
+        let pin = async || {
+            last.pins().add(file.key, None, |_| ()).await.unwrap();
+        };
+        pin().await;
+        assert!(touched.swap(0, Ordering::Relaxed) > 0);
+        let records = last.stats().await.unwrap().storage.records;
+        eventually("all records are republished", async || {
+            last.stats().await.unwrap().core.records_republished >= records
+        })
+        .await;
+        pin().await;
+        last.pins().remove(file.key, None).await.unwrap();
+        let pinned = last.stats().await.unwrap().storage.pinned_bytes;
+        assert_eq!((pinned, touched.load(Ordering::Relaxed)), (0, 0));
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -324,31 +314,38 @@ async fn a_node_stops_when_its_store_panics() {
         .expect("the application learns that the node has stopped");
 }
 
-#[tokio::test]
-async fn a_node_starts_without_reading_a_record() {
-    let network = Network::new(7, Conditions::default());
-    let backend = Arc::new(MemoryBackend::default());
-    let first = node(&network, 1, backend.clone(), LONG_INTERVAL).await;
-    for number in 0..20 {
-        let options = PutOptions::default().pin(true);
-        first.put(format!("value {number}"), options).await.unwrap();
-    }
-    first.shutdown().await.unwrap();
-    let reads = Arc::new(AtomicUsize::new(0));
-    let counter = reads.clone();
-    let before = move |_: &MemoryBackend, call: Call<'_>| {
-        if matches!(
-            call,
-            Call::Get(Table::Bodies, _) | Call::Range(Table::Bodies)
-        ) {
-            counter.fetch_add(1, Ordering::Relaxed);
+#[test]
+fn a_node_starts_without_reading_a_record() {
+    testing::run(7, async |network| {
+        let backend = Arc::new(MemoryBackend::default());
+        let first = network
+            .start(with_k(K).store(backend.clone()))
+            .await
+            .unwrap();
+        for number in 0..20 {
+            let options = PutOptions::default().pin(true);
+            first.put(format!("value {number}"), options).await.unwrap();
         }
-        Ok(())
-    };
-    let network = Network::new(8, Conditions::default());
-    let again = node(&network, 1, Observed { backend, before }, LONG_INTERVAL).await;
-    assert_eq!(again.stats().await.unwrap().storage.records, 20);
-    assert_eq!(reads.load(Ordering::Relaxed), 0);
+        first.shutdown().await.unwrap();
+        let reads = Arc::new(AtomicUsize::new(0));
+        let counter = reads.clone();
+        let before = move |_: &MemoryBackend, call: Call<'_>| {
+            if matches!(
+                call,
+                Call::Get(Table::Bodies, _) | Call::Range(Table::Bodies)
+            ) {
+                counter.fetch_add(1, Ordering::Relaxed);
+            }
+            Ok(())
+        };
+        let observed = Observed { backend, before };
+        let again = network
+            .restart_with(&first, |builder| builder.store(observed))
+            .await
+            .unwrap();
+        assert_eq!(again.stats().await.unwrap().storage.records, 20);
+        assert_eq!(reads.load(Ordering::Relaxed), 0);
+    });
 }
 
 #[tokio::test]

@@ -32,13 +32,20 @@ fn every_default_has_the_value_that_the_table_says() {
     flatten(&mut settings, &RelayConfig::default(), &[]);
     flatten(&mut settings, &Limits::default(), &[]);
     flatten(&mut settings, &RedbConfig::default(), &[]);
-    flatten(
-        &mut settings,
-        &Node::builder(),
-        &["parameters", "limits", "quic"],
-    );
-    // Only for tests.
-    settings.remove("Builder.put_rule");
+    flatten(&mut settings, &Node::builder(), &["parameters", "quic"]);
+    // Tests and applications of the crate set these.
+    for internal in [
+        "put_rule",
+        "environment",
+        "closed_network",
+        "application_settings",
+    ] {
+        settings.remove(&format!("Builder.{internal}"));
+    }
+    // These are among the `application_settings`.
+    for setting in ["Builder.membership", "Builder.parity"] {
+        settings.insert(setting.to_owned(), "none".to_owned());
+    }
     flatten(&mut settings, &PutOptions::default(), &[]);
     flatten(&mut settings, &MutableOptions::default(), &["put"]);
     flatten(&mut settings, &PutFileOptions::default(), &["put"]);

@@ -1,18 +1,18 @@
-//! Files in a network of real nodes on the loopback interface.
+//! Files that one node stores and other nodes read.
 #![allow(clippy::print_stdout, reason = "figures are printed with --nocapture")]
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kad_core::Kind;
 use kad_core::raw::Content;
 use kad_core::record::immutable_key;
-use kad_core::{Kind, Parameters};
 use kad_net::WireAddress;
 use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions};
-use kad_node::{ModePolicy, Node, PutOptions, Record, Refusal, Validator};
+use kad_node::{Builder, ModePolicy, NetworkKind, PutOptions, Record, Refusal, Validator, testing};
 
-use super::pins::eventually;
+use super::support::{eventually, noise, with_k};
 
 /// Refuses all records while its flag is set.
 struct Refuser(Arc<AtomicBool>);
@@ -27,44 +27,23 @@ impl Validator for Refuser {
     }
 }
 
-/// Nodes of which `k` hold each record, and `copies` each chunk.
-async fn network(size: usize, k: u16, copies: usize) -> Vec<Node> {
-    let spawn = |builder: kad_node::Builder| async move {
-        let parameters = Parameters {
-            k,
-            ..Parameters::default()
-        };
-        let builder = builder
-            .parameters(parameters)
-            .copies(copies)
-            .listen("127.0.0.1:0".parse().unwrap());
-        builder.spawn().await.unwrap()
-    };
-    let first = spawn(Node::builder()).await;
-    let bootstrap = first.local().address.sockets()[0];
-    let mut nodes = vec![first];
-    for _ in 1..size {
-        let node = spawn(Node::builder().bootstrap(bootstrap)).await;
+/// A node of a network in which `k` nodes hold each record, and `copies` nodes each chunk.
+fn builder(k: u16, copies: usize) -> Builder {
+    with_k(k).copies(copies).network_kind(NetworkKind::Own)
+}
+
+/// Over QUIC, whose flow control has to pass many chunks of the full size, and onto a disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_that_one_node_stored_comes_back_through_another() {
+    let on_loopback = builder(4, 4).listen(([127, 0, 0, 1], 0).into());
+    let mut nodes = vec![on_loopback.clone().spawn().await.unwrap()];
+    let joining = on_loopback.bootstrap(nodes[0].local().address.sockets()[0]);
+    for _ in 1..8 {
+        let node = joining.clone().spawn().await.unwrap();
         node.joined().await.unwrap();
         nodes.push(node);
     }
-    nodes
-}
-
-/// Bytes without a pattern, the same in every run.
-fn noise(length: usize) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    blake3::Hasher::new()
-        .update(b"files")
-        .finalize_xof()
-        .fill(&mut bytes);
-    bytes
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_one_node_stored_comes_back_through_another() {
-    let nodes = network(8, 4, 4).await;
-    let bytes = noise(4_000_000);
+    let bytes = noise(0, 4_000_000);
     let options = PutFileOptions::default()
         .min_copies(3)
         .parity(kad_node::files::Parity::None);
@@ -123,162 +102,163 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
-    let nodes = network(12, 8, 2).await;
-    let bytes = noise(1_200_000);
-    let options = PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
-    // A node in server mode may hold a replica of what it stores, besides those of the others.
-    let client = Node::builder()
-        .parameters(Parameters {
-            k: 8,
-            ..Parameters::default()
-        })
-        .bootstrap(nodes[0].local().address.sockets()[0])
-        .mode(ModePolicy::Client);
-    let client = client.spawn().await.unwrap();
-    client.joined().await.unwrap();
-    let stored = client
-        .files()
-        .put(&bytes[..], options, |_| ())
-        .await
-        .unwrap();
-    assert_eq!((stored.chunks, stored.parity, stored.indexes), (5, 5, 1));
-    // A STORE may be on its way when a closer node is found, so a record may get more replicas than
-    // its class has.
-    assert_eq!(stored.min_replicas, 2);
-    assert!(stored.root_holders.len() >= 8, "{stored:?}");
-    let index = 14 + 10 * 32;
-    let chunks = 1_200_000 + 5 * 262_144;
-    assert_eq!(stored.record_bytes, chunks + index);
-    let least = 2 * chunks + 8 * index;
-    assert!(
-        (least..least + chunks).contains(&stored.stored_bytes),
-        "{stored:?}"
-    );
+#[test]
+fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
+    testing::run(1, async |network| {
+        let nodes = network.start_many(12, builder(8, 2)).await.unwrap();
+        let bytes = noise(0, 1_200_000);
+        let options = PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
+        // A node in server mode may hold a replica of what it stores, besides those of the others.
+        let client = network
+            .start(
+                with_k(8)
+                    .network_kind(NetworkKind::Own)
+                    .mode(ModePolicy::Client),
+            )
+            .await
+            .unwrap();
+        let stored = client
+            .files()
+            .put(&bytes[..], options, |_| ())
+            .await
+            .unwrap();
+        assert_eq!((stored.chunks, stored.parity, stored.indexes), (5, 5, 1));
+        // A STORE may be on its way when a closer node is found, so a record may get more replicas
+        // than its class has.
+        assert_eq!(stored.min_replicas, 2);
+        assert!(stored.root_holders.len() >= 8, "{stored:?}");
+        let index = 14 + 10 * 32;
+        let chunks = 1_200_000 + 5 * 262_144;
+        assert_eq!(stored.record_bytes, chunks + index);
+        let least = 2 * chunks + 8 * index;
+        assert!(
+            (least..least + chunks).contains(&stored.stored_bytes),
+            "{stored:?}"
+        );
 
-    for chunk in bytes.chunks(262_144) {
-        let key = immutable_key(Content::CHUNK, chunk);
-        let holders = nodes[5].holders(key, Kind::Immutable).await.unwrap();
-        assert!((2..8).contains(&holders.len()), "{holders:?}");
-    }
-    let mut copy = Vec::new();
-    let fetched = nodes[9]
-        .files()
-        .get(stored.key, &mut copy, GetFileOptions::default(), |_| ());
-    assert_eq!(fetched.await.unwrap().restored, 0);
-    assert!(copy == bytes);
-    for node in &nodes {
-        node.shutdown().await.unwrap();
-    }
+        for chunk in bytes.chunks(262_144) {
+            let key = immutable_key(Content::CHUNK, chunk);
+            let holders = nodes[5].holders(key, Kind::Immutable).await.unwrap();
+            assert!((2..8).contains(&holders.len()), "{holders:?}");
+        }
+        let mut copy = Vec::new();
+        let fetched =
+            nodes[9]
+                .files()
+                .get(stored.key, &mut copy, GetFileOptions::default(), |_| ());
+        assert_eq!(fetched.await.unwrap().restored, 0);
+        assert!(copy == bytes);
+        for node in &nodes {
+            node.shutdown().await.unwrap();
+        }
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_values_are_files_and_what_is_not_there_is_not_found() {
-    let nodes = network(3, 20, 5).await;
-    let value = nodes[0]
-        .put(noise(256 * 1024), PutOptions::default())
-        .await
-        .unwrap();
-    let mut sink = Vec::new();
-    let options = GetFileOptions::default();
-    let fetched = nodes[2]
-        .files()
-        .get(value.key, &mut sink, options, |_| ())
-        .await
-        .unwrap();
-    assert_eq!((fetched.bytes, sink), (256 * 1024, noise(256 * 1024)));
+#[test]
+fn small_values_are_files_and_what_is_not_there_is_not_found() {
+    testing::run(1, async |network| {
+        let nodes = network.start_many(3, builder(20, 5)).await.unwrap();
+        let value = nodes[0]
+            .put(noise(0, 256 * 1024), PutOptions::default())
+            .await
+            .unwrap();
+        let mut sink = Vec::new();
+        let options = GetFileOptions::default();
+        let fetched = nodes[2]
+            .files()
+            .get(value.key, &mut sink, options, |_| ())
+            .await
+            .unwrap();
+        assert_eq!((fetched.bytes, sink), (256 * 1024, noise(0, 256 * 1024)));
 
-    let empty = nodes[1]
-        .files()
-        .put(tokio::io::empty(), PutFileOptions::default(), |_| ())
-        .await
-        .unwrap();
-    let fetched = nodes[0]
-        .files()
-        .get(empty.key, tokio::io::sink(), options, |_| ());
-    assert_eq!(fetched.await.unwrap().bytes, 0);
+        let empty = nodes[1]
+            .files()
+            .put(tokio::io::empty(), PutFileOptions::default(), |_| ())
+            .await
+            .unwrap();
+        let fetched = nodes[0]
+            .files()
+            .get(empty.key, tokio::io::sink(), options, |_| ());
+        assert_eq!(fetched.await.unwrap().bytes, 0);
 
-    let unknown = kad_core::Key::from_limbs([1, 2, 3, 4]);
-    let error = nodes[0]
-        .files()
-        .get(unknown, tokio::io::sink(), options, |_| ())
-        .await;
-    assert!(matches!(error, Err(GetFileError::NotFound { key }) if key == unknown));
+        let unknown = kad_core::Key::from_limbs([1, 2, 3, 4]);
+        let error = nodes[0]
+            .files()
+            .get(unknown, tokio::io::sink(), options, |_| ())
+            .await;
+        assert!(matches!(error, Err(GetFileError::NotFound { key }) if key == unknown));
 
-    let demanding = PutFileOptions::default().min_copies(4);
-    let error = nodes[0]
-        .files()
-        .put(&b"four copies"[..], demanding, |_| ())
-        .await;
-    assert!(matches!(error, Err(PutFileError::Chunk { index: 0, .. })));
-    for node in &nodes {
-        node.shutdown().await.unwrap();
-    }
+        let demanding = PutFileOptions::default().min_copies(4);
+        let error = nodes[0]
+            .files()
+            .put(&b"four copies"[..], demanding, |_| ())
+            .await;
+        assert!(matches!(error, Err(PutFileError::Chunk { index: 0, .. })));
+        for node in &nodes {
+            node.shutdown().await.unwrap();
+        }
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_its_reference() {
-    let mut nodes = network(3, 20, 5).await;
-    // Two further nodes refuse the file at first, and then hold nothing until a repair runs.
-    let is_refusing = Arc::new(AtomicBool::new(true));
-    for _ in 0..2 {
-        let builder = Node::builder()
-            .listen("127.0.0.1:0".parse().unwrap())
-            .bootstrap(nodes[0].local().address.sockets()[0])
-            .validator(Refuser(is_refusing.clone()));
-        nodes.push(builder.spawn().await.unwrap());
-    }
-    for node in nodes.iter().rev() {
-        node.health().await.unwrap();
-    }
-    let bytes = noise(2_200_000);
-    let options = PutFileOptions::default()
-        .encrypt(true)
-        .parity(ErasureCode::new(8, 3).unwrap());
-    let options = options.put(PutOptions::default().wait_for_all(true));
-    let stored = nodes[0]
-        .files()
-        .put(&bytes[..], options, |_| ())
-        .await
-        .unwrap();
-    assert_eq!(
-        (stored.bytes, stored.chunks, stored.parity),
-        (2_200_000, 9, 6)
-    );
-    assert_eq!((stored.indexes, stored.min_replicas), (1, 3));
+#[test]
+fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_its_reference() {
+    testing::run(1, async |network| {
+        let mut nodes = network.start_many(3, builder(20, 5)).await.unwrap();
+        // Two further nodes refuse the file at first, and then hold nothing until a repair runs.
+        let is_refusing = Arc::new(AtomicBool::new(true));
+        let refusing = builder(20, 5).validator(Refuser(is_refusing.clone()));
+        nodes.extend(network.start_many(2, refusing).await.unwrap());
+        for node in nodes.iter().rev() {
+            node.health().await.unwrap();
+        }
+        let bytes = noise(0, 2_200_000);
+        let options = PutFileOptions::default()
+            .encrypt(true)
+            .parity(ErasureCode::new(8, 3).unwrap());
+        let options = options.put(PutOptions::default().wait_for_all(true));
+        let stored = nodes[0]
+            .files()
+            .put(&bytes[..], options, |_| ())
+            .await
+            .unwrap();
+        assert_eq!(
+            (stored.bytes, stored.chunks, stored.parity),
+            (2_200_000, 9, 6)
+        );
+        assert_eq!((stored.indexes, stored.min_replicas), (1, 3));
 
-    is_refusing.store(false, Ordering::Relaxed);
-    let repaired = nodes[1].files().repair(stored.key, |_| ()).await.unwrap();
-    assert_eq!(
-        (repaired.checked, repaired.stored, repaired.failed),
-        (16, 16, 0)
-    );
-    // A repair does not wait for the last copy of a record.
-    for node in &nodes[3..] {
-        eventually("the copies arrive", async || {
-            node.stats().await.unwrap().storage.bytes > stored.record_bytes
-        })
-        .await;
-    }
-    let again = nodes[4].files().repair(stored.key, |_| ()).await.unwrap();
-    assert_eq!((again.checked, again.stored), (16, 0));
+        is_refusing.store(false, Ordering::Relaxed);
+        let repaired = nodes[1].files().repair(stored.key, |_| ()).await.unwrap();
+        assert_eq!(
+            (repaired.checked, repaired.stored, repaired.failed),
+            (16, 16, 0)
+        );
+        // A repair does not wait for the last copy of a record.
+        for node in &nodes[3..] {
+            eventually("the copies arrive", async || {
+                node.stats().await.unwrap().storage.bytes > stored.record_bytes
+            })
+            .await;
+        }
+        let again = nodes[4].files().repair(stored.key, |_| ()).await.unwrap();
+        assert_eq!((again.checked, again.stored), (16, 0));
 
-    let options = GetFileOptions::default();
-    let mut copy = Vec::new();
-    let fetched = nodes[4]
-        .files()
-        .get(stored.reference(), &mut copy, options, |_| ())
-        .await;
-    assert_eq!(fetched.unwrap().restored, 0);
-    assert!(copy == bytes);
+        let options = GetFileOptions::default();
+        let mut copy = Vec::new();
+        let fetched = nodes[4]
+            .files()
+            .get(stored.reference(), &mut copy, options, |_| ())
+            .await;
+        assert_eq!(fetched.unwrap().restored, 0);
+        assert!(copy == bytes);
 
-    let error = nodes[1]
-        .files()
-        .get(stored.key, tokio::io::sink(), options, |_| ())
-        .await;
-    assert!(matches!(error, Err(GetFileError::Encrypted)));
-    for node in &nodes {
-        node.shutdown().await.unwrap();
-    }
+        let error = nodes[1]
+            .files()
+            .get(stored.key, tokio::io::sink(), options, |_| ())
+            .await;
+        assert!(matches!(error, Err(GetFileError::Encrypted)));
+        for node in &nodes {
+            node.shutdown().await.unwrap();
+        }
+    });
 }

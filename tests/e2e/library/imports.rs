@@ -1,5 +1,5 @@
-//! The source files of each crate import each other without cycles, so that each can be read after
-//! those that it uses.
+//! The structure of the source code: which modules import each other, and which of them ask the
+//! operating system for the time or for random numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,6 +7,89 @@ use std::path::{Path, PathBuf};
 
 /// A path of modules below the root of the crate.
 type Module = Vec<String>;
+
+/// The top-level modules of `kad-node` in layers. A module imports only modules of earlier layers.
+/// All that `lib.rs` re-exports counts as `dht`.
+const LAYERS: &[&[&str]] = &[
+    &["as_text", "private", "table"],
+    &["atomic_file"],
+    &["secrets"],
+    &["dht"],
+    &["crawl", "members", "testing"],
+    &["files", "services"],
+    &["api", "applications"],
+];
+
+/// The files of `kad-node` that serve only real sockets, interfaces, files or clients, or that are
+/// the environment itself.
+const OUTSIDE_VIRTUAL_TIME: &[&str] = &[
+    "api",
+    "dht/connectivity/interfaces",
+    "dht/connectivity/mainline",
+    "dht/connectivity/port_mapping",
+    "dht/environment",
+    "dht/identity",
+    "files/directory",
+    "files/partial_file",
+    "services",
+];
+
+#[test]
+fn each_module_of_the_node_imports_only_lower_layers() {
+    let files = source_files("kad-node/src");
+    let layer_of = |name: &str| {
+        let layer = LAYERS.iter().position(|layer| layer.contains(&name));
+        layer.unwrap_or_else(|| panic!("the module {name} has no layer"))
+    };
+    let mut wrong = BTreeSet::new();
+    for (module, path) in &files {
+        let Some(from) = module.first() else { continue };
+        for import in imports(&fs::read_to_string(path).expect("sources are text")) {
+            let target = resolve(module, import, &files);
+            let to = target.first().map_or("dht", String::as_str);
+            if to != from && layer_of(to) >= layer_of(from) {
+                wrong.insert(format!("{} imports {to}", module.join("/")));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn a_node_gets_its_clocks_random_numbers_and_threads_from_its_environment() {
+    let forbidden = [
+        "UnixTime::system",
+        "Now::system",
+        "SystemTime",
+        "std::time::Instant",
+        "Duration, Instant",
+        "getrandom",
+        "RandomState",
+        "spawn_blocking",
+        "thread::",
+    ];
+    let mut found = Vec::new();
+    for (module, path) in source_files("kad-node/src") {
+        let module = module.join("/");
+        if OUTSIDE_VIRTUAL_TIME
+            .iter()
+            .any(|outside| module.starts_with(outside))
+        {
+            continue;
+        }
+        let code = code_of(&fs::read_to_string(path).expect("sources are text"));
+        // The core has types named `Duration` and `Instant` too.
+        for line in code
+            .lines()
+            .filter(|line| !line.starts_with("use kad_core"))
+        {
+            if forbidden.iter().any(|word| line.contains(word)) {
+                found.push(format!("{module}: {}", line.trim()));
+            }
+        }
+    }
+    assert!(found.is_empty(), "{found:#?}");
+}
 
 #[test]
 fn no_source_files_import_each_other_in_a_cycle() {
@@ -18,8 +101,7 @@ fn no_source_files_import_each_other_in_a_cycle() {
         "kad-node/src",
         "kad-node/src/bin/kad-node",
     ] {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(root);
-        let files = in_cycles(&source).into_iter();
+        let files = in_cycles(&source_files(root)).into_iter();
         cycles.extend(files.map(|module| format!("{root}/{}", module.join("/"))));
     }
     assert!(
@@ -33,9 +115,7 @@ fn no_source_files_import_each_other_in_a_cycle() {
 #[test]
 fn messages_of_the_libraries_name_no_flag_or_command() {
     for krate in ["kad-core", "kad-net", "kad-store", "kad-node"] {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../{krate}/src"));
-        let mut files = BTreeMap::new();
-        find_files(&source, &source, &mut files);
+        let mut files = source_files(&format!("{krate}/src"));
         files.retain(|module, _| {
             module
                 .first()
@@ -73,14 +153,12 @@ fn nested_imports_and_paths_in_code_are_found() {
 
 /// The modules that import themselves through others. Importing a parent module is no cycle: it
 /// declares its children.
-fn in_cycles(source: &Path) -> Vec<Module> {
-    let mut files = BTreeMap::new();
-    find_files(source, source, &mut files);
+fn in_cycles(files: &BTreeMap<Module, PathBuf>) -> Vec<Module> {
     let targets = |(module, path): (&Module, &PathBuf)| {
         let code = fs::read_to_string(path).expect("sources are text");
         let targets = imports(&code)
             .into_iter()
-            .map(|path| resolve(module, path, &files));
+            .map(|path| resolve(module, path, files));
         let targets: BTreeSet<Module> = targets
             .filter(|target| !module.starts_with(target))
             .collect();
@@ -96,6 +174,16 @@ fn in_cycles(source: &Path) -> Vec<Module> {
         reached.contains(*module)
     };
     graph.keys().filter(reaches_itself).cloned().collect()
+}
+
+/// The modules below a directory of the repository, with their files.
+fn source_files(directory: &str) -> BTreeMap<Module, PathBuf> {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("..")
+        .join(directory);
+    let mut files = BTreeMap::new();
+    find_files(&source, &source, &mut files);
+    files
 }
 
 /// All modules with their files, except tests and programs, in which `crate` is another root.
@@ -144,16 +232,17 @@ fn resolve(from: &Module, path: Vec<String>, files: &BTreeMap<Module, PathBuf>) 
     target
 }
 
-/// All paths that begin with `crate`, `super` or `self`, up to the tests at the end of a file.
-fn imports(code: &str) -> Vec<Vec<String>> {
-    let code = code
-        .split("#[cfg(test)]\nmod tests {")
-        .next()
-        .unwrap_or_default();
-    let code: String = code
-        .lines()
+/// The text of a file without its comments, and without the tests at its end.
+fn code_of(text: &str) -> String {
+    let code = text.split("\nmod tests {").next().unwrap_or_default();
+    code.lines()
         .flat_map(|line| [line.split("//").next().unwrap_or(line), "\n"])
-        .collect();
+        .collect()
+}
+
+/// All paths that begin with `crate`, `super` or `self`, up to the tests at the end of a file.
+fn imports(text: &str) -> Vec<Vec<String>> {
+    let code = code_of(text);
     let mut found = Vec::new();
     let mut rest = code.as_str();
     while let Some(at) = rest.find("::") {

@@ -1,191 +1,168 @@
-//! Joining, leaving and finding each other again, in virtual time and over memory.
+//! Joining, leaving and finding each other again.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use kad_core::{Key, Keypair, NodeId, QueryError};
-use kad_net::memory::{Conditions, Network};
-use kad_node::{JoinState, ModePolicy, Node, NodeError, PutOptions};
-use tokio::time::{Instant, sleep, timeout};
+use kad_core::{Key, NodeId};
+use kad_node::testing::{self, Network, TestNode};
+use kad_node::{Builder, JoinState, ModePolicy, Node, PutOptions};
+use tokio::time::timeout;
 
-const MINUTE: Duration = Duration::from_secs(60);
+use super::support::{HOUR, MINUTE, eventually_within};
 
-fn network() -> Network {
-    let delay = Duration::from_millis(1)..=Duration::from_millis(3);
-    Network::new(1, Conditions { delay, loss: 0.0 })
+/// A node whose only bootstrap node is `first`.
+fn through(first: &TestNode) -> Builder {
+    Node::builder().bootstrap(first.local().address)
 }
 
-fn id(n: u8) -> NodeId {
-    Keypair::from_secret(&[n; 32]).node_id()
-}
-
-fn address(n: u8) -> SocketAddr {
-    SocketAddr::from((Ipv4Addr::new(10, 0, 0, n), 4000))
-}
-
-/// Starts a node with key `n` at address `at`. Its bootstrap node is at address 1.
-async fn node_at(network: &Network, n: u8, at: u8, mode: ModePolicy) -> Node<SocketAddr> {
-    let transport = network.join(id(n), address(at));
-    let mut builder = Node::builder().mode(mode);
-    if at != 1 {
-        builder = builder.bootstrap(address(1));
-    }
-    let keypair = Keypair::from_secret(&[n; 32]);
-    builder.spawn_with(keypair, transport).await.unwrap()
-}
-
-async fn server(network: &Network, n: u8) -> Node<SocketAddr> {
-    let node = node_at(network, n, n, ModePolicy::Server).await;
-    if n != 1 {
-        node.joined().await.unwrap();
-    }
+async fn join(network: &Network, builder: Builder) -> TestNode {
+    let node = network.start(builder).await.unwrap();
+    node.joined().await.unwrap();
     node
 }
 
-async fn servers(network: &Network, count: u8) -> Vec<Node<SocketAddr>> {
-    let mut nodes = Vec::new();
-    for n in 1..=count {
-        nodes.push(server(network, n).await);
+/// Servers that have joined through the first server a minute ago.
+async fn servers(network: &Network, count: usize) -> Vec<TestNode> {
+    network.set_latency(Duration::from_millis(1)..=Duration::from_millis(3));
+    let mut nodes = vec![network.start(Node::builder()).await.unwrap()];
+    for _ in 1..count {
+        nodes.push(join(network, through(&nodes[0])).await);
     }
-    sleep(MINUTE).await;
+    network.sleep(MINUTE).await;
     nodes
 }
 
-async fn knows(node: &Node<SocketAddr>, id: NodeId) -> bool {
+async fn knows(node: &TestNode, id: NodeId) -> bool {
     let contacts = node.contacts().await.unwrap();
     contacts.iter().any(|(_, contact)| contact.id == id)
 }
 
-/// How long a new client takes to join, and for a lookup. It writes nothing: virtual time does not
-/// wait for the threads of the stores.
-async fn measure_client(network: &Network, n: u8) -> (Duration, Duration) {
-    let began = Instant::now();
-    let client = node_at(network, n, n, ModePolicy::Client).await;
-    client.joined().await.unwrap();
-    let joined = began.elapsed();
+/// How long a new client takes to join, and for a lookup.
+async fn measure_client(network: &Network, first: &TestNode) -> (Duration, Duration) {
+    let began = network.elapsed();
+    let client = join(network, through(first).mode(ModePolicy::Client)).await;
+    let joined = network.elapsed() - began;
     client.closest(Key::default()).await.unwrap();
-    let used = began.elapsed() - joined;
+    let used = network.elapsed() - began - joined;
     client.shutdown().await.unwrap();
     (joined, used)
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_node_that_shuts_down_cleanly_is_returned_by_no_peer_and_delays_none() {
-    let network = network();
-    let mut nodes = servers(&network, 6).await;
-    let before = measure_client(&network, 20).await;
-    let stopped = nodes.pop().unwrap();
-    stopped.shutdown().await.unwrap();
-    for node in &nodes {
-        assert!(!knows(node, stopped.id()).await);
-    }
-    let after = measure_client(&network, 21).await;
-    eprintln!("a client joins and works in {before:?}, and after a node has stopped in {after:?}");
-    let slack = Duration::from_millis(50);
-    assert!(after.0 < before.0 + slack && after.1 < before.1 + slack);
+#[test]
+fn a_node_that_shuts_down_cleanly_is_returned_by_no_peer_and_delays_none() {
+    testing::run(1, async |network| {
+        let mut nodes = servers(&network, 6).await;
+        let before = measure_client(&network, &nodes[0]).await;
+        let stopped = nodes.pop().unwrap();
+        stopped.shutdown().await.unwrap();
+        for node in &nodes {
+            assert!(!knows(node, stopped.id()).await);
+        }
+        let after = measure_client(&network, &nodes[0]).await;
+        eprintln!(
+            "a client joins and works in {before:?}, and after a node has stopped in {after:?}"
+        );
+        let slack = Duration::from_millis(50);
+        assert!(after.0 < before.0 + slack && after.1 < before.1 + slack);
+    });
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_node_that_was_killed_delays_no_client_that_joins() {
-    let network = network();
-    let nodes = servers(&network, 6).await;
-    assert!(network.disconnect(address(6)));
-    let (joined, used) = measure_client(&network, 20).await;
-    eprintln!("a client joins in {joined:?}, and works in {used:?}");
-    assert!(joined < Duration::from_millis(300), "{joined:?}");
-    drop(nodes);
+#[test]
+fn a_node_that_was_killed_delays_no_client_that_joins() {
+    testing::run(1, async |network| {
+        let nodes = servers(&network, 6).await;
+        network.crash(&nodes[5]).await;
+        let (joined, used) = measure_client(&network, &nodes[0]).await;
+        eprintln!("a client joins in {joined:?}, and works in {used:?}");
+        assert!(joined < Duration::from_millis(300), "{joined:?}");
+    });
 }
 
-#[tokio::test(start_paused = true)]
-async fn two_partitions_merge_after_their_bootstrap_node_restarted_without_contacts() {
-    let network = network();
-    let old = servers(&network, 4).await;
-    // Another node at its address has no contacts, so a node that joins through it finds none.
-    let first = node_at(&network, 9, 1, ModePolicy::Server).await;
-    let newcomer = server(&network, 10).await;
-    assert!(!knows(&newcomer, id(2)).await);
-    let began = Instant::now();
-    let merged = async {
-        loop {
-            let mut all = true;
-            for one in old[1..].iter().chain([&first, &newcomer]) {
-                for n in [2, 3, 4, 9, 10] {
-                    all &= one.id() == id(n) || knows(one, id(n)).await;
+#[test]
+fn two_partitions_merge_after_their_bootstrap_node_restarted_without_contacts() {
+    testing::run(1, async |network| {
+        let old = servers(&network, 4).await;
+        // Another node at its address has no contacts, so a node that joins through it finds none.
+        let address = old[0].local().address;
+        let first = network.spawn_at(address, Node::builder()).await.unwrap();
+        let newcomer = join(&network, through(&first)).await;
+        assert!(!knows(&newcomer, old[1].id()).await);
+        let began = network.elapsed();
+        let all = [&old[1], &old[2], &old[3], &first, &newcomer];
+        eventually_within(HOUR, "the networks merge", async || {
+            let mut is_merged = true;
+            for one in all {
+                for other in all {
+                    is_merged &= one.id() == other.id() || knows(one, other.id()).await;
                 }
             }
-            if all {
-                break;
-            }
-            sleep(Duration::from_secs(5)).await;
+            is_merged
+        })
+        .await;
+        eprintln!("one network again after {:?}", network.elapsed() - began);
+    });
+}
+
+#[test]
+fn queries_right_after_the_start_wait_for_the_first_contact() {
+    testing::run(1, async |network| {
+        let nodes = servers(&network, 3).await;
+        let stored = nodes[0]
+            .put("a value", PutOptions::default())
+            .await
+            .unwrap();
+        let address = |host| SocketAddr::from(([8, 8, 8, host], 4000));
+        let client = through(&nodes[0]).mode(ModePolicy::Client);
+        let client = network.spawn_at(address(1), client).await.unwrap();
+        assert_eq!(client.join_state(), JoinState::Joining);
+        let found = client.get(stored.key).await.unwrap();
+        let found = found.expect("it was stored");
+        assert_eq!(found.bytes[..], *b"a value");
+        // Without peers, they fail once that is detected.
+        let lost = Node::builder().bootstrap(address(99));
+        let lost = network.spawn_at(address(2), lost).await.unwrap();
+        let asked = timeout(MINUTE, lost.closest(Key::default()))
+            .await
+            .expect("it waits for ever");
+        asked.unwrap_err();
+    });
+}
+
+#[test]
+fn a_node_is_found_again_after_a_copy_with_its_key_has_stopped_and_after_it_has_moved() {
+    testing::run(1, async |network| {
+        let nodes = servers(&network, 6).await;
+        let (original, others) = nodes.split_last().unwrap();
+        let same_key = through(&nodes[0]).keypair(original.keypair().clone());
+        let copy = join(&network, same_key.clone()).await;
+        copy.closest(Key::default()).await.unwrap();
+        network.sleep(MINUTE).await;
+        copy.shutdown().await.unwrap();
+        // Within a refresh interval, the original sends a request to each of its contacts.
+        network.sleep(HOUR).await;
+        for node in others {
+            let contacts = node.contacts().await.unwrap();
+            let known = contacts
+                .iter()
+                .find(|(_, contact)| contact.id == original.id());
+            assert_eq!(
+                known.map(|(_, contact)| contact.address),
+                Some(original.local().address)
+            );
         }
-    };
-    timeout(60 * MINUTE, merged).await.expect("two networks");
-    eprintln!("one network again after {:?}", began.elapsed());
-}
-
-/// Asks until nodes answer: on a busy machine, virtual time may run ahead of the threads of their
-/// stores.
-async fn retry_until_answered<T>(ask: impl AsyncFn() -> Result<T, NodeError>) -> T {
-    loop {
-        match ask().await {
-            Err(NodeError::Query(QueryError::Unanswered)) => {}
-            answer => return answer.unwrap(),
+        // A node whose address changes is found at the new one at once.
+        network.crash(original).await;
+        let moved = join(&network, same_key).await;
+        network.sleep(Duration::from_secs(10)).await;
+        for node in others {
+            let contacts = node.contacts().await.unwrap();
+            let known = contacts
+                .iter()
+                .find(|(_, contact)| contact.id == moved.id());
+            assert_eq!(
+                known.map(|(_, contact)| contact.address),
+                Some(moved.local().address)
+            );
         }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn queries_right_after_the_start_wait_for_the_first_contact() {
-    let network = network();
-    let nodes = servers(&network, 3).await;
-    let stored =
-        retry_until_answered(async || nodes[0].put("a value", PutOptions::default()).await).await;
-    let client = node_at(&network, 20, 20, ModePolicy::Client).await;
-    assert_eq!(client.join_state(), JoinState::Joining);
-    let found = retry_until_answered(async || client.get(stored.key).await).await;
-    let found = found.expect("it was stored");
-    assert_eq!(found.bytes[..], *b"a value");
-    // Without peers, they fail once that is detected.
-    let lost = network.join(id(21), address(21));
-    let lost = Node::builder()
-        .bootstrap(address(99))
-        .spawn_with(Keypair::from_secret(&[21; 32]), lost);
-    let lost = lost.await.unwrap();
-    let asked = timeout(MINUTE, lost.closest(Key::default()))
-        .await
-        .expect("it waits for ever");
-    asked.unwrap_err();
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_is_found_again_after_a_copy_with_its_key_has_stopped_and_after_it_has_moved() {
-    let network = network();
-    let nodes = servers(&network, 6).await;
-    let (original, others) = nodes.split_last().unwrap();
-    let copy = node_at(&network, 6, 60, ModePolicy::Server).await;
-    copy.joined().await.unwrap();
-    copy.closest(Key::default()).await.unwrap();
-    sleep(MINUTE).await;
-    copy.shutdown().await.unwrap();
-    // Within a refresh interval, the original sends a request to each of its contacts.
-    sleep(60 * MINUTE).await;
-    for node in others {
-        let contacts = node.contacts().await.unwrap();
-        let known = contacts
-            .iter()
-            .find(|(_, contact)| contact.id == original.id());
-        assert_eq!(known.map(|(_, contact)| contact.address), Some(address(6)));
-    }
-    // A node whose address changes is found at the new one at once.
-    assert!(network.disconnect(address(6)));
-    let moved = node_at(&network, 6, 61, ModePolicy::Server).await;
-    moved.joined().await.unwrap();
-    sleep(Duration::from_secs(10)).await;
-    for node in others {
-        let contacts = node.contacts().await.unwrap();
-        let known = contacts
-            .iter()
-            .find(|(_, contact)| contact.id == moved.id());
-        assert_eq!(known.map(|(_, contact)| contact.address), Some(address(61)));
-    }
+    });
 }

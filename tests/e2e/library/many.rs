@@ -1,158 +1,139 @@
-//! Many keys in one call, in a network of real nodes on the loopback interface.
+//! Many keys in one call.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use kad_core::raw::Config;
 use kad_core::{Key, Keypair};
-use kad_net::WireAddress as _;
-use kad_node::{Node, NodeError, PutOptions};
+use kad_node::{Node, NodeError, PutOptions, testing};
 
-async fn network(size: usize) -> Vec<Node> {
-    // The tests need an acknowledgement of every node, so a node on a busy machine must not be
-    // replaced as late.
-    let mut config = Config::default();
-    config.tuning.timeouts.hedge_floor = Duration::from_secs(2);
-    config.tuning.timeouts.floor = Duration::from_secs(2);
-    let at = || {
-        Node::builder()
-            .config(config.clone())
-            .listen("127.0.0.1:0".parse().unwrap())
-    };
-    let first = at().spawn().await.unwrap();
-    let bootstrap = first.local().address.sockets()[0];
-    let mut nodes = vec![first];
-    for _ in 1..size {
-        let node = at().bootstrap(bootstrap).spawn().await.unwrap();
-        node.joined().await.unwrap();
-        nodes.push(node);
-    }
-    nodes
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() {
-    let nodes = network(5).await;
-    let mut values: Vec<Vec<u8>> = (0..700_u32).map(|n| n.to_be_bytes().repeat(5)).collect();
-    values[300] = vec![0; 270_000];
-    values[301] = values[299].clone();
-    let mut keys = BTreeMap::new();
-    let mut refused = Vec::new();
-    let report = nodes[1]
-        .put_many(
-            &values,
-            PutOptions::default().min_copies(5),
-            |one| match one.outcome {
-                Ok(stored) => {
-                    assert_eq!((stored.replicas(), stored.key), (5, one.key));
-                    assert!(keys.insert(one.position, one.key).is_none());
-                }
-                Err(error) => refused.push((one.position, error)),
-            },
-        )
-        .await
-        .unwrap();
-    assert_eq!(
-        (report.keys, report.failed),
-        (700, 1),
-        "{:?}",
-        refused.last()
-    );
-    assert!(
-        matches!(refused[..], [(300, NodeError::Record(_))]),
-        "{refused:?}"
-    );
-    assert!(
-        report.requests < 700,
-        "{report:?}: four holders each, one by one"
-    );
-
-    let order: Vec<(u64, Key)> = keys.into_iter().collect();
-    let missing = Key::default();
-    let wanted = order.iter().map(|(_, key)| *key).chain([missing]);
-    let mut found = 0;
-    let report = nodes[4]
-        .get_many(wanted, |one| match one.outcome.unwrap() {
-            Some(value) => {
-                let (position, key) = order[usize::try_from(one.position).unwrap()];
-                assert_eq!(key, one.key);
-                assert_eq!(value.bytes, values[usize::try_from(position).unwrap()]);
-                found += 1;
-            }
-            None => assert_eq!((one.key, one.position), (missing, 699)),
-        })
-        .await
-        .unwrap();
-    assert_eq!((report.keys, report.failed, found), (700, 0, 699));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_announcements_are_made_and_withdrawn_and_too_few_copies_are_reported_for_each() {
-    let nodes = network(3).await;
-    let provider = Keypair::from_secret(&[7; 32]);
-    let keys: Vec<Key> = (0..200_u64)
-        .map(|n| Key::from_limbs([n << 56, 0, 0, n]))
-        .collect();
-    let providers = async |key| nodes[2].providers(key, 10).await.unwrap();
-
-    let options = PutOptions::default().min_copies(3);
-    let provided =
-        nodes[0].provide_many(&provider, keys.iter().copied(), b"here", options, |one| {
-            assert_eq!(one.outcome.unwrap().replicas(), 3);
-        });
-    assert_eq!(provided.await.unwrap().failed, 0);
-    let found = providers(keys[77]).await;
-    assert_eq!(found.len(), 1);
-    assert_eq!(
-        (found[0].public_key, &found[0].payload[..]),
-        (provider.public(), &b"here"[..])
-    );
-
-    let withdrawn = nodes[1].stop_providing_many(&provider, keys.iter().copied(), |one| {
-        assert!(one.outcome.is_ok());
-    });
-    assert_eq!(withdrawn.await.unwrap().keys, 200);
-    assert!(providers(keys[77]).await.is_empty());
-
-    let mut failures = 0;
-    let options = PutOptions::default().min_copies(4);
-    let values = (0..10_u8).map(|n| [n; 3]);
-    let report = nodes[0]
-        .put_many(values, options, |one| {
-            let error = one.outcome.unwrap_err();
-            assert!(
-                matches!(
-                    error,
-                    NodeError::TooFewCopies { copies, needed: 4 } if copies.copies == 3
-                ),
-                "{error}"
-            );
-            failures += 1;
-        })
-        .await
-        .unwrap();
-    assert_eq!((report.failed, failures), (10, 10));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bulk_put_stores_locally_without_contacts_and_fails_after_shutdown() {
-    let isolated = network(1).await.remove(0);
-    let report = isolated.put_many(["a", "b"], PutOptions::default(), |one| {
-        assert!(one.outcome.unwrap().local);
-    });
-    assert_eq!(report.await.unwrap().failed, 0);
-    let none: [&str; 0] = [];
-    assert_eq!(
-        isolated
-            .put_many(none, PutOptions::default(), |_| ())
+#[test]
+fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() {
+    testing::run(1, async |network| {
+        let nodes = network.start_many(5, Node::builder()).await.unwrap();
+        let mut values: Vec<Vec<u8>> = (0..700_u32).map(|n| n.to_be_bytes().repeat(5)).collect();
+        values[300] = vec![0; 270_000];
+        values[301] = values[299].clone();
+        let mut keys = BTreeMap::new();
+        let mut refused = Vec::new();
+        let report = nodes[1]
+            .put_many(
+                &values,
+                PutOptions::default().min_copies(5),
+                |one| match one.outcome {
+                    Ok(stored) => {
+                        assert_eq!((stored.replicas(), stored.key), (5, one.key));
+                        assert!(keys.insert(one.position, one.key).is_none());
+                    }
+                    Err(error) => refused.push((one.position, error)),
+                },
+            )
             .await
-            .unwrap()
-            .keys,
-        0
-    );
-    isolated.shutdown().await.unwrap();
-    let stopped = isolated
-        .put_many(["a"], PutOptions::default(), |_| ())
-        .await;
-    assert!(matches!(stopped, Err(NodeError::Stopped)), "{stopped:?}");
+            .unwrap();
+        assert_eq!(
+            (report.keys, report.failed),
+            (700, 1),
+            "{:?}",
+            refused.last()
+        );
+        assert!(
+            matches!(refused[..], [(300, NodeError::Record(_))]),
+            "{refused:?}"
+        );
+        assert!(
+            report.requests < 700,
+            "{report:?}: four holders each, one by one"
+        );
+
+        let order: Vec<(u64, Key)> = keys.into_iter().collect();
+        let missing = Key::default();
+        let wanted = order.iter().map(|(_, key)| *key).chain([missing]);
+        let mut found = 0;
+        let report = nodes[4]
+            .get_many(wanted, |one| match one.outcome.unwrap() {
+                Some(value) => {
+                    let (position, key) = order[usize::try_from(one.position).unwrap()];
+                    assert_eq!(key, one.key);
+                    assert_eq!(value.bytes, values[usize::try_from(position).unwrap()]);
+                    found += 1;
+                }
+                None => assert_eq!((one.key, one.position), (missing, 699)),
+            })
+            .await
+            .unwrap();
+        assert_eq!((report.keys, report.failed, found), (700, 0, 699));
+    });
+}
+
+#[test]
+fn many_announcements_are_made_and_withdrawn_and_too_few_copies_are_reported_for_each() {
+    testing::run(1, async |network| {
+        let nodes = network.start_many(3, Node::builder()).await.unwrap();
+        let provider = Keypair::from_secret(&[7; 32]);
+        let keys: Vec<Key> = (0..200_u64)
+            .map(|n| Key::from_limbs([n << 56, 0, 0, n]))
+            .collect();
+        let providers = async |key| nodes[2].providers(key, 10).await.unwrap();
+
+        let options = PutOptions::default().min_copies(3);
+        let provided =
+            nodes[0].provide_many(&provider, keys.iter().copied(), b"here", options, |one| {
+                assert_eq!(one.outcome.unwrap().replicas(), 3);
+            });
+        assert_eq!(provided.await.unwrap().failed, 0);
+        let found = providers(keys[77]).await;
+        assert_eq!(found.len(), 1);
+        assert_eq!(
+            (found[0].public_key, &found[0].payload[..]),
+            (provider.public(), &b"here"[..])
+        );
+
+        let withdrawn = nodes[1].stop_providing_many(&provider, keys.iter().copied(), |one| {
+            assert!(one.outcome.is_ok());
+        });
+        assert_eq!(withdrawn.await.unwrap().keys, 200);
+        assert!(providers(keys[77]).await.is_empty());
+
+        let mut failures = 0;
+        let options = PutOptions::default().min_copies(4);
+        let values = (0..10_u8).map(|n| [n; 3]);
+        let report = nodes[0]
+            .put_many(values, options, |one| {
+                let error = one.outcome.unwrap_err();
+                assert!(
+                    matches!(
+                        error,
+                        NodeError::TooFewCopies { copies, needed: 4 } if copies.copies == 3
+                    ),
+                    "{error}"
+                );
+                failures += 1;
+            })
+            .await
+            .unwrap();
+        assert_eq!((report.failed, failures), (10, 10));
+    });
+}
+
+#[test]
+fn a_bulk_put_stores_locally_without_contacts_and_fails_after_shutdown() {
+    testing::run(1, async |network| {
+        let isolated = network.start(Node::builder()).await.unwrap();
+        let report = isolated.put_many(["a", "b"], PutOptions::default(), |one| {
+            assert!(one.outcome.unwrap().local);
+        });
+        assert_eq!(report.await.unwrap().failed, 0);
+        let none: [&str; 0] = [];
+        assert_eq!(
+            isolated
+                .put_many(none, PutOptions::default(), |_| ())
+                .await
+                .unwrap()
+                .keys,
+            0
+        );
+        isolated.shutdown().await.unwrap();
+        let stopped = isolated
+            .put_many(["a"], PutOptions::default(), |_| ())
+            .await;
+        assert!(matches!(stopped, Err(NodeError::Stopped)), "{stopped:?}");
+    });
 }

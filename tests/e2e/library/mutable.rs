@@ -1,14 +1,15 @@
 //! Mutable records: lifetimes, deletions, malicious holders and watches.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::record::{mutable_key, put_status};
-use kad_core::{Keypair, Kind, Parameters, Verdict};
-use kad_net::memory::{Conditions, Network};
-use kad_node::{Change, MutableOptions, Node, NodeError, PutOptions, WatchOptions};
+use kad_core::{Keypair, Kind, Verdict};
+use kad_node::testing::{self, Network, TestNode};
+use kad_node::{Change, MutableOptions, NodeError, PutOptions, WatchOptions};
 use kad_store::store::PutRule;
+
+use super::support::{MINUTE, with_k};
 
 /// Claims to hold a later version than was ever written.
 fn malicious_rule() -> PutRule {
@@ -19,34 +20,20 @@ fn malicious_rule() -> PutRule {
 }
 
 /// `count` nodes with 8 replicas per record. The last `malicious` of them lie.
-async fn nodes(count: u8, malicious: u8) -> Vec<Node<SocketAddr>> {
-    nodes_with(count, malicious, &malicious_rule()).await
+async fn nodes(network: &Network, count: u8, malicious: u8) -> Vec<TestNode> {
+    nodes_with(network, count, malicious, &malicious_rule()).await
 }
 
 /// `count` nodes with 8 replicas per record. The last `faulty` nodes use `put_rule`.
-async fn nodes_with(count: u8, faulty: u8, put_rule: &PutRule) -> Vec<Node<SocketAddr>> {
-    let network = Network::new(1, Conditions::default());
+async fn nodes_with(network: &Network, count: u8, faulty: u8, put_rule: &PutRule) -> Vec<TestNode> {
     let mut nodes = Vec::new();
     for number in 0..count {
-        let keypair = Keypair::from_secret(&[number + 1; 32]);
-        let address = |number: u8| SocketAddr::from(([10, 0, 0, number], 4000));
-        let transport = network.join(keypair.node_id(), address(number));
-        let parameters = Parameters {
-            k: 8,
-            ..Parameters::default()
-        };
-        let mut builder = Node::builder().parameters(parameters);
-        if number > 0 {
-            builder = builder.bootstrap(address(0));
-        }
+        // With these keys, the faulty nodes are holders of the records that the tests write.
+        let mut builder = with_k(8).keypair(Keypair::from_secret(&[number + 1; 32]));
         if number >= count - faulty {
             builder = builder.put_rule(put_rule.clone());
         }
-        let node = builder.spawn_with(keypair, transport).await.unwrap();
-        if number > 0 {
-            node.joined().await.unwrap();
-        }
-        nodes.push(node);
+        nodes.push(network.start(builder).await.unwrap());
     }
     nodes
 }
@@ -77,255 +64,266 @@ fn written(change: Option<Result<Change, NodeError>>) -> (u64, Vec<u8>) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_lying_holder_blocks_no_writes() {
-    let nodes = nodes(9, 1).await;
-    let owner = Keypair::from_secret(&[99; 32]);
-    for version in 0..4 {
-        let stored = nodes[2]
-            .put_mutable(&owner, b"a", "a value", expecting(version))
-            .await
-            .unwrap();
-        assert_eq!((stored.seq, stored.refused), (version + 1, 1), "{stored:?}");
-    }
-    let stored = nodes[3]
-        .put_mutable(&owner, b"a", "another", settled())
-        .await
-        .unwrap();
-    assert_eq!((stored.seq, stored.refused), (5, 1), "{stored:?}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_a_third_of_the_holders_lying_a_conditional_write_fails_and_a_plain_one_succeeds() {
-    let nodes = nodes(9, 3).await;
-    let owner = Keypair::from_secret(&[98; 32]);
-    let result = nodes[2]
-        .put_mutable(&owner, b"a", "a value", expecting(0))
-        .await;
-    assert!(
-        matches!(result, Err(NodeError::Conflict { current: u64::MAX })),
-        "{result:?}"
-    );
-    let stored = nodes[2]
-        .put_mutable(&owner, b"a", "a value", settled())
-        .await
-        .unwrap();
-    assert_eq!(stored.refused, 3);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn holders_that_have_missed_a_version_cause_no_conflict() {
-    let misses_the_second: PutRule =
-        Arc::new(
-            |held, record, expected| match (record.kind(), record.seq()) {
-                (Kind::Mutable, 2) => Verdict::Failed,
-                _ => put_status(held, record, expected),
-            },
-        );
-    let nodes = nodes_with(9, 4, &misses_the_second).await;
-    let owner = Keypair::from_secret(&[92; 32]);
-    for value in ["first", "second"] {
-        nodes[1]
-            .put_mutable(&owner, b"a", value, settled())
-            .await
-            .unwrap();
-    }
-    let third = nodes[2]
-        .put_mutable(&owner, b"a", "third", expecting(2))
-        .await;
-    let third = third.unwrap();
-    assert_eq!((third.seq, third.refused), (3, 0), "{third:?}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_expects_a_version_that_was_never_written_is_a_conflict() {
-    let nodes = nodes(9, 0).await;
-    let owner = Keypair::from_secret(&[91; 32]);
-    for version in 0..2 {
-        let early = nodes[1]
-            .put_mutable(&owner, b"a", "early", expecting(5))
-            .await;
-        let is_conflict =
-            matches!(early, Err(NodeError::Conflict { current }) if current == version);
-        assert!(is_conflict, "{early:?}");
-        let next = nodes[2]
-            .put_mutable(&owner, b"a", "next", expecting(version))
-            .await;
-        assert_eq!(next.unwrap().seq, version + 1);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_expects_an_expired_version_is_a_conflict() {
-    let nodes = nodes(9, 0).await;
-    let owner = Keypair::from_secret(&[90; 32]);
-    let mut options = with_ttl(Duration::from_secs(3));
-    options.seq = Some(5);
-    nodes[1]
-        .put_mutable(&owner, b"a", "brief", options)
-        .await
-        .unwrap();
-    // Expiry follows the wall clock, which tests cannot advance.
-    let expired = async {
-        while nodes[1]
-            .get_mutable(&owner.public(), b"a")
-            .await
-            .unwrap()
-            .is_some()
-        {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+#[test]
+fn one_lying_holder_blocks_no_writes() {
+    testing::run(1, async |network| {
+        let nodes = nodes(&network, 9, 1).await;
+        let owner = Keypair::from_secret(&[99; 32]);
+        for version in 0..4 {
+            let stored = nodes[2]
+                .put_mutable(&owner, b"a", "a value", expecting(version))
+                .await
+                .unwrap();
+            assert_eq!((stored.seq, stored.refused), (version + 1, 1), "{stored:?}");
         }
-    };
-    tokio::time::timeout(Duration::from_secs(30), expired)
-        .await
-        .unwrap();
-    let late = nodes[1]
-        .put_mutable(&owner, b"a", "late", expecting(5))
-        .await;
-    assert!(
-        matches!(late, Err(NodeError::Conflict { current: 0 })),
-        "{late:?}"
-    );
-    // A node that has never seen version 5 begins again, although no holder has deleted that
-    // version yet.
-    let again = nodes[2]
-        .put_mutable(&owner, b"a", "again", MutableOptions::default())
-        .await;
-    assert_eq!(again.unwrap().seq, 1);
-}
-
-#[tokio::test]
-async fn a_node_without_contacts_does_not_claim_that_a_record_is_missing() {
-    let nodes = nodes(1, 0).await;
-    let owner = Keypair::from_secret(&[89; 32]);
-    let alone = nodes[0]
-        .put_mutable(&owner, b"a", "a value", expecting(3))
-        .await;
-    assert!(matches!(alone, Err(NodeError::Query(_))), "{alone:?}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_version_lives_at_least_as_long_as_the_one_that_it_replaces() {
-    let nodes = nodes(9, 0).await;
-    let owner = Keypair::from_secret(&[97; 32]);
-    let hours = |hours: u64| Duration::from_secs(3600 * hours);
-    let first = nodes[1]
-        .put_mutable(&owner, b"a", "long", with_ttl(hours(48)))
-        .await
-        .unwrap();
-    let second = nodes[2]
-        .put_mutable(&owner, b"a", "short", with_ttl(hours(1)))
-        .await
-        .unwrap();
-    assert_eq!(second.expires, first.expires);
-    let third = nodes[3]
-        .put_mutable(&owner, b"a", "longer", with_ttl(hours(96)))
-        .await
-        .unwrap();
-    assert!(third.expires > second.expires);
-    let deleted = nodes[4]
-        .delete_mutable(&owner, b"a", MutableOptions::default())
-        .await
-        .unwrap();
-    assert_eq!(
-        nodes[5].get_mutable(&owner.public(), b"a").await.unwrap(),
-        None
-    );
-    let rewritten = nodes[6]
-        .put_mutable(&owner, b"a", "anew", with_ttl(hours(1)))
-        .await
-        .unwrap();
-    assert_eq!(rewritten.seq, 5, "a deletion is a version");
-    assert!(
-        rewritten.expires >= deleted.expires,
-        "or what was deleted would come back after it"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_node_of_a_network_writes_and_reads_versions_alone() {
-    let nodes = nodes(1, 0).await;
-    let owner = Keypair::from_secret(&[94; 32]);
-    for version in 0..3 {
-        let stored = nodes[0]
-            .put_mutable(&owner, b"a", "a value", expecting(version))
+        let stored = nodes[3]
+            .put_mutable(&owner, b"a", "another", settled())
             .await
             .unwrap();
-        assert_eq!((stored.seq, stored.replicas()), (version + 1, 1));
-    }
-    let conflict = nodes[0]
-        .put_mutable(&owner, b"a", "late", expecting(1))
-        .await;
-    assert!(
-        matches!(conflict, Err(NodeError::Conflict { current: 3 })),
-        "{conflict:?}"
-    );
-    assert_eq!(
-        nodes[0]
-            .get_mutable(&owner.public(), b"a")
+        assert_eq!((stored.seq, stored.refused), (5, 1), "{stored:?}");
+    });
+}
+
+#[test]
+fn with_a_third_of_the_holders_lying_a_conditional_write_fails_and_a_plain_one_succeeds() {
+    testing::run(1, async |network| {
+        let nodes = nodes(&network, 9, 3).await;
+        let owner = Keypair::from_secret(&[98; 32]);
+        let result = nodes[2]
+            .put_mutable(&owner, b"a", "a value", expecting(0))
+            .await;
+        assert!(
+            matches!(result, Err(NodeError::Conflict { current: u64::MAX })),
+            "{result:?}"
+        );
+        let stored = nodes[2]
+            .put_mutable(&owner, b"a", "a value", settled())
             .await
-            .unwrap()
-            .unwrap()
-            .seq,
-        3
-    );
+            .unwrap();
+        assert_eq!(stored.refused, 3);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_publisher_that_is_denied_is_not_read_from_memory_either() {
-    let nodes = nodes(9, 0).await;
-    let owner = Keypair::from_secret(&[93; 32]);
-    let key = mutable_key(owner.node_id(), b"a");
-    nodes[1]
-        .put_mutable(&owner, b"a", "a value", MutableOptions::default())
-        .await
-        .unwrap();
-    let mut watch = nodes[2].watch(key, WatchOptions::default());
-    assert_eq!(written(watch.next().await).0, 1);
-    let list = format!("publisher {}", owner.public()).parse().unwrap();
-    nodes[2].set_deny_list(list).await.unwrap();
-    let denied = nodes[2].get_mutable(&owner.public(), b"a").await;
-    assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
-    let mut watch = nodes[2].watch(key, WatchOptions::default());
-    let nothing = tokio::time::timeout(Duration::from_millis(500), watch.next()).await;
-    assert!(nothing.is_err(), "{nothing:?}");
+#[test]
+fn holders_that_have_missed_a_version_cause_no_conflict() {
+    testing::run(1, async |network| {
+        let misses_the_second: PutRule =
+            Arc::new(
+                |held, record, expected| match (record.kind(), record.seq()) {
+                    (Kind::Mutable, 2) => Verdict::Failed,
+                    _ => put_status(held, record, expected),
+                },
+            );
+        let nodes = nodes_with(&network, 9, 4, &misses_the_second).await;
+        let owner = Keypair::from_secret(&[92; 32]);
+        for value in ["first", "second"] {
+            nodes[1]
+                .put_mutable(&owner, b"a", value, settled())
+                .await
+                .unwrap();
+        }
+        let third = nodes[2]
+            .put_mutable(&owner, b"a", "third", expecting(2))
+            .await;
+        let third = third.unwrap();
+        assert_eq!((third.seq, third.refused), (3, 0), "{third:?}");
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
-    let nodes = nodes(9, 0).await;
-    let owner = Keypair::from_secret(&[96; 32]);
-    let key = mutable_key(owner.node_id(), b"a");
-    let mut watch = nodes[7].watch(key, WatchOptions::default());
-    let put =
-        |value: &'static str| nodes[1].put_mutable(&owner, b"a", value, MutableOptions::default());
-    put("one").await.unwrap();
-    assert_eq!(written(watch.next().await), (1, b"one".to_vec()));
-    put("two").await.unwrap();
-    assert_eq!(written(watch.next().await), (2, b"two".to_vec()));
-    nodes[2]
-        .delete_mutable(&owner, b"a", MutableOptions::default())
-        .await
-        .unwrap();
-    assert_eq!(
-        watch.next().await.unwrap().unwrap(),
-        Change::Deleted { seq: 3 }
-    );
-    put("four").await.unwrap();
-    assert_eq!(written(watch.next().await), (4, b"four".to_vec()));
+#[test]
+fn a_write_that_expects_a_version_that_was_never_written_is_a_conflict() {
+    testing::run(1, async |network| {
+        let nodes = nodes(&network, 9, 0).await;
+        let owner = Keypair::from_secret(&[91; 32]);
+        for version in 0..2 {
+            let early = nodes[1]
+                .put_mutable(&owner, b"a", "early", expecting(5))
+                .await;
+            let is_conflict =
+                matches!(early, Err(NodeError::Conflict { current }) if current == version);
+            assert!(is_conflict, "{early:?}");
+            let next = nodes[2]
+                .put_mutable(&owner, b"a", "next", expecting(version))
+                .await;
+            assert_eq!(next.unwrap().seq, version + 1);
+        }
+    });
+}
 
-    let mut late = nodes[5].watch(key, WatchOptions::default().after(4));
-    let mut slow = nodes[6].watch(key, WatchOptions::default());
-    put("five").await.unwrap();
-    put("six").await.unwrap();
-    let (seq, _) = written(late.next().await);
-    assert!(seq > 4, "versions that the caller has are not reported");
-    assert_eq!(
-        written(slow.next().await),
-        (6, b"six".to_vec()),
-        "the newest, not all in between"
-    );
+#[test]
+fn a_write_that_expects_an_expired_version_is_a_conflict() {
+    testing::run(1, async |network| {
+        let nodes = nodes(&network, 9, 0).await;
+        let owner = Keypair::from_secret(&[90; 32]);
+        let lifetime = Duration::from_secs(3);
+        let mut options = with_ttl(lifetime);
+        options.seq = Some(5);
+        nodes[1]
+            .put_mutable(&owner, b"a", "brief", options)
+            .await
+            .unwrap();
+        network.sleep(lifetime).await;
+        let expired = nodes[1].get_mutable(&owner.public(), b"a").await;
+        assert_eq!(expired.unwrap(), None);
+        let late = nodes[1]
+            .put_mutable(&owner, b"a", "late", expecting(5))
+            .await;
+        assert!(
+            matches!(late, Err(NodeError::Conflict { current: 0 })),
+            "{late:?}"
+        );
+        // A node that has never seen version 5 begins again, although no holder has deleted that
+        // version yet.
+        let again = nodes[2]
+            .put_mutable(&owner, b"a", "again", MutableOptions::default())
+            .await;
+        assert_eq!(again.unwrap().seq, 1);
+    });
+}
 
-    nodes[7].shutdown().await.unwrap();
-    assert!(watch.next().await.is_none(), "the node has stopped");
+#[test]
+fn a_node_without_contacts_does_not_claim_that_a_record_is_missing() {
+    testing::run(1, async |network| {
+        let nodes = nodes(&network, 1, 0).await;
+        let owner = Keypair::from_secret(&[89; 32]);
+        let alone = nodes[0]
+            .put_mutable(&owner, b"a", "a value", expecting(3))
+            .await;
+        assert!(matches!(alone, Err(NodeError::Query(_))), "{alone:?}");
+    });
+}
+
+#[test]
+fn a_version_lives_at_least_as_long_as_the_one_that_it_replaces() {
+    testing::run(1, async |network| {
+        let nodes = nodes(&network, 9, 0).await;
+        let owner = Keypair::from_secret(&[97; 32]);
+        let hours = |hours: u64| Duration::from_secs(3600 * hours);
+        let first = nodes[1]
+            .put_mutable(&owner, b"a", "long", with_ttl(hours(48)))
+            .await
+            .unwrap();
+        let second = nodes[2]
+            .put_mutable(&owner, b"a", "short", with_ttl(hours(1)))
+            .await
+            .unwrap();
+        assert_eq!(second.expires, first.expires);
+        let third = nodes[3]
+            .put_mutable(&owner, b"a", "longer", with_ttl(hours(96)))
+            .await
+            .unwrap();
+        assert!(third.expires > second.expires);
+        let deleted = nodes[4]
+            .delete_mutable(&owner, b"a", MutableOptions::default())
+            .await
+            .unwrap();
+        assert_eq!(
+            nodes[5].get_mutable(&owner.public(), b"a").await.unwrap(),
+            None
+        );
+        let rewritten = nodes[6]
+            .put_mutable(&owner, b"a", "anew", with_ttl(hours(1)))
+            .await
+            .unwrap();
+        assert_eq!(rewritten.seq, 5, "a deletion is a version");
+        assert!(
+            rewritten.expires >= deleted.expires,
+            "or what was deleted would come back after it"
+        );
+    });
+}
+
+#[test]
+fn the_first_node_of_a_network_writes_and_reads_versions_alone() {
+    testing::run(1, async |network| {
+        let nodes = nodes(&network, 1, 0).await;
+        let owner = Keypair::from_secret(&[94; 32]);
+        for version in 0..3 {
+            let stored = nodes[0]
+                .put_mutable(&owner, b"a", "a value", expecting(version))
+                .await
+                .unwrap();
+            assert_eq!((stored.seq, stored.replicas()), (version + 1, 1));
+        }
+        let conflict = nodes[0]
+            .put_mutable(&owner, b"a", "late", expecting(1))
+            .await;
+        assert!(
+            matches!(conflict, Err(NodeError::Conflict { current: 3 })),
+            "{conflict:?}"
+        );
+        assert_eq!(
+            nodes[0]
+                .get_mutable(&owner.public(), b"a")
+                .await
+                .unwrap()
+                .unwrap()
+                .seq,
+            3
+        );
+    });
+}
+
+#[test]
+fn a_publisher_that_is_denied_is_not_read_from_memory_either() {
+    testing::run(1, async |network| {
+        let nodes = nodes(&network, 9, 0).await;
+        let owner = Keypair::from_secret(&[93; 32]);
+        let key = mutable_key(owner.node_id(), b"a");
+        nodes[1]
+            .put_mutable(&owner, b"a", "a value", MutableOptions::default())
+            .await
+            .unwrap();
+        let mut watch = nodes[2].watch(key, WatchOptions::default());
+        assert_eq!(written(watch.next().await).0, 1);
+        let list = format!("publisher {}", owner.public()).parse().unwrap();
+        nodes[2].set_deny_list(list).await.unwrap();
+        let denied = nodes[2].get_mutable(&owner.public(), b"a").await;
+        assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
+        let mut watch = nodes[2].watch(key, WatchOptions::default());
+        let nothing = tokio::time::timeout(MINUTE, watch.next()).await;
+        assert!(nothing.is_err(), "{nothing:?}");
+    });
+}
+
+#[test]
+fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
+    testing::run(1, async |network| {
+        let nodes = nodes(&network, 9, 0).await;
+        let owner = Keypair::from_secret(&[96; 32]);
+        let key = mutable_key(owner.node_id(), b"a");
+        let mut watch = nodes[7].watch(key, WatchOptions::default());
+        let put = |value: &'static str| {
+            nodes[1].put_mutable(&owner, b"a", value, MutableOptions::default())
+        };
+        put("one").await.unwrap();
+        assert_eq!(written(watch.next().await), (1, b"one".to_vec()));
+        put("two").await.unwrap();
+        assert_eq!(written(watch.next().await), (2, b"two".to_vec()));
+        nodes[2]
+            .delete_mutable(&owner, b"a", MutableOptions::default())
+            .await
+            .unwrap();
+        assert_eq!(
+            watch.next().await.unwrap().unwrap(),
+            Change::Deleted { seq: 3 }
+        );
+        put("four").await.unwrap();
+        assert_eq!(written(watch.next().await), (4, b"four".to_vec()));
+
+        let mut late = nodes[5].watch(key, WatchOptions::default().after(4));
+        let mut slow = nodes[6].watch(key, WatchOptions::default());
+        put("five").await.unwrap();
+        put("six").await.unwrap();
+        let (seq, _) = written(late.next().await);
+        assert!(seq > 4, "versions that the caller has are not reported");
+        assert_eq!(
+            written(slow.next().await),
+            (6, b"six".to_vec()),
+            "the newest, not all in between"
+        );
+
+        nodes[7].shutdown().await.unwrap();
+        assert!(watch.next().await.is_none(), "the node has stopped");
+    });
 }

@@ -4,65 +4,21 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::StreamExt as _;
+use kad_core::Key;
 use kad_core::raw::Content;
-use kad_core::{Key, Parameters};
-use kad_node::files::pins::{Pin, PinError, PinFilter, PinKind, PinState};
+use kad_node::files::pins::{PinError, PinFilter, PinKind, PinProblem, PinState};
 use kad_node::files::{GetFileError, PutFileOptions};
-use kad_node::{Builder, ModePolicy, MutableOptions, Node, Peer, Problem, PutOptions};
+use kad_node::testing::{self, TestNode};
+use kad_node::{MutableOptions, PutOptions};
 use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
 use tokio::io::AsyncWriteExt as _;
 
-/// Small chunks give small files several stripes and two levels of index nodes.
-pub(super) const CHUNK: usize = 2048;
+use super::support::{CHUNK, client, eventually, noise, pins, read, server};
 
-pub(super) fn builder() -> Builder {
-    let parameters = Parameters {
-        max_value: CHUNK as u32,
-        ..Parameters::default()
-    };
-    Node::builder()
-        .listen("127.0.0.1:0".parse().unwrap())
-        .parameters(parameters)
-}
-
-/// A node in client mode, which has only what it pins.
-pub(super) async fn client_of(server: &Node, builder: Builder) -> Node {
-    let peer: Peer = server.local().address.to_string().parse().unwrap();
-    let node = builder
-        .mode(ModePolicy::Client)
-        .bootstrap(peer)
-        .spawn()
-        .await
-        .unwrap();
-    node.joined().await.unwrap();
-    node
-}
-
-pub(super) fn noise(seed: u8, length: usize) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    blake3::Hasher::new()
-        .update(&[seed])
-        .finalize_xof()
-        .fill(&mut bytes);
-    bytes
-}
-
-pub(super) async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
-    let polling = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(120), polling)
-        .await
-        .expect(what);
-}
-
-pub(super) async fn put_expiring(node: &Node, bytes: &[u8]) -> Key {
+pub(super) async fn put_expiring(node: &TestNode, bytes: &[u8]) -> Key {
     node.files()
         .put(bytes, PutFileOptions::default(), |_| ())
         .await
@@ -70,7 +26,7 @@ pub(super) async fn put_expiring(node: &Node, bytes: &[u8]) -> Key {
         .key
 }
 
-async fn put_pinned(node: &Node, label: &str, bytes: &[u8]) -> Key {
+async fn put_pinned(node: &TestNode, label: &str, bytes: &[u8]) -> Key {
     node.pins()
         .put(label, bytes, PutFileOptions::default(), |_| ())
         .await
@@ -78,31 +34,7 @@ async fn put_pinned(node: &Node, label: &str, bytes: &[u8]) -> Key {
         .key
 }
 
-pub(super) async fn read(node: &Node, key: Key) -> Result<Vec<u8>, GetFileError> {
-    node.files()
-        .open(key)
-        .await?
-        .read(0..u64::MAX)
-        .map_ok(Vec::from)
-        .try_concat()
-        .await
-}
-
-/// All pins, read in pages of three.
-pub(super) async fn pins(node: &Node) -> Vec<Pin> {
-    let mut pins = Vec::new();
-    let mut after = None;
-    loop {
-        let page = node.pins().list(PinFilter::All, after, 3).await.unwrap();
-        pins.extend(page.pins);
-        match page.next {
-            Some(next) => after = Some(next.to_string().parse().unwrap()),
-            None => return pins,
-        }
-    }
-}
-
-async fn pinned_bytes(node: &Node) -> u64 {
+async fn pinned_bytes(node: &TestNode) -> u64 {
     node.stats().await.unwrap().storage.pinned_bytes
 }
 
@@ -129,18 +61,14 @@ impl Counting {
             key,
             value: None,
         }];
-        // The node may commit between the two calls.
-        while self
-            .version()
-            .and_then(|next| {
-                self.backend.commit(Commit {
-                    expected: next,
-                    next,
-                    changes,
-                })
+        let next = self.version().unwrap();
+        self.backend
+            .commit(Commit {
+                expected: next,
+                next,
+                changes,
             })
-            .is_err()
-        {}
+            .unwrap();
     }
 
     fn count(&self, table: Table, items: usize) {
@@ -186,303 +114,319 @@ impl Backend for Counting {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_restarts() {
-    let backend = Arc::new(MemoryBackend::default());
-    let bytes = noise(0, 45 * CHUNK);
-    let start = async || {
-        builder()
-            .peer_record(false)
-            .store(backend.clone())
-            .spawn()
+#[test]
+fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_restarts() {
+    testing::run(1, async |network| {
+        let backend = Arc::new(MemoryBackend::default());
+        let bytes = noise(0, 45 * CHUNK);
+        let mut node = network
+            .start(server().store(backend.clone()))
             .await
-            .unwrap()
-    };
-    let mut node = start().await;
-    let mut expected: BTreeSet<(&str, Key, usize)> = BTreeSet::new();
-    for &[action, file, label] in noise(1, 3 * 80).as_chunks().0 {
-        let length = [0, 9, 3 * CHUNK, 21 * CHUNK, 45 * CHUNK][file as usize % 5];
-        let label = ["", "a", "b"][label as usize % 3];
-        let old = expected.iter().find(|pin| pin.2 != length).copied();
-        match (action % 8, old) {
-            (0, _) => {
-                node.shutdown().await.unwrap();
-                node = start().await;
+            .unwrap();
+        let mut expected: BTreeSet<(&str, Key, usize)> = BTreeSet::new();
+        for &[action, file, label] in noise(1, 3 * 80).as_chunks().0 {
+            let length = [0, 9, 3 * CHUNK, 21 * CHUNK, 45 * CHUNK][file as usize % 5];
+            let label = ["", "a", "b"][label as usize % 3];
+            let old = expected.iter().find(|pin| pin.2 != length).copied();
+            match (action % 8, old) {
+                (0, _) => {
+                    node.shutdown().await.unwrap();
+                    node = network.restart(&node).await.unwrap();
+                }
+                (1, Some((_, key, length))) => {
+                    node.pins().add(key, Some(label), |_| ()).await.unwrap();
+                    expected.insert((label, key, length));
+                }
+                (2, Some((_, key, _))) => {
+                    node.pins().remove(key, None).await.unwrap();
+                    expected.retain(|pin| pin.1 != key);
+                }
+                (3..=5, Some(old)) => {
+                    let (key, removed) = tokio::join!(
+                        put_pinned(&node, label, &bytes[..length]),
+                        node.pins().remove(old.1, Some(old.0))
+                    );
+                    assert_eq!(removed.unwrap().pins, 1);
+                    expected.remove(&old);
+                    expected.insert((label, key, length));
+                }
+                _ => drop(expected.insert((
+                    label,
+                    put_pinned(&node, label, &bytes[..length]).await,
+                    length,
+                ))),
             }
-            (1, Some((_, key, length))) => {
-                node.pins().add(key, Some(label), |_| ()).await.unwrap();
-                expected.insert((label, key, length));
-            }
-            (2, Some((_, key, _))) => {
-                node.pins().remove(key, None).await.unwrap();
-                expected.retain(|pin| pin.1 != key);
-            }
-            (3..=5, Some(old)) => {
-                let (key, removed) = tokio::join!(
-                    put_pinned(&node, label, &bytes[..length]),
-                    node.pins().remove(old.1, Some(old.0))
-                );
-                assert_eq!(removed.unwrap().pins, 1);
-                expected.remove(&old);
-                expected.insert((label, key, length));
-            }
-            _ => drop(expected.insert((
-                label,
-                put_pinned(&node, label, &bytes[..length]).await,
-                length,
-            ))),
-        }
-        let listed = pins(&node).await;
-        let listed = listed
-            .iter()
-            .map(|pin| (&*pin.label, pin.key, pin.bytes.unwrap() as usize));
-        assert_eq!(Vec::from_iter(listed), Vec::from_iter(expected.clone()));
-        for &(_, key, length) in &expected {
-            assert!(read(&node, key).await.unwrap() == bytes[..length]);
-        }
-    }
-    for (label, key, _) in expected {
-        node.pins().remove(key, Some(label)).await.unwrap();
-    }
-    let rows = || backend.range(Table::Meta, &b"a"[..]..b"z", 99).unwrap();
-    eventually("no row is left", async || {
-        let is_of_node = |key: &Bytes| {
-            ["scrub", "identity/", "state/"]
+            let listed = pins(&node).await;
+            let listed = listed
                 .iter()
-                .any(|name| key.starts_with(name.as_bytes()))
-        };
-        rows().iter().all(|(key, _)| is_of_node(key))
-    })
-    .await;
-    eventually("no chunk is left", async || {
-        node.stats().await.unwrap().storage.records == 0
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn removing_a_pin_does_not_delete_what_was_acknowledged_with_a_lifetime() {
-    let node = builder().spawn().await.unwrap();
-    let peer = client_of(&node, builder()).await;
-    for (seed, writer, is_pinned_first) in [
-        (0, &node, true),
-        (1, &node, false),
-        (2, &peer, true),
-        (3, &peer, false),
-    ] {
-        let bytes = noise(seed, 5 * CHUNK);
-        if is_pinned_first {
-            put_pinned(&node, "", &bytes).await;
-        }
-        let key = put_expiring(writer, &bytes).await;
-        node.pins().add(key, None, |_| ()).await.unwrap();
-        assert_eq!(node.pins().remove(key, None).await.unwrap().freed_bytes, 0);
-        assert!(read(&node, key).await.unwrap() == bytes);
-    }
-    assert_eq!(pinned_bytes(&node).await, 0);
-}
-
-#[tokio::test]
-async fn an_upload_that_is_cancelled_or_cut_off_by_a_stop_leaves_nothing_pinned() {
-    let backend = Arc::new(MemoryBackend::default());
-    let start = async || builder().store(backend.clone()).spawn().await.unwrap();
-    for stops in [false, true] {
-        let mut node = start().await;
-        let (mut input, reader) = tokio::io::duplex(99 * CHUNK);
-        input.write_all(&noise(0, 30 * CHUNK)).await.unwrap();
-        let interruption = async {
-            eventually("chunks are pinned", async || {
-                pinned_bytes(&node).await > 30 * CHUNK as u64
-            })
-            .await;
-            if stops {
-                node.shutdown().await.unwrap();
+                .map(|pin| (&*pin.label, pin.key, pin.bytes.unwrap() as usize));
+            assert_eq!(Vec::from_iter(listed), Vec::from_iter(expected.clone()));
+            for &(_, key, length) in &expected {
+                assert!(read(&node, key).await.unwrap() == bytes[..length]);
             }
-        };
-        let upload = async {
-            node.pins()
-                .put("", reader, PutFileOptions::default(), |_| ())
-                .await
-                .unwrap_err();
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            () = upload => {}
-            () = interruption => {}
         }
-        if stops {
-            node = start().await;
+        for (label, key, _) in expected {
+            node.pins().remove(key, Some(label)).await.unwrap();
         }
-        eventually("the chunks are released", async || {
-            pinned_bytes(&node).await == 0
+        let rows = || backend.range(Table::Meta, &b"a"[..]..b"z", 99).unwrap();
+        eventually("no row is left", async || {
+            let is_of_node = |key: &Bytes| {
+                ["scrub", "identity/", "state/"]
+                    .iter()
+                    .any(|name| key.starts_with(name.as_bytes()))
+            };
+            rows().iter().all(|(key, _)| is_of_node(key))
         })
         .await;
-        assert_eq!(pins(&node).await, []);
-        node.shutdown().await.unwrap();
-    }
+        eventually("no chunk is left", async || {
+            node.stats().await.unwrap().storage.records == 0
+        })
+        .await;
+    });
 }
 
-#[tokio::test]
-async fn a_pin_that_cannot_be_completed_fails_or_in_the_background_degrades_the_health() {
-    let server = builder().spawn().await.unwrap();
-    let node = client_of(&server, builder().max_storage(44 * CHUNK as u64)).await;
-    // It is too large only with its parity.
-    let large = put_expiring(&server, &noise(0, 40 * CHUNK)).await;
-    let error = node.pins().add(large, None, |_| ()).await.unwrap_err();
-    assert!(
-        matches!(error, PinError::Get(GetFileError::PinLimit { .. })),
-        "{error}"
-    );
-    let absent = kad_node::topic_key("later");
-    let error = node.pins().add(absent, None, |_| ()).await.unwrap_err();
-    assert!(
-        matches!(error, PinError::Get(GetFileError::NotFound { .. })),
-        "{error}"
-    );
-    assert_eq!(
-        (pins(&node).await, pinned_bytes(&node).await),
-        (Vec::new(), 0)
-    );
-
-    node.pins().add_in_background(large, None).await.unwrap();
-    eventually("it is refused", async || {
-        matches!(pins(&node).await[0].state, PinState::Failed(_))
-    })
-    .await;
-    assert_eq!(
-        node.pins().remove(large, None).await.unwrap().freed_bytes,
-        0,
-        "it has taken no space"
-    );
-
-    node.pins().add_in_background(absent, None).await.unwrap();
-    eventually("it fails", async || {
-        matches!(pins(&node).await[0].state, PinState::Failed(_))
-    })
-    .await;
-    let problems = node.health().await.unwrap().problems;
-    assert!(
-        matches!(
-            problems[..],
-            [Problem::IncompletePins {
-                files: 1,
-                error: Some(_)
-            }]
-        ),
-        "{problems:?}"
-    );
-    put_expiring(&server, b"later").await;
-    eventually("it is retried", async || {
-        pins(&node).await[0].state == PinState::Pinned
-    })
-    .await;
+#[test]
+fn removing_a_pin_does_not_delete_what_was_acknowledged_with_a_lifetime() {
+    testing::run(1, async |network| {
+        let node = network.start(server()).await.unwrap();
+        let peer = network.start(client()).await.unwrap();
+        for (seed, writer, is_pinned_first) in [
+            (0, &node, true),
+            (1, &node, false),
+            (2, &peer, true),
+            (3, &peer, false),
+        ] {
+            let bytes = noise(seed, 5 * CHUNK);
+            if is_pinned_first {
+                put_pinned(&node, "", &bytes).await;
+            }
+            let key = put_expiring(writer, &bytes).await;
+            node.pins().add(key, None, |_| ()).await.unwrap();
+            assert_eq!(node.pins().remove(key, None).await.unwrap().freed_bytes, 0);
+            assert!(read(&node, key).await.unwrap() == bytes);
+        }
+        assert_eq!(pinned_bytes(&node).await, 0);
+    });
 }
 
-#[tokio::test]
-async fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_read_without_peers()
- {
-    let disks = [(); 2].map(|()| Arc::new(Counting::default()));
-    let bytes = noise(0, 5 * CHUNK);
-    let server = builder().store(disks[0].clone()).spawn().await.unwrap();
-    let node = client_of(&server, builder().store(disks[1].clone())).await;
-    let key = put_pinned(&node, "", &bytes).await;
-    let chunk = kad_core::record::immutable_key(Content::CHUNK, &bytes[..CHUNK]);
-    for disk in &disks {
-        disk.lose(&bytes[..CHUNK]);
-        let holders = async || {
-            node.holders(chunk, kad_core::Kind::Immutable)
-                .await
-                .unwrap()
-                .len()
-        };
-        assert_eq!(holders().await, 1);
-        eventually("the copy returns", async || holders().await == 2).await;
-    }
-    server.shutdown().await.unwrap();
-    assert!(read(&node, key).await.unwrap() == bytes);
-}
-
-#[tokio::test]
-async fn pinned_values_records_and_announcements_are_listed_until_they_are_removed() {
-    let node = builder().spawn().await.unwrap();
-    let mut options = MutableOptions::default();
-    let owner = node.keypair();
-    options.put = PutOptions::default().pin(true);
-    let value = node.put("value", options.put).await.unwrap().key;
-    node.provide(owner, value, b"", options.put).await.unwrap();
-    let record = node
-        .put_mutable(owner, b"kept", "", options)
-        .await
-        .unwrap()
-        .key;
-    node.put_mutable(owner, b"deleted", "", options)
-        .await
-        .unwrap();
-    node.delete_mutable(owner, b"deleted", options)
-        .await
-        .unwrap();
-
-    let listed = Vec::from_iter(pins(&node).await.into_iter().map(|pin| (pin.kind, pin.key)));
-    assert_eq!(
-        listed,
-        [
-            (PinKind::File, value),
-            (PinKind::Announcement, value),
-            (PinKind::Record, record)
-        ]
-    );
-    assert_eq!(node.pins().remove(value, None).await.unwrap().pins, 2);
-    assert_eq!(node.pins().remove(record, None).await.unwrap().pins, 1);
-    assert!(matches!(
-        node.pins().remove(record, None).await,
-        Err(PinError::NotPinned)
-    ));
-    assert_eq!(
-        pinned_bytes(&node).await,
-        kad_store::MIN_COUNTED_BYTES,
-        "only the deletion"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn adding_listing_and_removing_cost_the_same_among_5000_pins_as_among_100_and_read_no_body() {
-    let disk = Arc::new(Counting::default());
-    let node = &builder()
-        .peer_record(false)
-        .store(disk.clone())
-        .spawn()
-        .await
-        .unwrap();
-    let mut costs = Vec::new();
-    for numbers in [0..100_u32, 100..5000] {
-        let put = |number: u32| async move {
-            put_pinned(node, &number.to_string(), &number.to_be_bytes()).await
-        };
-        futures::stream::iter(numbers)
-            .map(put)
-            .buffer_unordered(32)
-            .count()
+#[test]
+fn an_upload_that_is_cancelled_or_cut_off_by_a_stop_leaves_nothing_pinned() {
+    testing::run(1, async |network| {
+        let mut node = network.start(server()).await.unwrap();
+        for stops in [false, true] {
+            let (mut input, reader) = tokio::io::duplex(99 * CHUNK);
+            input.write_all(&noise(0, 30 * CHUNK)).await.unwrap();
+            let interruption = async {
+                eventually("chunks are pinned", async || {
+                    pinned_bytes(&node).await > 30 * CHUNK as u64
+                })
+                .await;
+                if stops {
+                    node.shutdown().await.unwrap();
+                }
+            };
+            let upload = async {
+                node.pins()
+                    .put("", reader, PutFileOptions::default(), |_| ())
+                    .await
+                    .unwrap_err();
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                () = upload => {}
+                () = interruption => {}
+            }
+            if stops {
+                node = network.restart(&node).await.unwrap();
+            }
+            eventually("the chunks are released", async || {
+                pinned_bytes(&node).await == 0
+            })
             .await;
-        disk.rows.store(0, Relaxed);
-        let key = put_pinned(node, "one more", b"content").await;
-        node.pins().list(PinFilter::All, None, 50).await.unwrap();
-        node.pins().remove(key, None).await.unwrap();
-        costs.push(disk.rows.load(Relaxed));
-    }
-    assert!(costs[1] < 2 * costs[0], "{costs:?}");
-    assert_eq!(disk.bodies_read.load(Relaxed), 0);
+            assert_eq!(pins(&node).await, []);
+            node.shutdown().await.unwrap();
+            node = network.restart(&node).await.unwrap();
+        }
+    });
 }
 
-#[tokio::test]
-async fn denying_a_file_removes_its_chunks_but_not_those_of_another_file() {
-    let node = builder().peer_record(false).spawn().await.unwrap();
-    let bytes = noise(0, 90 * CHUNK);
-    let other = put_expiring(&node, &bytes[..50 * CHUNK]).await;
-    let before = node.stats().await.unwrap().storage.records;
-    let denied = put_expiring(&node, &bytes).await;
-    node.set_deny_list(format!("key {denied}").parse().unwrap())
-        .await
-        .unwrap();
-    assert_eq!(node.stats().await.unwrap().storage.records, before);
-    assert!(read(&node, other).await.unwrap() == bytes[..50 * CHUNK]);
+#[test]
+fn a_pin_that_cannot_be_completed_fails_or_in_the_background_degrades_the_health() {
+    testing::run(1, async |network| {
+        let server = network.start(server()).await.unwrap();
+        let node = network
+            .start(client().max_storage(44 * CHUNK as u64))
+            .await
+            .unwrap();
+        // It is too large only with its parity.
+        let large = put_expiring(&server, &noise(0, 40 * CHUNK)).await;
+        let error = node.pins().add(large, None, |_| ()).await.unwrap_err();
+        assert!(
+            matches!(error, PinError::Get(GetFileError::PinLimit { .. })),
+            "{error}"
+        );
+        let absent = kad_node::topic_key("later");
+        let error = node.pins().add(absent, None, |_| ()).await.unwrap_err();
+        assert!(
+            matches!(error, PinError::Get(GetFileError::NotFound { .. })),
+            "{error}"
+        );
+        assert_eq!(
+            (pins(&node).await, pinned_bytes(&node).await),
+            (Vec::new(), 0)
+        );
+
+        node.pins().add_in_background(large, None).await.unwrap();
+        eventually("it is refused", async || {
+            matches!(pins(&node).await[0].state, PinState::Failed(_))
+        })
+        .await;
+        assert_eq!(
+            node.pins().remove(large, None).await.unwrap().freed_bytes,
+            0,
+            "it has taken no space"
+        );
+
+        node.pins().add_in_background(absent, None).await.unwrap();
+        eventually("it fails", async || {
+            matches!(pins(&node).await[0].state, PinState::Failed(_))
+        })
+        .await;
+        let problems = node.health().await.unwrap().problems;
+        let [problem] = &problems[..] else {
+            panic!("{problems:?}")
+        };
+        assert!(
+            matches!(
+                problem.downcast_ref(),
+                Some(PinProblem::Incomplete {
+                    files: 1,
+                    error: Some(_)
+                })
+            ),
+            "{problem:?}"
+        );
+        put_expiring(&server, b"later").await;
+        eventually("it is retried", async || {
+            pins(&node).await[0].state == PinState::Pinned
+        })
+        .await;
+    });
+}
+
+#[test]
+fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_read_without_peers() {
+    testing::run(1, async |network| {
+        let disks = [(); 2].map(|()| Arc::new(Counting::default()));
+        let bytes = noise(0, 5 * CHUNK);
+        let server = network
+            .start(server().store(disks[0].clone()))
+            .await
+            .unwrap();
+        let node = network
+            .start(client().store(disks[1].clone()))
+            .await
+            .unwrap();
+        let key = put_pinned(&node, "", &bytes).await;
+        let chunk = kad_core::record::immutable_key(Content::CHUNK, &bytes[..CHUNK]);
+        for disk in &disks {
+            disk.lose(&bytes[..CHUNK]);
+            let holders = async || {
+                node.holders(chunk, kad_core::Kind::Immutable)
+                    .await
+                    .unwrap()
+                    .len()
+            };
+            assert_eq!(holders().await, 1);
+            eventually("the copy returns", async || holders().await == 2).await;
+        }
+        server.shutdown().await.unwrap();
+        assert!(read(&node, key).await.unwrap() == bytes);
+    });
+}
+
+#[test]
+fn pinned_values_records_and_announcements_are_listed_until_they_are_removed() {
+    testing::run(1, async |network| {
+        let node = network.start(server()).await.unwrap();
+        let mut options = MutableOptions::default();
+        let owner = node.keypair();
+        options.put = PutOptions::default().pin(true);
+        let value = node.put("value", options.put).await.unwrap().key;
+        node.provide(owner, value, b"", options.put).await.unwrap();
+        let record = node
+            .put_mutable(owner, b"kept", "", options)
+            .await
+            .unwrap()
+            .key;
+        node.put_mutable(owner, b"deleted", "", options)
+            .await
+            .unwrap();
+        node.delete_mutable(owner, b"deleted", options)
+            .await
+            .unwrap();
+
+        let listed = Vec::from_iter(pins(&node).await.into_iter().map(|pin| (pin.kind, pin.key)));
+        assert_eq!(
+            listed,
+            [
+                (PinKind::File, value),
+                (PinKind::Announcement, value),
+                (PinKind::Record, record)
+            ]
+        );
+        assert_eq!(node.pins().remove(value, None).await.unwrap().pins, 2);
+        assert_eq!(node.pins().remove(record, None).await.unwrap().pins, 1);
+        assert!(matches!(
+            node.pins().remove(record, None).await,
+            Err(PinError::NotPinned)
+        ));
+        assert_eq!(
+            pinned_bytes(&node).await,
+            kad_store::MIN_COUNTED_BYTES,
+            "only the deletion"
+        );
+    });
+}
+
+#[test]
+fn adding_listing_and_removing_cost_the_same_among_5000_pins_as_among_100_and_read_no_body() {
+    testing::run(1, async |network| {
+        let disk = Arc::new(Counting::default());
+        let node = &network.start(server().store(disk.clone())).await.unwrap();
+        let mut costs = Vec::new();
+        for numbers in [0..100_u32, 100..5000] {
+            let put = |number: u32| async move {
+                put_pinned(node, &number.to_string(), &number.to_be_bytes()).await
+            };
+            futures::stream::iter(numbers)
+                .map(put)
+                .buffer_unordered(32)
+                .count()
+                .await;
+            disk.rows.store(0, Relaxed);
+            let key = put_pinned(node, "one more", b"content").await;
+            node.pins().list(PinFilter::All, None, 50).await.unwrap();
+            node.pins().remove(key, None).await.unwrap();
+            costs.push(disk.rows.load(Relaxed));
+        }
+        assert!(costs[1] < 2 * costs[0], "{costs:?}");
+        assert_eq!(disk.bodies_read.load(Relaxed), 0);
+    });
+}
+
+#[test]
+fn denying_a_file_removes_its_chunks_but_not_those_of_another_file() {
+    testing::run(1, async |network| {
+        let node = network.start(server()).await.unwrap();
+        let bytes = noise(0, 90 * CHUNK);
+        let other = put_expiring(&node, &bytes[..50 * CHUNK]).await;
+        let before = node.stats().await.unwrap().storage.records;
+        let denied = put_expiring(&node, &bytes).await;
+        node.set_deny_list(format!("key {denied}").parse().unwrap())
+            .await
+            .unwrap();
+        assert_eq!(node.stats().await.unwrap().storage.records, before);
+        assert!(read(&node, other).await.unwrap() == bytes[..50 * CHUNK]);
+    });
 }

@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use kad_core::{Key, Keypair};
 use kad_net::WireAddress as _;
-use kad_net::memory::{Conditions, Network};
 use kad_net::wire::Scope;
+use kad_node::testing::{self, Network, TestNode};
 use kad_node::{Node, PutOptions};
 
 const KEY: Key = Key::from_limbs([1, 2, 3, 4]);
@@ -14,174 +14,176 @@ fn keypair(n: u8) -> Keypair {
     Keypair::from_secret(&[n; 32])
 }
 
-fn address(n: u8) -> SocketAddr {
-    SocketAddr::from((Ipv4Addr::new(10, 0, 0, n), 4000))
-}
-
-async fn node(network: &Network, n: u8) -> Node<SocketAddr> {
-    let transport = network.join(keypair(n).node_id(), address(n));
-    let mut builder = Node::builder();
-    if n > 1 {
-        builder = builder.bootstrap(address(1));
-    }
-    let node = builder.spawn_with(keypair(n), transport).await.unwrap();
-    if n > 1 {
-        node.joined().await.unwrap();
-    }
-    node
-}
-
-async fn nodes(network: &Network) -> Vec<Node<SocketAddr>> {
+/// Four nodes with the keys 1 to 4.
+async fn nodes(network: &Network) -> Vec<TestNode> {
     let mut nodes = Vec::new();
     for n in 1..=4 {
-        nodes.push(node(network, n).await);
+        nodes.push(
+            network
+                .start(Node::builder().keypair(keypair(n)))
+                .await
+                .unwrap(),
+        );
     }
     nodes
 }
 
-#[tokio::test]
-async fn a_node_that_provides_says_where_it_can_be_reached_and_other_signers_do_not() {
-    let network = Network::new(1, Conditions::default());
-    let nodes = nodes(&network).await;
-    let options = PutOptions::default().wait_for_all(true);
-    // Long payloads leave no space for an address; those that look like one are not mistaken for
-    // one.
-    let announced: [(u8, &[u8], bool); 5] = [
-        (2, b"of node 2", true),
-        (3, &[7; 1024], false),
-        (4, b"kad-addr", true),
-        (50, b"of somebody else", false),
-        (51, b"kad-addr\x00looks like one", false),
-    ];
-    for (n, payload, _) in announced {
-        let through = &nodes[usize::from(n.min(4)) - 1];
-        through
-            .provide(&keypair(n), KEY, payload, options)
-            .await
-            .unwrap();
-    }
-    let mut found = nodes[0].providers(KEY, 10).await.unwrap();
-    found.sort_by_key(|provider| {
-        announced
-            .iter()
-            .position(|(n, ..)| keypair(*n).node_id() == provider.id)
-    });
-    assert_eq!(found.len(), announced.len());
-    for (provider, (n, payload, has_address)) in found.iter().zip(announced) {
-        assert_eq!(provider.payload[..], *payload, "of {n}");
-        assert_eq!(provider.address, has_address.then(|| address(n)), "of {n}");
-    }
-    let contact = found[0].contact().expect("it says where it is");
-    assert_eq!(nodes[0].ping(contact).await.unwrap().observed, address(1));
-}
-
-#[tokio::test]
-async fn many_announcements_are_made_and_withdrawn_like_single_ones() {
-    let network = Network::new(4, Conditions::default());
-    let nodes = nodes(&network).await;
-    let options = PutOptions::default().wait_for_all(true);
-    let keys: Vec<Key> = (1..9)
-        .map(|number| Key::from_limbs([number << 60, 0, 0, 1]))
-        .collect();
-    let announced: [(u8, &[u8], bool); 3] = [
-        (2, b"of node 2", true),
-        (50, b"of somebody else", false),
-        (51, b"kad-addr\x00looks like one", false),
-    ];
-    for (n, payload, has_address) in announced {
-        let through = &nodes[1];
-        let provider = keypair(n);
-        let result = through.provide_many(&provider, keys.clone(), payload, options, |one| {
-            assert!(one.outcome.is_ok(), "{one:?}");
-        });
-        assert_eq!(result.await.unwrap().keys, 8);
-        // All keys of one call get the same announcement.
-        through
-            .provide(&provider, KEY, payload, options)
-            .await
-            .unwrap();
-        for key in keys.iter().copied().chain([KEY]) {
-            let found = nodes[0].providers(key, 10).await.unwrap();
-            let [found] = &found[..] else {
-                panic!("one provides {key}, not {}", found.len())
-            };
-            assert_eq!(found.payload[..], *payload, "of {n}");
-            assert_eq!(found.address, has_address.then(|| address(n)), "of {n}");
-        }
-        let result = through.stop_providing_many(&provider, keys.clone(), |one| {
-            assert!(one.outcome.is_ok(), "{one:?}");
-        });
-        assert_eq!(result.await.unwrap().failed, 0);
-        through.stop_providing(&provider, KEY).await.unwrap();
-        for key in keys.iter().copied().chain([KEY]) {
-            assert_eq!(nodes[0].providers(key, 10).await.unwrap(), []);
-        }
-    }
-}
-
-#[tokio::test]
-async fn a_provider_that_withdraws_and_returns_within_a_second_wins_also_from_another_node_and_in_bulk()
- {
-    let network = Network::new(4, Conditions::default());
-    let nodes = nodes(&network).await;
-    let provider = keypair(70);
-    let options = PutOptions::default();
-    let keys = [KEY, Key::from_limbs([u64::MAX; 4])];
-    let payloads = async |key| -> Vec<_> {
-        let found = nodes[0].providers(key, 10).await.unwrap();
-        found.into_iter().map(|provider| provider.payload).collect()
-    };
-    // Of two payloads of the same second, the greater one would win.
-    for (through, payload) in [(1, "c"), (2, "b")] {
-        nodes[3].stop_providing(&provider, KEY).await.unwrap();
-        assert!(payloads(KEY).await.is_empty());
-        for payload in ["z", payload] {
-            nodes[through]
-                .provide(&provider, KEY, payload.as_bytes(), options)
+#[test]
+fn a_node_that_provides_says_where_it_can_be_reached_and_other_signers_do_not() {
+    testing::run(1, async |network| {
+        let nodes = nodes(&network).await;
+        let options = PutOptions::default().wait_for_all(true);
+        // Long payloads leave no space for an address; those that look like one are not mistaken
+        // for one.
+        let announced: [(u8, &[u8], bool); 5] = [
+            (2, b"of node 2", true),
+            (3, &[7; 1024], false),
+            (4, b"kad-addr", true),
+            (50, b"of somebody else", false),
+            (51, b"kad-addr\x00looks like one", false),
+        ];
+        for (n, payload, _) in announced {
+            let through = &nodes[usize::from(n.min(4)) - 1];
+            through
+                .provide(&keypair(n), KEY, payload, options)
                 .await
                 .unwrap();
-            assert_eq!(payloads(KEY).await, [payload]);
         }
-    }
-    let withdrawn = nodes[1]
-        .stop_providing_many(&provider, keys, drop)
-        .await
-        .unwrap();
-    assert_eq!((withdrawn.keys, withdrawn.failed), (2, 0));
-    assert!(payloads(KEY).await.is_empty());
-    let mut outcomes = Vec::new();
-    let returned = nodes[2].provide_many(&provider, keys, b"a", options, |one| {
-        outcomes.push((one.position, one.key, one.outcome.is_ok()));
+        let mut found = nodes[0].providers(KEY, 10).await.unwrap();
+        found.sort_by_key(|provider| {
+            announced
+                .iter()
+                .position(|(n, ..)| keypair(*n).node_id() == provider.id)
+        });
+        assert_eq!(found.len(), announced.len());
+        for (provider, (n, payload, has_address)) in found.iter().zip(announced) {
+            assert_eq!(provider.payload[..], *payload, "of {n}");
+            let address = has_address.then(|| nodes[usize::from(n) - 1].local().address);
+            assert_eq!(provider.address, address, "of {n}");
+        }
+        let contact = found[0].contact().expect("it says where it is");
+        assert_eq!(
+            nodes[0].ping(contact).await.unwrap().observed,
+            nodes[0].local().address
+        );
     });
-    returned.await.unwrap();
-    outcomes.sort_unstable();
-    assert_eq!(outcomes, [(0, keys[0], true), (1, keys[1], true)]);
-    for key in keys {
-        assert_eq!(payloads(key).await, ["a"]);
-    }
 }
 
-#[tokio::test]
-async fn a_provider_that_withdraws_and_returns_within_a_second_wins_on_a_single_node() {
-    let node = node(&Network::new(5, Conditions::default()), 1).await;
-    for _ in 0..2 {
-        node.stop_providing(&keypair(70), KEY).await.unwrap();
-        node.provide(&keypair(70), KEY, b"back", PutOptions::default())
+#[test]
+fn many_announcements_are_made_and_withdrawn_like_single_ones() {
+    testing::run(4, async |network| {
+        let nodes = nodes(&network).await;
+        let options = PutOptions::default().wait_for_all(true);
+        let keys: Vec<Key> = (1..9)
+            .map(|number| Key::from_limbs([number << 60, 0, 0, 1]))
+            .collect();
+        let announced: [(u8, &[u8], bool); 3] = [
+            (2, b"of node 2", true),
+            (50, b"of somebody else", false),
+            (51, b"kad-addr\x00looks like one", false),
+        ];
+        for (n, payload, has_address) in announced {
+            let through = &nodes[1];
+            let provider = keypair(n);
+            let result = through.provide_many(&provider, keys.clone(), payload, options, |one| {
+                assert!(one.outcome.is_ok(), "{one:?}");
+            });
+            assert_eq!(result.await.unwrap().keys, 8);
+            // All keys of one call get the same announcement.
+            through
+                .provide(&provider, KEY, payload, options)
+                .await
+                .unwrap();
+            for key in keys.iter().copied().chain([KEY]) {
+                let found = nodes[0].providers(key, 10).await.unwrap();
+                let [found] = &found[..] else {
+                    panic!("one provides {key}, not {}", found.len())
+                };
+                assert_eq!(found.payload[..], *payload, "of {n}");
+                assert_eq!(
+                    found.address,
+                    has_address.then_some(through.local().address),
+                    "of {n}"
+                );
+            }
+            let result = through.stop_providing_many(&provider, keys.clone(), |one| {
+                assert!(one.outcome.is_ok(), "{one:?}");
+            });
+            assert_eq!(result.await.unwrap().failed, 0);
+            through.stop_providing(&provider, KEY).await.unwrap();
+            for key in keys.iter().copied().chain([KEY]) {
+                assert_eq!(nodes[0].providers(key, 10).await.unwrap(), []);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_provider_that_withdraws_and_returns_within_a_second_wins_also_from_another_node_and_in_bulk() {
+    testing::run(4, async |network| {
+        let nodes = nodes(&network).await;
+        let provider = keypair(70);
+        let options = PutOptions::default();
+        let keys = [KEY, Key::from_limbs([u64::MAX; 4])];
+        let payloads = async |key| -> Vec<_> {
+            let found = nodes[0].providers(key, 10).await.unwrap();
+            found.into_iter().map(|provider| provider.payload).collect()
+        };
+        // Of two payloads of the same second, the greater one would win.
+        for (through, payload) in [(1, "c"), (2, "b")] {
+            nodes[3].stop_providing(&provider, KEY).await.unwrap();
+            assert!(payloads(KEY).await.is_empty());
+            for payload in ["z", payload] {
+                nodes[through]
+                    .provide(&provider, KEY, payload.as_bytes(), options)
+                    .await
+                    .unwrap();
+                assert_eq!(payloads(KEY).await, [payload]);
+            }
+        }
+        let withdrawn = nodes[1]
+            .stop_providing_many(&provider, keys, drop)
             .await
             .unwrap();
-        assert_eq!(node.providers(KEY, 10).await.unwrap().len(), 1);
-    }
+        assert_eq!((withdrawn.keys, withdrawn.failed), (2, 0));
+        assert!(payloads(KEY).await.is_empty());
+        let mut outcomes = Vec::new();
+        let returned = nodes[2].provide_many(&provider, keys, b"a", options, |one| {
+            outcomes.push((one.position, one.key, one.outcome.is_ok()));
+        });
+        returned.await.unwrap();
+        outcomes.sort_unstable();
+        assert_eq!(outcomes, [(0, keys[0], true), (1, keys[1], true)]);
+        for key in keys {
+            assert_eq!(payloads(key).await, ["a"]);
+        }
+    });
 }
 
-#[tokio::test]
-async fn a_payload_that_is_too_long_is_refused_and_not_cut() {
-    let network = Network::new(2, Conditions::default());
-    let nodes = nodes(&network).await;
-    let own = keypair(2);
-    let options = PutOptions::default();
-    let provided = nodes[1].provide(&own, KEY, &[7; 1025], options).await;
-    let error = provided.unwrap_err().to_string();
-    assert!(error.contains("larger than"), "{error}");
+#[test]
+fn a_provider_that_withdraws_and_returns_within_a_second_wins_on_a_single_node() {
+    testing::run(1, async |network| {
+        let node = network.start(Node::builder()).await.unwrap();
+        for _ in 0..2 {
+            node.stop_providing(&keypair(70), KEY).await.unwrap();
+            node.provide(&keypair(70), KEY, b"back", PutOptions::default())
+                .await
+                .unwrap();
+            assert_eq!(node.providers(KEY, 10).await.unwrap().len(), 1);
+        }
+    });
+}
+
+#[test]
+fn a_payload_that_is_too_long_is_refused_and_not_cut() {
+    testing::run(2, async |network| {
+        let nodes = nodes(&network).await;
+        let own = keypair(2);
+        let options = PutOptions::default();
+        let provided = nodes[1].provide(&own, KEY, &[7; 1025], options).await;
+        let error = provided.unwrap_err().to_string();
+        assert!(error.contains("larger than"), "{error}");
+    });
 }
 
 #[tokio::test]

@@ -8,29 +8,42 @@ use std::time::{Duration, Instant};
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::PinState;
 use kad_node::{
-    Builder, HealthState, Key, Keypair, NetworkKind, Node, PutOptions, SpawnError, WireAddress as _,
+    Builder, HealthState, Key, Keypair, ModePolicy, NetworkKind, Node, PutOptions, SpawnError,
+    WireAddress as _,
 };
 use kad_store::{Backend as _, Change, Commit, Limits, Store, StoreError, TAKEOVER_DELAY, Table};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{sleep, timeout};
 
 use self::remote::{Fault, Remote, rows};
-use super::pins::{CHUNK, builder, client_of, eventually, noise, pins, read};
+use super::support::{CHUNK, eventually, noise, on_loopback, pins, read};
 
 use crate::members;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 fn on(database: &Remote) -> Builder {
-    builder()
+    on_loopback()
         .keypair(Keypair::from_secret(&[1; 32]))
         .peer_record(false)
         .store(database.clone())
 }
 
+/// A node in client mode, which has only what it pins.
+async fn client_of(server: &Node, builder: Builder) -> Node {
+    let node = builder
+        .mode(ModePolicy::Client)
+        .bootstrap(server.local().address.sockets()[0])
+        .spawn()
+        .await
+        .unwrap();
+    node.joined().await.unwrap();
+    node
+}
+
 /// A node on the database, and a peer with a store in memory.
 async fn pair(database: &Remote) -> (Node, Node) {
-    let peer = builder().peer_record(false).spawn().await.unwrap();
+    let peer = on_loopback().peer_record(false).spawn().await.unwrap();
     let node = on(database)
         .bootstrap(peer.local().address.sockets()[0])
         .spawn()
@@ -146,7 +159,8 @@ async fn a_slow_disk_fails_no_put_and_does_not_hide_the_only_copy() {
         error
     };
     let (error, found, _) = tokio::join!(stall, node.get(key), put(&node, "new"));
-    assert_eq!((error, found.unwrap().unwrap().bytes), (None, "old".into()));
+    assert!(error.is_none(), "{error:?}");
+    assert_eq!(found.unwrap().unwrap().bytes, "old");
     assert_eq!(
         disk.take_calls()
             .iter()
@@ -169,7 +183,11 @@ async fn a_second_node_is_refused_and_a_node_that_has_lost_its_store_stops() {
         async || Store::claim(database.connect(), Limits::default(), Duration::ZERO).is_ok();
     eventually("the store is taken over", take_over).await;
     within(60 * SECOND, "stopped", node.stopped()).await;
-    assert_eq!(node.store_error(), Some(StoreError::Fenced.to_string()));
+    let error = node.store_error();
+    assert!(
+        matches!(error.as_deref(), Some(StoreError::Fenced)),
+        "{error:?}"
+    );
 }
 
 #[tokio::test]
@@ -217,7 +235,7 @@ async fn repair_restores_200_records_that_a_failover_has_lost() {
 #[tokio::test]
 async fn pinned_files_are_checked_and_completed_after_lost_commits() {
     let database = Remote::default();
-    let server = builder().spawn().await.unwrap();
+    let server = on_loopback().spawn().await.unwrap();
     // A client fetches nothing by repair.
     let node = client_of(&server, on(&database)).await;
     let bytes = noise(1, 9 * CHUNK);
@@ -280,7 +298,7 @@ async fn an_upload_fails_if_the_database_has_lost_its_first_chunks() {
 async fn storing_500_values_again_takes_at_most_30_calls() {
     let database = Remote::default();
     let node = on(&database).spawn().await.unwrap();
-    let client = client_of(&node, builder().peer_record(false)).await;
+    let client = client_of(&node, on_loopback().peer_record(false)).await;
     database.set_fault(Some(Fault::Slow(Duration::from_millis(20))));
     put_many(&client, 500, 3600 * SECOND).await;
     database.take_calls();

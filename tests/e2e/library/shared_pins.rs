@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kad_core::record::immutable_key;
-use kad_node::files::pins::{PinError, PinFilter, PinState};
+use kad_node::files::pins::{PinError, PinFilter, PinProblem, PinState};
 use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, Name, PutFileOptions};
-use kad_node::members::JoinFile;
+use kad_node::members::{AdoptionError, JoinFile};
 use kad_node::{
-    Builder, Config, Content, DenyList, HealthState, Key, Keypair, Kind, Node, Problem, SpawnError,
+    Builder, Content, DenyList, HealthState, Key, Keypair, Kind, Node, Problem, SpawnError,
     WireAddress as _,
 };
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::pins::{CHUNK, eventually, noise};
+use super::support::{CHUNK, eventually, noise, on_loopback};
 use crate::members;
 
 /// The longest lifetime in the tests that outlast it.
@@ -43,15 +43,15 @@ impl Machines {
         let mut file = members::join_file(name, name != "laptop");
         file.parameters.max_value = CHUNK as u32;
         file.parameters.max_lifetime = self.lifetime;
-        let mut config = Config::for_network(&file.parameters);
-        if self.waits_for_slow_members {
+        let builder = members::builder(file, through).data(self.directory.path().join(name));
+        if !self.waits_for_slow_members {
+            return builder;
+        }
+        builder.tune(|config| {
             let timeouts = &mut config.tuning.timeouts;
             timeouts.floor = timeouts.cap;
             timeouts.hedge_floor = timeouts.cap;
-        }
-        members::builder(file, through)
-            .config(config)
-            .data(self.directory.path().join(name))
+        })
     }
 
     async fn start<const N: usize>(&self, names: [&str; N], through: &[Node]) -> [Node; N] {
@@ -314,7 +314,9 @@ async fn a_member_that_asks_for_full_copies_reads_them_alone() {
     .await;
     assert_eq!(pinned(&a).await.len(), 5);
     eventually("the file with one copy is reported", async || {
-        laptop.health().await.unwrap().problems == [Problem::FileAtRisk(other)]
+        let problems = laptop.health().await.unwrap().problems;
+        let problems = problems.iter().map(|problem| problem.downcast_ref());
+        problems.eq([Some(&PinProblem::FileAtRisk(other))])
     })
     .await;
 
@@ -346,11 +348,11 @@ async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() 
 
     let is_lost = |problem: &Problem<_>| {
         matches!(
-            problem,
-            Problem::IncompletePins {
+            problem.downcast_ref(),
+            Some(PinProblem::Incomplete {
                 files: 1,
                 error: Some(_)
-            }
+            })
         )
     };
     eventually("the loss is reported", async || {
@@ -396,7 +398,7 @@ async fn a_file_with_parity_is_incomplete_while_a_restored_chunk_cannot_be_store
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joining_node_brings_its_pins_and_replaces_no_name_of_the_network() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let before = super::pins::builder()
+    let before = on_loopback()
         .data(machines.directory.path().join("b"))
         .spawn()
         .await
@@ -512,8 +514,8 @@ async fn full_copies_of_a_name_end_with_the_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let other = super::pins::builder().spawn().await.unwrap();
-    let before = super::pins::builder()
+    let other = on_loopback().spawn().await.unwrap();
+    let before = on_loopback()
         .bootstrap(other.local().address.sockets()[0])
         .data(machines.directory.path().join("a"));
     let before = before.spawn().await.unwrap();
@@ -559,8 +561,17 @@ async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
             .data(machines.directory.path().join("a"))
             .reassign_store(true)
     };
-    let outside = reassign(super::pins::builder()).spawn().await;
-    assert!(matches!(outside, Err(SpawnError::NeedsMembership { .. })));
+    let outside = reassign(on_loopback()).spawn().await;
+    let Err(SpawnError::Application(cause)) = outside else {
+        panic!("{outside:?}")
+    };
+    assert!(
+        matches!(
+            cause.downcast_ref(),
+            Some(AdoptionError::NeedsMembership { .. })
+        ),
+        "{cause}"
+    );
 
     let [first, second] = [(1, "new"), (2, "a")].map(|(secret, name)| {
         let [authority, keypair] = [0, secret].map(|secret| Keypair::from_secret(&[secret; 32]));
@@ -590,7 +601,7 @@ async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joining_node_is_healthy_only_once_another_member_has_its_names() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let before = super::pins::builder().data(machines.directory.path().join("b"));
+    let before = on_loopback().data(machines.directory.path().join("b"));
     let before = before.spawn().await.unwrap();
     let version = put_version(&before, None, 0).await;
     stop([before]).await;

@@ -6,17 +6,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{Stream, StreamExt as _};
-use kad_core::{Announcement, Contact, Key, Keypair, NodeId, Parameters, Record, UnixTime};
-use kad_net::memory::{Conditions, MemoryTransport, Network};
+use kad_core::{Announcement, Contact, Key, Keypair, NodeId, Record};
+use kad_net::memory::MemoryTransport;
 use kad_net::quic::QuicLimits;
 use kad_net::wire::watch::{Changes, MAX_WAIT, Watch};
 use kad_net::{Answer, Inbound, Reply as _, Transport, TransportStats, WireAddress};
 use kad_node::{
     Builder, Mdns, ModePolicy, MutableOptions, Node, NodeError, PutOptions, WatchOptions,
-    mutable_key, topic_key,
+    mutable_key, testing, topic_key,
 };
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
+
+use super::support::with_k;
 
 /// Shorter than the wait of a holder, so that a change cannot arrive through a timeout.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -25,44 +27,12 @@ fn keypair(number: u8) -> Keypair {
     Keypair::from_secret(&[number; 32])
 }
 
-fn address(number: u8) -> SocketAddr {
-    ([10, 0, 0, number], 4000).into()
-}
-
-fn transport(network: &Network, number: u8) -> MemoryTransport {
-    network.join(keypair(number).node_id(), address(number))
-}
-
 fn server() -> Builder {
-    Node::builder().parameters(Parameters {
-        k: 8,
-        ..Parameters::default()
-    })
+    with_k(8)
 }
 
 fn client() -> Builder {
     server().mode(ModePolicy::Client)
-}
-
-async fn start(network: &Network, number: u8, builder: Builder) -> Node<SocketAddr> {
-    start_on(transport(network, number), number, builder).await
-}
-
-/// Joins through the first three nodes.
-async fn start_on(
-    transport: impl Transport<Address = SocketAddr>,
-    number: u8,
-    builder: Builder,
-) -> Node<SocketAddr> {
-    let builder = (1..number.min(4))
-        .map(address)
-        .fold(builder, Builder::bootstrap);
-    let node = builder
-        .spawn_with(keypair(number), transport)
-        .await
-        .unwrap();
-    assert_eq!(node.joined().await.is_ok(), number != 1);
-    node
 }
 
 fn key(salt: u16) -> Key {
@@ -84,70 +54,68 @@ async fn next<T>(watch: &mut (impl Stream<Item = Result<T, NodeError>> + Unpin))
         .unwrap()
 }
 
-#[tokio::test]
-async fn a_node_alone_watches_a_record_that_does_not_exist_yet() {
-    let node = start(&Network::new(1, Conditions::default()), 1, server()).await;
-    let mut watch = node.watch(key(0), WatchOptions::default());
-    assert!(
-        timeout(Duration::from_millis(200), watch.next())
-            .await
-            .is_err()
-    );
-    write(&node, 0).await;
-    assert_eq!(next(&mut watch).await.seq(), 1);
+#[test]
+fn a_node_alone_watches_a_record_that_does_not_exist_yet() {
+    testing::run(1, async |network| {
+        let node = network.start(server()).await.unwrap();
+        let mut watch = node.watch(key(0), WatchOptions::default());
+        assert!(timeout(PATIENCE, watch.next()).await.is_err());
+        write(&node, 0).await;
+        assert_eq!(next(&mut watch).await.seq(), 1);
+    });
 }
 
-#[tokio::test]
-async fn a_change_arrives_without_a_read_and_while_two_of_three_holders_are_dead() {
-    let network = Network::new(1, Conditions::default());
-    let mut nodes = Vec::new();
-    for number in 1..=3 {
-        nodes.push(start(&network, number, server()).await);
-    }
-    write(&nodes[2], 0).await;
-    let watcher = start(&network, 4, client()).await;
-    let mut watch = watcher.watch(key(0), WatchOptions::default());
-    assert_eq!(next(&mut watch).await.seq(), 1);
-    let (reads, counted) = watch::channel(0);
-    watcher.observe_queries(move |_, _| reads.send_modify(|reads| *reads += 1));
-    write(&nodes[2], 0).await;
-    assert_eq!((next(&mut watch).await.seq(), *counted.borrow()), (2, 0));
-    assert!(network.disconnect(address(1)) && network.disconnect(address(2)));
-    write(&nodes[2], 0).await;
-    assert_eq!(next(&mut watch).await.seq(), 3);
+#[test]
+fn a_change_arrives_without_a_read_and_while_two_of_three_holders_are_dead() {
+    testing::run(1, async |network| {
+        let nodes = network.start_many(3, server()).await.unwrap();
+        write(&nodes[2], 0).await;
+        let watcher = network.start(client()).await.unwrap();
+        let mut watch = watcher.watch(key(0), WatchOptions::default());
+        assert_eq!(next(&mut watch).await.seq(), 1);
+        let (reads, counted) = watch::channel(0);
+        watcher.observe_queries(move |_, _| reads.send_modify(|reads| *reads += 1));
+        write(&nodes[2], 0).await;
+        assert_eq!((next(&mut watch).await.seq(), *counted.borrow()), (2, 0));
+        network.crash(&nodes[0]).await;
+        network.crash(&nodes[1]).await;
+        write(&nodes[2], 0).await;
+        assert_eq!(next(&mut watch).await.seq(), 3);
+    });
 }
 
-#[tokio::test]
-async fn providers_are_reported_when_they_appear_withdraw_and_expire() {
-    let network = Network::new(1, Conditions::default());
-    let topic = topic_key("printers");
-    let node = start(&network, 1, server()).await;
-    let watcher = start(&network, 2, client()).await;
-    let mut lists = watcher.watch_providers(topic, 10);
-    let mut ids = async || -> Vec<NodeId> {
-        next(&mut lists)
+#[test]
+fn providers_are_reported_when_they_appear_withdraw_and_expire() {
+    testing::run(1, async |network| {
+        let topic = topic_key("printers");
+        let node = network.start(server()).await.unwrap();
+        let watcher = network.start(client()).await.unwrap();
+        let mut lists = watcher.watch_providers(topic, 10);
+        let mut ids = async || -> Vec<NodeId> {
+            next(&mut lists)
+                .await
+                .iter()
+                .map(|provider| provider.id)
+                .collect()
+        };
+        assert_eq!(ids().await, []);
+        node.provide(&keypair(7), topic, b"", PutOptions::default())
             .await
-            .iter()
-            .map(|provider| provider.id)
-            .collect()
-    };
-    assert_eq!(ids().await, []);
-    node.provide(&keypair(7), topic, b"", PutOptions::default())
+            .unwrap();
+        assert_eq!(ids().await, [keypair(7).node_id()]);
+        node.stop_providing(&keypair(7), topic).await.unwrap();
+        assert_eq!(ids().await, []);
+        node.provide(
+            &keypair(8),
+            topic,
+            b"",
+            PutOptions::default().ttl(Duration::from_secs(3)),
+        )
         .await
         .unwrap();
-    assert_eq!(ids().await, [keypair(7).node_id()]);
-    node.stop_providing(&keypair(7), topic).await.unwrap();
-    assert_eq!(ids().await, []);
-    node.provide(
-        &keypair(8),
-        topic,
-        b"",
-        PutOptions::default().ttl(Duration::from_secs(3)),
-    )
-    .await
-    .unwrap();
-    assert_eq!(ids().await, [keypair(8).node_id()]);
-    assert_eq!(ids().await, []);
+        assert_eq!(ids().await, [keypair(8).node_id()]);
+        assert_eq!(ids().await, []);
+    });
 }
 
 /// Answers each WATCH at once with the same records, and counts the sessions.
@@ -196,88 +164,92 @@ impl Transport for Liar {
     }
 }
 
-#[tokio::test]
-async fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_dropped() {
-    let network = Network::new(1, Conditions::default());
-    let topic = topic_key("printers");
-    let node = start(&network, 1, server()).await;
-    let now = UnixTime::system();
-    let signed = |number, key| {
-        let announcement = Announcement {
-            key,
-            issued: now,
-            expiry: now + 100 * PATIENCE,
-            payload: Some(b""),
+#[test]
+fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_dropped() {
+    testing::run(1, async |network| {
+        let topic = topic_key("printers");
+        let node = network.start(server()).await.unwrap();
+        let now = network.now();
+        let signed = |number, key| {
+            let announcement = Announcement {
+                key,
+                issued: now,
+                expiry: now + 100 * PATIENCE,
+                payload: Some(b""),
+            };
+            Record::provider(&keypair(number), &announcement, node.rules(), now)
+                .unwrap()
+                .as_bytes()
+                .to_vec()
         };
-        Record::provider(&keypair(number), &announcement, node.rules(), now)
-            .unwrap()
-            .as_bytes()
-            .to_vec()
-    };
-    let mut forged = signed(6, topic);
-    let same_prefix = Key::from_limbs([topic.to_limbs()[0], 0, 0, 0]);
-    *forged.last_mut().unwrap() ^= 1;
-    let lies = [signed(7, topic), signed(5, same_prefix), forged, Vec::new()].map(Bytes::from);
-    node.stop_providing(&keypair(7), topic).await.unwrap();
-    let (counter, mut sessions) = watch::channel(0);
-    let _liar = start_on(
-        Liar(transport(&network, 2), lies.into(), counter),
-        2,
-        server(),
-    )
-    .await;
+        let mut forged = signed(6, topic);
+        let same_prefix = Key::from_limbs([topic.to_limbs()[0], 0, 0, 0]);
+        *forged.last_mut().unwrap() ^= 1;
+        let lies = [signed(7, topic), signed(5, same_prefix), forged, Vec::new()].map(Bytes::from);
+        node.stop_providing(&keypair(7), topic).await.unwrap();
+        let (counter, mut sessions) = watch::channel(0);
+        let address = SocketAddr::from(([8, 8, 8, 8], 4000));
+        let builder = server().bootstrap(node.local().address);
+        let lie = |transport| Liar(transport, lies.into(), counter);
+        let liar = network.spawn_wrapped(address, builder, lie).await.unwrap();
+        liar.joined().await.unwrap();
 
-    let watcher = start(&network, 3, client()).await;
-    let mut lists = watcher.watch_providers(topic, 10);
-    assert_eq!(next(&mut lists).await, []);
-    timeout(PATIENCE, sessions.wait_for(|sessions| *sessions > 1))
-        .await
-        .unwrap()
-        .unwrap();
-    node.provide(&keypair(8), topic, b"", PutOptions::default())
-        .await
-        .unwrap();
-    assert!(matches!(&next(&mut lists).await[..], [only] if only.id == keypair(8).node_id()));
+        let watcher = network.start(client()).await.unwrap();
+        let mut lists = watcher.watch_providers(topic, 10);
+        assert_eq!(next(&mut lists).await, []);
+        timeout(PATIENCE, sessions.wait_for(|sessions| *sessions > 1))
+            .await
+            .unwrap()
+            .unwrap();
+        node.provide(&keypair(8), topic, b"", PutOptions::default())
+            .await
+            .unwrap();
+        assert!(matches!(&next(&mut lists).await[..], [only] if only.id == keypair(8).node_id()));
+    });
 }
 
-#[tokio::test]
-async fn one_subnet_cannot_take_all_waiting_requests_and_a_refused_watch_still_gets_its_changes() {
-    let network = Network::new(1, Conditions::default());
-    let node = start(&network, 1, server().quic_limits(QuicLimits::default())).await;
-    let wait_from = async |number: u8, subnet: u8| {
-        let peer = network.join(
-            keypair(number).node_id(),
-            ([11, subnet, 0, number], 4000).into(),
-        );
-        let to = *node.local();
-        let first = peer
-            .request(&to, Watch::default().encode().unwrap())
+#[test]
+fn one_subnet_cannot_take_all_waiting_requests_and_a_refused_watch_still_gets_its_changes() {
+    testing::run(1, async |network| {
+        let node = network
+            .start(server().quic_limits(QuicLimits::default()))
             .await
-            .ok()?;
-        let waiting = Watch {
-            cursor: Some(Changes::decode(&first.frame).unwrap().cursor),
-            filters: Vec::new(),
+            .unwrap();
+        let wait_from = async |number: u8, subnet: u8| {
+            let peer = network.add_transport(
+                keypair(number).node_id(),
+                ([99, subnet, 0, number], 4000).into(),
+            );
+            let to = *node.local();
+            let first = peer
+                .request(&to, Watch::default().encode().unwrap())
+                .await
+                .ok()?;
+            let waiting = Watch {
+                cursor: Some(Changes::decode(&first.frame).unwrap().cursor),
+                filters: Vec::new(),
+            };
+            tokio::spawn(async move { peer.request(&to, waiting.encode().unwrap()).await });
+            network.sleep(Duration::from_millis(5)).await;
+            Some(())
         };
-        tokio::spawn(async move { peer.request(&to, waiting.encode().unwrap()).await });
-        sleep(Duration::from_millis(5)).await;
-        Some(())
-    };
-    let mut admitted = [0, 0];
-    for number in 10..90 {
-        let is_alone = number >= 50;
-        admitted[usize::from(is_alone)] += wait_from(number, if is_alone { number } else { 0 })
-            .await
-            .iter()
-            .count();
-    }
-    assert_eq!(admitted, [16, 16], "a quarter of 128 connections");
+        let mut admitted = [0, 0];
+        for number in 10..90 {
+            let is_alone = number >= 50;
+            admitted[usize::from(is_alone)] += wait_from(number, if is_alone { number } else { 0 })
+                .await
+                .iter()
+                .count();
+        }
+        assert_eq!(admitted, [16, 16], "a quarter of 128 connections");
 
-    let watcher = start(&network, 2, client()).await;
-    let mut watch = watcher.watch(key(0), WatchOptions::default());
-    for seq in 1..=2 {
-        write(&node, 0).await;
-        assert_eq!(next(&mut watch).await.seq(), seq);
-    }
+        let watcher = network.start(client()).await.unwrap();
+        let mut watch = watcher.watch(key(0), WatchOptions::default());
+        for seq in 1..=2 {
+            write(&node, 0).await;
+            assert_eq!(next(&mut watch).await.seq(), seq);
+        }
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -309,31 +281,27 @@ async fn hundreds_of_watches_share_one_connection_with_ordinary_requests() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
 #[ignore = "slow: .ci/long slow"]
-async fn watches_move_to_the_new_holders_when_the_network_grows() {
-    let network = Network::new(1, Conditions::default());
-    let mut nodes = Vec::new();
-    for number in 1..=4 {
-        nodes.push(start(&network, number, server()).await);
-    }
-    let watcher = start(&network, 199, client()).await;
-    let mut watches: Vec<_> = (0..20)
-        .map(|salt| watcher.watch(key(salt), WatchOptions::default()))
-        .collect();
-    join_all((0..20).map(|salt| write(&nodes[0], salt))).await;
-    join_all(watches.iter_mut().map(next)).await;
-    for number in 5..=100 {
-        nodes.push(start(&network, number, server()).await);
-    }
-    sleep(MAX_WAIT).await;
-    for seq in 2..=3 {
+fn watches_move_to_the_new_holders_when_the_network_grows() {
+    testing::run(1, async |network| {
+        let nodes = network.start_many(4, server()).await.unwrap();
+        let watcher = network.start(client()).await.unwrap();
+        let mut watches: Vec<_> = (0..20)
+            .map(|salt| watcher.watch(key(salt), WatchOptions::default()))
+            .collect();
         join_all((0..20).map(|salt| write(&nodes[0], salt))).await;
-        assert!(
-            join_all(watches.iter_mut().map(next))
-                .await
-                .iter()
-                .all(|change| change.seq() == seq)
-        );
-    }
+        join_all(watches.iter_mut().map(next)).await;
+        network.start_many(96, server()).await.unwrap();
+        network.sleep(MAX_WAIT).await;
+        for seq in 2..=3 {
+            join_all((0..20).map(|salt| write(&nodes[0], salt))).await;
+            assert!(
+                join_all(watches.iter_mut().map(next))
+                    .await
+                    .iter()
+                    .all(|change| change.seq() == seq)
+            );
+        }
+    });
 }
