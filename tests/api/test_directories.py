@@ -77,16 +77,26 @@ def test_unzip_and_zipfile_read_a_stored_directory(network: Network, work: Path,
         assert opened.testzip() is None and "a/grüße" in opened.namelist()
 
 
-def test_an_archive_of_zip_is_a_directory_without_set_id_bits(network: Network, work: Path, tree: Path) -> None:
+@pytest.mark.parametrize("output", ["file", "pipe"])
+def test_an_archive_of_zip_is_a_directory_without_set_id_bits(
+    network: Network, work: Path, tree: Path, output: str
+) -> None:
     node = network.start()
     (tree / "run").chmod(0o6755)
-    key = node.put(run("zip", "-qry", "-", ".", cwd=tree).stdout)
+    if output == "file":
+        run("zip", "-qry", work / "tree.zip", ".", cwd=tree)
+        key = node.put((work / "tree.zip").read_bytes())
+        assert node.request("GET", f"/v1/files/{key}/link").problem() == (409, "wrong_kind")
+    else:
+        # To a pipe, zip writes the sizes after the contents, and refuses to write links.
+        (tree / "link").unlink()
+        (tree / "dangling").unlink()
+        key = node.put(run("zip", "-qr", "-", ".", cwd=tree).stdout)
     node.command("get", key, "--extract", work / "copy")
     run("diff", "-r", "--no-dereference", tree, work / "copy")
     script = (work / "copy/run").stat()
     assert (stat.S_IMODE(script.st_mode), script.st_mtime) == (0o755, 1_000_000_001)
     assert run(*node.curl(f"/v1/files/{key}/a/text", "-r", "40001-40003")).stdout == b"ext"
-    assert node.request("GET", f"/v1/files/{key}/link").problem() == (409, "wrong_kind")
 
 
 @pytest.mark.parametrize("name", ["../x", "{outside}/x", "link/x", "zeros", "overlapping", "understated"])
