@@ -136,12 +136,8 @@ impl PeerNetwork {
         let relayed =
             factory.relayed(config.links_members.then(|| transport.setup.server.clone()))?;
         if config.links_members {
-            tokio::spawn(accept::listen(
-                transport.clone(),
-                relayed.clone(),
-                None,
-                alive.clone(),
-            ));
+            let listening = accept::listen(transport.clone(), relayed.clone(), None, alive.clone());
+            transport.spawn_lasting("listener", listening);
             if let Some(limit) = &transport.setup.max_upload {
                 extension.sideband.relay_limit.get_or_init(|| limit.clone());
             }
@@ -168,12 +164,8 @@ impl PeerNetwork {
         });
         // Each transport has an extension of its own.
         let _ = extension.network.set(Arc::downgrade(&network));
-        tokio::spawn(accept::listen(
-            transport.clone(),
-            server,
-            None,
-            alive.clone(),
-        ));
+        let listening = accept::listen(transport.clone(), server, None, alive.clone());
+        transport.spawn_lasting("listener", listening);
         let service = Service::new(
             network.clone(),
             config,
@@ -182,7 +174,7 @@ impl PeerNetwork {
             requests,
             closed_circuits,
         );
-        transport.tasks.spawn(service.run());
+        transport.spawn_lasting("reachability", service.run());
         Ok(network)
     }
 

@@ -248,12 +248,8 @@ impl QuicTransport {
         let peers = peers.map_err(|e| BindError::from_io(first, e))?;
         for endpoint in endpoints {
             let probing = Some(state.setup.probing_server.clone());
-            tokio::spawn(accept::listen(
-                state.clone(),
-                endpoint,
-                probing,
-                token.clone(),
-            ));
+            let listening = accept::listen(state.clone(), endpoint, probing, token.clone());
+            state.spawn_lasting("listener", listening);
         }
         Ok(Self {
             state,
@@ -582,3 +578,25 @@ fn reachable(bound: SocketAddr) -> SocketAddr {
 /// Longest wait for the end of all connections. QUIC repeats CONNECTION_CLOSE for three probe
 /// timeouts, well below a second on most paths.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use kad_core::{Keypair, Parameters};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_panic_of_a_lasting_task_ends_the_requests() {
+        let config = QuicConfig::new(
+            Keypair::from_secret(&[1; 32]),
+            NetworkId::new("test", &Parameters::default()),
+            vec![(Ipv4Addr::LOCALHOST, 0).into()],
+        );
+        let transport = QuicTransport::bind(config).unwrap();
+        transport
+            .state
+            .spawn_lasting("test", async { panic!("on purpose") });
+        let accepted = tokio::time::timeout(Duration::from_secs(60), transport.accept()).await;
+        assert!(accepted.unwrap().is_none());
+    }
+}

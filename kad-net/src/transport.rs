@@ -129,7 +129,7 @@ pub trait Transport: Send + Sync + 'static {
         let _ = contact;
     }
 
-    /// The next request of a peer, or `None` once the transport is closed.
+    /// The next request of a peer, or `None` once the transport is closed or has failed.
     ///
     /// # Cancel safety
     /// Dropping the future loses no request.

@@ -3,9 +3,11 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use futures::FutureExt as _;
 use kad_core::NodeId;
 use kad_core::raw::Source;
 use parking_lot::Mutex;
@@ -121,6 +123,25 @@ impl TransportState {
         let queues = self.queues.lock();
         let Queues { dht, nat } = queues.as_ref()?;
         Some(if is_nat { nat } else { dht }.clone())
+    }
+
+    /// Spawns a task that runs as long as the transport. If the task panics or ends earlier,
+    /// [`Transport::accept`](crate::Transport::accept) returns `None`, so that the owner of the
+    /// transport notices.
+    pub(crate) fn spawn_lasting(
+        self: &Arc<Self>,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let state = self.clone();
+        self.tasks.spawn(async move {
+            // The panic hook has logged the message of a panic.
+            let _ = AssertUnwindSafe(task).catch_unwind().await;
+            if !state.tasks.is_closed() {
+                tracing::error!(task = name, "a task of the transport has ended");
+                state.queues.lock().take();
+            }
+        });
     }
 
     /// Admits an inbound request; `None` if too many are pending. Half of the limit is divided
