@@ -1,7 +1,7 @@
 //! Files that contain a secret, and how their content identifies them.
 //!
 //! A key file, a secret file and a token consist of [`PREFIX`] and 64 hexadecimal digits. A JSON
-//! file is identified by the name of its secret field.
+//! file is identified by such a string, or by the name of its secret field.
 //!
 //! ```
 //! use kad_node::secrets;
@@ -45,16 +45,16 @@ pub fn decode(text: &str) -> Option<Zeroizing<[u8; 32]>> {
 }
 
 /// Whether a file that begins with these bytes is a key file, a secret file, a token, a join file,
-/// or the settings of a standalone node. Reads at most [`HEAD_BYTES`].
+/// or JSON with a token. Reads at most [`HEAD_BYTES`].
 #[must_use]
 pub fn is_secret(head: &[u8]) -> bool {
     let head = &head[..head.len().min(HEAD_BYTES)];
     let text = trim(head.utf8_chunks().next().map_or("", |chunk| chunk.valid()));
     if text.starts_with('{') {
-        return JSON_FIELDS.iter().any(|field| has_value(text, field));
+        let has_secret_field = JSON_FIELDS.iter().any(|field| has_value(text, field));
+        return has_secret_field || text.split('"').any(is_encoded);
     }
-    let first_word = text.split_whitespace().next().unwrap_or_default();
-    first_word.starts_with(PREFIX) && decode(first_word).is_some()
+    text.split_whitespace().next().is_some_and(is_encoded)
 }
 
 /// Applies [`is_secret`] to a regular file. Blocks.
@@ -70,6 +70,11 @@ pub fn is_secret_file(path: &Path) -> io::Result<bool> {
     let mut head = Vec::with_capacity(HEAD_BYTES);
     file.take(HEAD_BYTES as u64).read_to_end(&mut head)?;
     Ok(is_secret(&head))
+}
+
+/// Whether [`encode`] may have returned this text.
+fn is_encoded(text: &str) -> bool {
+    text.starts_with(PREFIX) && decode(text).is_some()
 }
 
 /// Whether the value of a field is a string or an array, and so neither null nor a schema.
@@ -92,6 +97,7 @@ mod tests {
         for text in [
             format!("\u{feff}{}\r\n", *secret),
             format!("\n{}\nthe key of the server\n", *secret),
+            format!(r#"{{"token":"{}"}}"#, *secret),
             r#"{"network":"nautilus","standalone_key":[1,2]}"#.to_owned(),
             "{\n  \"mainline_seed\": \"07".to_owned(),
         ] {
@@ -105,6 +111,7 @@ mod tests {
             "",
             &"07".repeat(32),
             "KAD-SECRET- begins a key file",
+            r#"{"pattern":"KAD-SECRET-[0-9a-f]{64}"}"#,
             r#"{"network":"nautilus","standalone_key":null}"#,
             r#"{"properties": {"mainline_seed": {"type": "string"}}}"#,
         ] {

@@ -154,7 +154,9 @@ fn check_not_secret(head: &[u8]) -> Result<(), Problem> {
     const { assert!(SMALL_UPLOAD >= secrets::HEAD_BYTES) };
     if secrets::is_secret(head) {
         let problem = Problem::invalid("the file contains a secret, which any node could read");
-        return Err(problem.with_hint("store it with --encrypt, or with the parameter encrypt"));
+        return Err(
+            problem.with_hint("store it encrypted, with --encrypt (in the HTTP API: encrypt=true)")
+        );
     }
     Ok(())
 }
