@@ -21,7 +21,7 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// The store is older than the first format that can be migrated. It was not changed.
-    #[error("the store was written by version 0.3 or earlier, and cannot be migrated")]
+    #[error("the store was written by version 0.4 or earlier, and cannot be migrated")]
     ObsoleteFormat,
     /// A later release has written or migrated the store. It was not changed.
     #[error(
@@ -62,8 +62,7 @@ pub enum StoreError {
         /// The missing directory.
         directory: PathBuf,
         /// An empty file at this path lets the store open, and count its large records as lost.
-        /// `None` if only version 0.4 has opened the store.
-        marker: Option<PathBuf>,
+        marker: PathBuf,
     },
     /// The directory of large records beside the embedded database belongs to another database.
     /// Nothing was changed.

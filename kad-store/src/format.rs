@@ -10,8 +10,8 @@ use bytes::Bytes;
 use crate::ownership::Ownership;
 use crate::{Backend, Change, StoreError, Table};
 
-/// The format of release 0.4, and of a store that has recorded no format.
-const OLDEST_FORMAT: u64 = 10;
+/// The first format after version 0.4, and the format of a store that has recorded no format.
+const OLDEST_FORMAT: u64 = 11;
 
 /// The migration at index `i` converts format `OLDEST_FORMAT + i` to the next format.
 pub(crate) const MIGRATIONS: &[Migration] = &[];
@@ -150,9 +150,9 @@ mod tests {
     }
 
     #[test]
-    fn the_last_format_before_release_0_4_is_refused() {
+    fn the_format_of_version_0_4_is_refused() {
         assert!(matches!(
-            parse(Some(b"9"), FORMAT),
+            parse(Some(b"10"), FORMAT),
             Err(StoreError::ObsoleteFormat)
         ));
     }

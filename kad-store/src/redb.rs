@@ -46,7 +46,7 @@ use crate::{Backend, Change, Commit, Pair, StoreError, Table, format};
 
 /// The version of the layout of tables and packs. The rows have a format of their own, which
 /// [`Store`](crate::Store) migrates.
-pub const FORMAT: u64 = 9;
+pub const FORMAT: u64 = 10;
 
 /// Serializes openings in this process: a check of the format locks the file for a moment.
 static OPENING: Mutex<()> = Mutex::new(());
@@ -230,13 +230,13 @@ impl RedbBackend {
             Ok((database, committed, expected.id))
         })?;
         let writer = Writer {
-            packs: Packs::open(directory.clone(), extents)?,
+            packs: Packs::open(directory.clone(), id, extents)?,
             unsettled: Vec::new(),
             shrink_above: 0,
             is_maintained: false,
             lost,
         };
-        let backend = Self {
+        Ok(Self {
             path,
             directory,
             writer: Mutex::new(writer),
@@ -244,24 +244,6 @@ impl RedbBackend {
             database: Mutex::new(Some(database)),
             committed: RwLock::new(Some(committed)),
             has_failed: AtomicBool::new(false),
-        };
-        // A store has to open on a full disk. The next start then tries again.
-        if let Ok(id) = id.map_or_else(|| backend.assign_id(), Ok) {
-            backend.writer().packs.set_owner(id);
-        }
-        Ok(backend)
-    }
-
-    /// Gives an id to a database of version 0.4.
-    fn assign_id(&self) -> Result<u64, StoreError> {
-        let id = marker::random_id();
-        self.attempt(|| {
-            let database = self.database.lock();
-            let database = database.as_ref().ok_or(StoreError::Closed)?;
-            write_id(database, id).map_err(store_error)?;
-            // The old tables would keep the pages of their transaction in use.
-            *self.committed.write() = Some(tables_of(database)?);
-            Ok(id)
         })
     }
 
@@ -692,17 +674,12 @@ fn initialise(database: &Database) -> Result<(), RedbError> {
     Ok(transaction.commit()?)
 }
 
-fn write_id(database: &Database, id: u64) -> Result<(), RedbError> {
-    let transaction = begin(database)?;
-    transaction.open_table(METADATA)?.insert("id", id)?;
-    Ok(transaction.commit()?)
-}
-
 fn expected_by(database: &impl ReadableDatabase) -> Result<Expected, RedbError> {
     let transaction = database.begin_read()?;
     let id = transaction.open_table(METADATA)?.get("id")?;
+    let id = id.ok_or_else(|| RedbError::Corrupted("the database has no id".to_owned()))?;
     Ok(Expected {
-        id: id.map(|id| id.value()),
+        id: id.value(),
         has_packs: !transaction.open_table(EXTENTS)?.is_empty()?,
     })
 }

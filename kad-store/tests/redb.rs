@@ -90,9 +90,9 @@ fn a_database_of_others_is_left_as_it_is() {
 }
 
 #[test]
-fn the_formats_of_version_0_3_and_of_later_releases_are_refused_also_after_a_crash() {
+fn the_formats_of_version_0_4_and_of_later_releases_are_refused_also_after_a_crash() {
     for (format, message) in [
-        (6, "version 0.3"),
+        (9, "version 0.4"),
         (kad_store::redb::FORMAT + 1, "a newer version"),
     ] {
         let folder = tempfile::tempdir().unwrap();

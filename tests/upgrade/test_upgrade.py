@@ -19,7 +19,7 @@ from processes import SECONDS, until
 
 pytestmark = pytest.mark.long
 
-OBSOLETE, RELEASE, CURRENT, NEXT = (f"kad-node-{name}" for name in ("0.3", "release", "current", "next"))
+OBSOLETE, CURRENT, NEXT = (f"kad-node-{name}" for name in ("0.4", "current", "next"))
 MEMBERS = 5
 RUN = ("run", "--no-mdns", "--no-port-mapping", "--listen", "127.0.0.1:0", "--data")
 
@@ -128,7 +128,7 @@ def use_new_formats(network: Network) -> str:
     return keys()[0]
 
 
-@pytest.mark.parametrize(("old", "new"), [(RELEASE, CURRENT), (CURRENT, NEXT)])
+@pytest.mark.parametrize(("old", "new"), [(CURRENT, NEXT)])
 def test_a_rolling_upgrade_fails_no_operation_and_loses_nothing(old: str, new: str) -> None:
     version = run(new, "--version").stdout.split()[1].decode()
     with Network(old) as network, Network(old) as outside:
@@ -149,9 +149,6 @@ def test_a_rolling_upgrade_fails_no_operation_and_loses_nothing(old: str, new: s
                     load.wait(3)
                     if new == NEXT:
                         kill_during_migration(node.data)
-                    if (settings_of_0_4 := node.data / "network.json").exists():
-                        check_refusal(new, node.data, b"version 0.4")
-                        settings_of_0_4.unlink()
                     nodes[index] = network.launch(new, node.data, "--listen", node.address)
                     wait_until_healthy([nodes[index]])
                 assert nodes[index].id == node.id
@@ -174,9 +171,9 @@ def test_a_rolling_upgrade_fails_no_operation_and_loses_nothing(old: str, new: s
         print(f"{load.rounds} rounds of 2 writes, 3 reads and a tunnel; {len(load.values)} values at each member")
 
 
-def test_a_data_directory_of_version_0_3_is_refused_and_not_changed(tmp_path: Path) -> None:
+def test_a_data_directory_of_version_0_4_is_refused_and_not_changed(tmp_path: Path) -> None:
     with subprocess.Popen([OBSOLETE, *RUN, tmp_path, "--json"], stdout=subprocess.PIPE) as process:
         process.stdout.readline()
         process.terminate()
         process.communicate()
-    check_refusal(CURRENT, tmp_path, b"version 0.3")
+    check_refusal(CURRENT, tmp_path, b"version 0.4")

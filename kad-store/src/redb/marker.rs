@@ -19,8 +19,7 @@ const PREFIX: &str = "store-";
 /// What a database says about its directory of packs.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Expected {
-    /// `None` for a database of version 0.4, which wrote no marker.
-    pub(super) id: Option<u64>,
+    pub(super) id: u64,
     pub(super) has_packs: bool,
 }
 
@@ -54,13 +53,9 @@ pub(super) fn check(database: &Path, expected: Expected) -> Result<(), StoreErro
     let found = Found::beside(database)?;
     let database = database.to_owned();
     let directory = found.directory;
-    let own_marker = expected.id.map(name_of);
-    let is_foreign = if found.markers.is_empty() {
-        // Packs without a marker are from version 0.4, so the database has them or has no id.
-        found.has_packs && !expected.has_packs && expected.id.is_some()
-    } else {
-        found.markers != own_marker.as_slice()
-    };
+    let own_marker = name_of(expected.id);
+    let is_empty = found.markers.is_empty() && !found.has_packs;
+    let is_foreign = !is_empty && found.markers != [own_marker.as_str()];
     if is_foreign {
         return Err(StoreError::ForeignBodies {
             database,
@@ -68,9 +63,9 @@ pub(super) fn check(database: &Path, expected: Expected) -> Result<(), StoreErro
         });
     }
     // With the marker in place, a missing pack is damage, which repair heals.
-    if expected.has_packs && !found.has_packs && found.markers.is_empty() {
+    if expected.has_packs && is_empty {
         return Err(StoreError::MissingBodies {
-            marker: own_marker.map(|name| directory.join(name)),
+            marker: directory.join(own_marker),
             database,
             directory,
         });

@@ -118,7 +118,7 @@ impl Extent {
 pub(super) struct Packs {
     directory: PathBuf,
     /// The id of the database, for the marker.
-    owner: Option<u64>,
+    owner: u64,
     usage: BTreeMap<u64, PackUsage>,
     /// The pack to which bodies are appended.
     current: Option<Current>,
@@ -146,10 +146,10 @@ struct Current {
 
 impl Packs {
     /// Opens a directory, which need not exist, and frees all bytes outside of the `live` extents.
-    pub(super) fn open(directory: PathBuf, mut live: Vec<Extent>) -> io::Result<Self> {
+    pub(super) fn open(directory: PathBuf, owner: u64, mut live: Vec<Extent>) -> io::Result<Self> {
         live.sort_unstable();
         let mut packs = Self {
-            owner: None,
+            owner,
             usage: BTreeMap::new(),
             current: None,
             next_number: 0,
@@ -179,15 +179,6 @@ impl Packs {
         }
         packs.punch(IMMEDIATE_HOLES);
         Ok(packs)
-    }
-
-    /// Sets the id of the database, and marks the packs of version 0.4 with it.
-    pub(super) fn set_owner(&mut self, id: u64) {
-        self.owner = Some(id);
-        if !self.usage.is_empty() {
-            // After a failure, the next pack or the next start creates the marker.
-            let _ = marker::create(&self.directory, id);
-        }
     }
 
     /// Appends bodies, and returns their extents once they are durable. Takes one sync, and three
@@ -235,9 +226,7 @@ impl Packs {
         }
         directory.recursive(true).create(&self.directory)?;
         sync_directory_of(&self.directory)?;
-        if let Some(id) = self.owner {
-            marker::create(&self.directory, id)?;
-        }
+        marker::create(&self.directory, self.owner)?;
         let path = self.path(number);
         let file = options.write(true).create_new(true).open(&path)?;
         sync_directory_of(&path).inspect_err(|_| self.delete(number))?;

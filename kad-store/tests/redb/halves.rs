@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use kad_store::{RedbBackend, StoreError};
 use tempfile::TempDir;
 
-use super::{ABOUT, open, put, record};
+use super::{open, put, record};
 
 const LARGE: usize = 60_000;
 
@@ -40,18 +40,6 @@ impl Halves {
         let mut store = open(&self.database).unwrap();
         store.put(put(&record(1, size))).unwrap();
         store.flush().unwrap();
-    }
-
-    /// Removes the id and the marker, which version 0.4 did not write.
-    fn into_version_0_4(self) -> Self {
-        let database = redb::Database::open(&self.database).unwrap();
-        let transaction = database.begin_write().unwrap();
-        transaction.open_table(ABOUT).unwrap().remove("id").unwrap();
-        transaction.commit().unwrap();
-        if let Some(marker) = self.marker() {
-            fs::remove_file(marker).unwrap();
-        }
-        self
     }
 
     fn marker(&self) -> Option<PathBuf> {
@@ -108,42 +96,36 @@ fn files_below(folder: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     files
 }
 
-fn both_versions() -> [Halves; 2] {
-    [Halves::with_pack(), Halves::with_pack().into_version_0_4()]
-}
-
 #[test]
 fn packs_without_their_database_are_refused_until_it_is_back() {
-    for halves in both_versions() {
-        let away = halves.folder.path().join("away");
-        fs::rename(&halves.database, &away).unwrap();
-        assert!(matches!(
-            halves.refusal(),
-            StoreError::MissingDatabase { .. }
-        ));
-        fs::write(&halves.database, "").unwrap();
-        assert!(matches!(
-            halves.refusal(),
-            StoreError::MissingDatabase { .. }
-        ));
-        fs::rename(&away, &halves.database).unwrap();
-        halves.assert_intact();
-    }
+    let halves = Halves::with_pack();
+    let away = halves.folder.path().join("away");
+    fs::rename(&halves.database, &away).unwrap();
+    assert!(matches!(
+        halves.refusal(),
+        StoreError::MissingDatabase { .. }
+    ));
+    fs::write(&halves.database, "").unwrap();
+    assert!(matches!(
+        halves.refusal(),
+        StoreError::MissingDatabase { .. }
+    ));
+    fs::rename(&away, &halves.database).unwrap();
+    halves.assert_intact();
 }
 
 #[test]
 fn a_database_without_its_packs_is_refused_until_they_are_back() {
-    for halves in both_versions() {
-        let away = halves.folder.path().join("away");
-        fs::rename(&halves.directory, &away).unwrap();
-        assert!(matches!(halves.refusal(), StoreError::MissingBodies { .. }));
-        // An unused mount point.
-        fs::create_dir(&halves.directory).unwrap();
-        assert!(matches!(halves.refusal(), StoreError::MissingBodies { .. }));
-        fs::remove_dir(&halves.directory).unwrap();
-        fs::rename(&away, &halves.directory).unwrap();
-        halves.assert_intact();
-    }
+    let halves = Halves::with_pack();
+    let away = halves.folder.path().join("away");
+    fs::rename(&halves.directory, &away).unwrap();
+    assert!(matches!(halves.refusal(), StoreError::MissingBodies { .. }));
+    // An unused mount point.
+    fs::create_dir(&halves.directory).unwrap();
+    assert!(matches!(halves.refusal(), StoreError::MissingBodies { .. }));
+    fs::remove_dir(&halves.directory).unwrap();
+    fs::rename(&away, &halves.directory).unwrap();
+    halves.assert_intact();
 }
 
 #[test]
@@ -161,13 +143,13 @@ fn a_database_that_was_not_closed_is_refused_without_its_packs() {
 
 #[test]
 fn the_packs_of_another_store_are_refused() {
-    for halves in both_versions().into_iter().chain([Halves::without_packs()]) {
+    for halves in [Halves::with_pack(), Halves::without_packs()] {
         halves.take_directory_of(&Halves::with_pack());
         assert!(matches!(halves.refusal(), StoreError::ForeignBodies { .. }));
+        // Packs without a marker may belong to any store.
+        fs::remove_file(halves.marker().unwrap()).unwrap();
+        assert!(matches!(halves.refusal(), StoreError::ForeignBodies { .. }));
     }
-    let halves = Halves::without_packs();
-    halves.take_directory_of(&Halves::with_pack().into_version_0_4());
-    assert!(matches!(halves.refusal(), StoreError::ForeignBodies { .. }));
 }
 
 #[test]
@@ -178,21 +160,10 @@ fn the_marker_that_the_error_names_gives_up_only_the_large_records() {
         panic!("another error");
     };
     fs::create_dir(&halves.directory).unwrap();
-    fs::write(marker.unwrap(), "").unwrap();
+    fs::write(marker, "").unwrap();
     let mut store = open(&halves.database).unwrap();
     assert_eq!(store.scrub().unwrap().damaged, [record(1, LARGE).slot()]);
     assert!(store.reader().get(&record(1, 50).slot()).unwrap().is_some());
-}
-
-#[test]
-fn a_store_of_version_0_4_gets_its_marker_also_after_an_interrupted_start() {
-    let halves = Halves::with_pack().into_version_0_4();
-    halves.assert_intact();
-    let marker = halves.marker().unwrap();
-    // The process ends between the commit of the id and the creation of the marker.
-    fs::remove_file(&marker).unwrap();
-    halves.assert_intact();
-    assert_eq!(halves.marker(), Some(marker));
 }
 
 #[test]

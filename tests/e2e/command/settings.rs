@@ -248,7 +248,6 @@ fn settings_that_are_damaged_or_of_version_0_4_are_refused_and_nothing_is_change
             format!("parameters.k = 0\n{settings}"),
             "1 to 32",
         ),
-        ("network.json", "{}".to_owned(), "version 0.4"),
     ] {
         fs::write(data.join(name), content).unwrap();
         let before = files();
@@ -256,4 +255,10 @@ fn settings_that_are_damaged_or_of_version_0_4_are_refused_and_nothing_is_change
         assert!(error.contains(name) && error.contains(reason), "{error}");
         assert!(files() == before);
     }
+
+    fs::write(data.join("network.json"), "{}").unwrap();
+    let before = files();
+    let error = finish(kad_node().args(["run", "--data", path(data)])).failure(2);
+    assert!(error.contains("version 0.4"), "{error}");
+    assert!(files() == before);
 }

@@ -5,11 +5,10 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use kad_core::Keypair;
-use kad_node::Node;
 use kad_node::api::MEMBER_FILE;
 use kad_node::api::types::Code;
 use kad_node::members::JoinFile;
-use kad_node::secrets;
+use kad_node::{Node, StoreError, secrets};
 use serde::{Deserialize, Serialize};
 
 use crate::config::keys::{Keys, is_part_of};
@@ -19,7 +18,7 @@ use crate::failure::Failure;
 
 const FILE_NAME: &str = "settings.toml";
 
-/// The file in which release 0.4 saved a part of its settings.
+/// The settings of version 0.4. They identify its data directory, also without an embedded store.
 const OBSOLETE_FILE: &str = "network.json";
 
 /// The key with which a standalone node admits its commands. It is secret, unlike the settings.
@@ -98,18 +97,8 @@ pub(crate) fn path(data: &DataDirectory) -> PathBuf {
 impl SavedSettings {
     /// `None` if no node has run in the directory.
     pub(crate) fn read(data: &DataDirectory) -> Result<Option<Self>, Failure> {
-        let obsolete = data.path.join(OBSOLETE_FILE);
-        if obsolete.exists() {
-            let failure = Failure::usage(format!(
-                "the data directory {data} has the settings of version 0.4, which this version \
-                 does not read"
-            ))
-            .with_hint(format!(
-                "stop the node, move {} away, and start the node once with all its options",
-                obsolete.display()
-            ))
-            .with_hint("that file shows the network and the addresses, and all data stays");
-            return Err(other_release(data).unwrap_or(failure));
+        if data.path.join(OBSOLETE_FILE).exists() {
+            return Err(StoreError::ObsoleteFormat.into());
         }
         let path = path(data);
         let text = match fs::read_to_string(&path) {

@@ -103,17 +103,12 @@ impl From<StoreError> for Failure {
             StoreError::NewerFormat { .. } => usage.with_hint(
                 "install the newer version again, or restore a backup from before the upgrade",
             ),
-            StoreError::MissingBodies {
-                marker: Some(marker),
-                ..
-            } => usage.with_hint(format!(
-                "if the large records are lost, create the empty file {} to keep the pins and \
-                 names",
+            StoreError::MissingBodies { marker, .. } => usage.with_hint(format!(
+                "if the large records are lost, create the empty file {}, and its directory if \
+                 necessary, to keep the pins and names",
                 marker.display()
             )),
-            StoreError::MissingDatabase { .. }
-            | StoreError::MissingBodies { .. }
-            | StoreError::ForeignBodies { .. } => usage,
+            StoreError::MissingDatabase { .. } | StoreError::ForeignBodies { .. } => usage,
             _ => Self::new(Code::Unavailable, &error),
         }
     }
