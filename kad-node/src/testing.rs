@@ -39,6 +39,9 @@
 //! [`Node::now`] and from `tokio::time`. Days pass several times faster with `opt-level = 2` in
 //! `[profile.dev.package."*"]` of your workspace.
 //!
+//! Virtual time has no end: nodes always have a next timer, so a test that waits for something that
+//! never happens runs forever. Wrap such a wait in `tokio::time::timeout`.
+//!
 //! # Repeating a run
 //! The seed determines the keys and addresses of the nodes, all their random numbers, and the
 //! delays and losses. Tokio also draws random numbers, in `select!` and when it wakes tasks, and
@@ -48,6 +51,8 @@
 //!
 //! # What is not simulated
 //! - QUIC, and so NATs, connections between applications, members and services.
+//! - The checks of the handshake: nodes connect even if their [network names](Builder::network) or
+//!   their parameters differ, or if they have the same key.
 //! - Packets: whole requests and answers are lost, and fail after a timeout.
 //! - Disks: a store is in memory, and answers at once. [`Builder::data`] has no effect. Packing a
 //!   directory and saving a download use the real file system and real threads, which time waits
@@ -66,7 +71,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kad_core::{Keypair, NodeId, UnixTime};
 use kad_net::Transport;
-use kad_net::line::Line;
+pub use kad_net::line::Line;
 pub use kad_net::memory::Delivery;
 use kad_net::memory::{self, Conditions, MemoryTransport};
 use kad_store::MemoryBackend;
@@ -113,6 +118,8 @@ struct Shared {
     transport: memory::Network,
     /// The nodes by their addresses.
     entries: Mutex<BTreeMap<SocketAddr, Entry>>,
+    /// Held while a node starts, so that the next node can join through it.
+    starting: tokio::sync::Mutex<()>,
 }
 
 /// All that outlasts a crash of a node, and its latest process.
@@ -131,7 +138,8 @@ struct Entry {
 
 impl Network {
     /// An empty network on the current runtime, for a test with
-    /// `#[tokio::test(start_paused = true)]`. Unlike with [`run`], tokio gets no seed.
+    /// `#[tokio::test(start_paused = true)]`. Unlike with [`run`], tokio gets no seed. If the time
+    /// of the runtime is not paused, the network runs in real time.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Shared {
@@ -139,6 +147,7 @@ impl Network {
             started: Instant::now(),
             transport: memory::Network::new(seed, Conditions::default()),
             entries: Mutex::default(),
+            starting: tokio::sync::Mutex::default(),
         }))
     }
 
@@ -242,8 +251,9 @@ impl Network {
         self.restart_with(node, |builder| builder).await
     }
 
-    /// Like [`restart`](Self::restart), with other settings from now on. `change` gets the current
-    /// settings. A new key or a new store replaces the old key or store.
+    /// Like [`restart`](Self::restart), with other settings from now on, even if this start fails.
+    /// `change` gets the current settings. A new store replaces the old store. A new key needs a new
+    /// store, as a store belongs to one node.
     ///
     /// # Errors
     /// As for [`Builder::spawn_with`].
@@ -291,7 +301,11 @@ impl Network {
     }
 
     /// Sets the one-way delay, which is drawn from this range for each request and each answer.
+    ///
+    /// # Panics
+    /// If the range is empty.
     pub fn set_latency(&self, delay: RangeInclusive<Duration>) {
+        assert!(!delay.is_empty(), "the range of delays {delay:?} is empty");
         let transport = &self.0.transport;
         transport.set_conditions(Conditions {
             delay,
@@ -318,7 +332,7 @@ impl Network {
     /// Separates these nodes from all other nodes until [`heal`](Self::heal), also across their
     /// restarts. A second call replaces the first.
     pub fn partition<'a>(&self, nodes: impl IntoIterator<Item = &'a TestNode>) {
-        let addresses = nodes.into_iter().map(|node| node.local().address);
+        let addresses = nodes.into_iter().map(|node| self.address(node));
         self.0.transport.partition(addresses);
     }
 
@@ -330,12 +344,12 @@ impl Network {
     /// Separates a node from all other nodes until [`reconnect`](Self::reconnect) or its restart.
     /// The node keeps running.
     pub fn disconnect(&self, node: &TestNode) {
-        self.0.transport.disconnect(node.local().address);
+        self.0.transport.disconnect(self.address(node));
     }
 
     /// Reverts [`disconnect`](Self::disconnect).
     pub fn reconnect(&self, node: &TestNode) {
-        self.0.transport.reconnect(node.local().address);
+        self.0.transport.reconnect(self.address(node));
     }
 
     /// Calls `observer` with the [`elapsed`](Self::elapsed) time for each request and each answer
@@ -395,9 +409,11 @@ impl Network {
 
     /// Starts the process of an entry, and waits for its first attempt to join.
     async fn boot_and_join(&self, address: SocketAddr) -> Result<TestNode, SpawnError> {
+        let starting = self.0.starting.lock().await;
         let node = self
             .boot(address, self.oldest_running(), spawn_boxed)
             .await?;
+        drop(starting);
         // A node that cannot join keeps trying.
         let _ = node.joined().await;
         Ok(node)
@@ -449,8 +465,15 @@ impl Network {
 
     fn with_entry<T>(&self, node: &TestNode, change: impl FnOnce(&mut Entry) -> T) -> T {
         let mut entries = self.entries();
-        let entry = entries.get_mut(&node.local().address);
-        change(entry.expect("the node belongs to this network"))
+        let entry = entries
+            .get_mut(&node.local().address)
+            .filter(|entry| node.environment().is_of(&*entry.machine));
+        change(entry.expect("the node must belong to this network"))
+    }
+
+    /// The address of a node, which must belong to this network.
+    fn address(&self, node: &TestNode) -> SocketAddr {
+        self.with_entry(node, |_| node.local().address)
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Entry>> {

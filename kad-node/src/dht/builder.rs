@@ -39,7 +39,6 @@ use crate::dht::connectivity::join::CHECK_TIMEOUT;
 use crate::dht::connectivity::mode::Reachability;
 use crate::dht::connectivity::saved_contacts;
 use crate::dht::environment::Environment;
-use crate::dht::memory;
 use crate::dht::node::Applications;
 use crate::dht::storage::data_directory::DataDirectory;
 use crate::dht::storage::policy::OptionalValidator;
@@ -102,7 +101,7 @@ pub struct Builder {
     store: Opaque<Arc<dyn Backend>>,
     reassign_store: bool,
     put_rule: Opaque<PutRule>,
-    quic: QuicLimits,
+    quic: Option<QuicLimits>,
     tune: Opaque<Tune>,
     port_mapping: bool,
     mdns: Mdns,
@@ -146,7 +145,7 @@ impl Default for Builder {
             store: Opaque(None),
             reassign_store: false,
             put_rule: Opaque(None),
-            quic: Self::default_quic_limits(),
+            quic: None,
             tune: Opaque(None),
             port_mapping: true,
             mdns: Mdns::default(),
@@ -411,9 +410,7 @@ impl Builder {
     /// memory of the machine or container on Linux, and [`QuicLimits::default`] elsewhere.
     #[must_use]
     pub fn default_quic_limits() -> QuicLimits {
-        memory::limit()
-            .map(QuicLimits::for_memory)
-            .unwrap_or_default()
+        Environment::default().quic_limits()
     }
 
     /// The limits of the QUIC transport. Default
@@ -421,8 +418,14 @@ impl Builder {
     /// [`QuicLimits::default`].
     #[must_use]
     pub fn quic_limits(mut self, limits: QuicLimits) -> Self {
-        self.quic = limits;
+        self.quic = Some(limits);
         self
+    }
+
+    fn effective_quic_limits(&self) -> QuicLimits {
+        self.quic
+            .clone()
+            .unwrap_or_else(|| self.environment.quic_limits())
     }
 
     /// Changes intervals, limits and timeouts of the state machine. `tune` gets the [`Config`] that
@@ -552,7 +555,7 @@ impl Builder {
         };
         let mut config = QuicConfig {
             socket: self.socket.clone(),
-            limits: self.quic.clone(),
+            limits: self.effective_quic_limits(),
             nat: self.nat_config(scope, !contacts.is_empty()),
             ..QuicConfig::new(keypair.clone(), network, self.listen.clone())
         };

@@ -10,9 +10,11 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
 use kad_core::{Now, UnixTime};
+use kad_net::quic::QuicLimits;
 use tokio::time::Instant;
 
 use super::error::{NodeError, panic_message};
+use super::memory;
 
 /// The machine on which a node runs.
 pub(crate) trait Host: Send + Sync + 'static {
@@ -24,6 +26,9 @@ pub(crate) trait Host: Send + Sync + 'static {
 
     /// The number of processor cores; `None` if all work has to stay on the calling thread.
     fn cores(&self) -> Option<usize>;
+
+    /// The memory that the process may use, in bytes; `None` if it is unknown.
+    fn memory(&self) -> Option<u64>;
 }
 
 /// The operating system.
@@ -42,6 +47,12 @@ impl Host for System {
         // The answer takes several system calls.
         static CORES: OnceLock<usize> = OnceLock::new();
         Some(*CORES.get_or_init(|| thread::available_parallelism().map_or(1, usize::from)))
+    }
+
+    fn memory(&self) -> Option<u64> {
+        // The answer takes several files.
+        static MEMORY: OnceLock<Option<u64>> = OnceLock::new();
+        *MEMORY.get_or_init(memory::limit)
     }
 }
 
@@ -64,6 +75,12 @@ impl fmt::Debug for Environment {
 impl Environment {
     pub(crate) fn new(host: Arc<dyn Host>) -> Self {
         Self(host)
+    }
+
+    /// Whether this is a handle of `host`.
+    #[cfg(feature = "testing")]
+    pub(crate) fn is_of(&self, host: &impl Host) -> bool {
+        std::ptr::addr_eq(Arc::as_ptr(&self.0), host)
     }
 
     /// The wall clock, as the time since the Unix epoch.
@@ -101,6 +118,14 @@ impl Environment {
     /// The limit on concurrent CPU-bound work that peers can cause.
     pub(crate) fn half_of_the_cores(&self) -> usize {
         self.0.cores().map_or(1, |cores| cores.div_ceil(2))
+    }
+
+    /// The default limits of connections, which depend on the memory.
+    pub(crate) fn quic_limits(&self) -> QuicLimits {
+        self.0
+            .memory()
+            .map(QuicLimits::for_memory)
+            .unwrap_or_default()
     }
 
     /// Runs work that may block, on a thread for that purpose. The work continues if the future is

@@ -59,6 +59,10 @@ impl Host for Machine {
     fn cores(&self) -> Option<usize> {
         None
     }
+
+    fn memory(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// One process's access to a backend. It is exclusive, so the node needs neither heartbeats nor

@@ -307,3 +307,25 @@ async fn a_network_runs_on_the_runtime_of_a_test_with_the_given_key() {
         .unwrap();
     assert_eq!(node.id(), keypair.node_id());
 }
+
+#[test]
+fn nodes_that_start_at_once_form_one_network() {
+    testing::run(10, async |network| {
+        let starts = (0..5).map(|_| network.start(Node::builder()));
+        let nodes = futures::future::try_join_all(starts).await.unwrap();
+        network.sleep(MINUTE).await;
+        for node in &nodes {
+            assert_eq!(node.contacts().await.unwrap().len(), 4);
+        }
+    });
+}
+
+#[test]
+#[should_panic(expected = "the node must belong to this network")]
+fn a_node_of_another_network_is_refused_although_its_address_exists() {
+    testing::run(11, async |network| {
+        network.start(Node::builder()).await.unwrap();
+        let stranger = Network::new(12).start(Node::builder()).await.unwrap();
+        network.disconnect(&stranger);
+    });
+}

@@ -115,14 +115,15 @@ impl Builder {
         };
         let engine = DriverHandle::new(command_sender, Some(startup));
         let feed = || ChangeFeed::new(storage.clone(), reader.clone(), environment.clone());
+        let limits = self.effective_quic_limits();
         let watchers = Watchers {
             feed: feed(),
             engine: engine.downgrade(),
             codec: codec.clone(),
             k: config.k,
-            connections: self.quic.connections,
+            connections: limits.connections,
         };
-        let subscriptions = Subscriptions::new(feed(), &self.quic);
+        let subscriptions = Subscriptions::new(feed(), &limits);
         let driver = tokio::spawn(Driver::run(DriverParts {
             machine: Kademlia::new(id, config.clone(), seed, clock.now())
                 .with_storing_nodes(storing_nodes)

@@ -101,7 +101,12 @@ impl Builder {
             hooks: hooks.clone(),
             environment: self.environment.clone(),
         };
-        let storage = Storage::start(parts, &tasks);
+        // The writer begins by measuring its disk.
+        let start = {
+            let tasks = tasks.clone();
+            move || Storage::start(parts, &tasks)
+        };
+        let storage = self.environment.blocking(start).await?;
         let removed = purge(
             &storage,
             &reader,
