@@ -18,7 +18,7 @@ use kad_node::api::{Api, ApiOptions, STANDALONE_HINT, serve};
 use kad_node::{DenyList, JoinError, Node, SpawnError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind};
-use tokio::task::JoinSet;
+use tokio::task::{self, JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use self::announce::announce;
@@ -103,7 +103,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             () = node.refused_as_duplicate(), if ExternalStore::of(settings).is_none() => Stop::DuplicateKey,
         }
     };
-    let stop = wait_for_stop(&node, stop).await?;
+    let stop = wait_for_stop(&node, &mut tasks, stop).await?;
     if stop == Stop::DuplicateKey {
         node.shutdown().await?;
         return Err(duplicate_key(&node));
@@ -254,17 +254,19 @@ async fn print(output: Output) {
     }
 }
 
-/// Waits for `stop`. If the node stops before, the command fails, so that a service manager
-/// restarts it.
-async fn wait_for_stop<T>(node: &Node, stop: impl Future<Output = T>) -> Result<T, Failure> {
-    tokio::select! {
+/// Waits for `stop`. If the node stops before, or one of the daemon's `tasks` panics, the command
+/// fails, so that a service manager restarts it.
+async fn wait_for_stop<T>(
+    node: &Node,
+    tasks: &mut JoinSet<()>,
+    stop: impl Future<Output = T>,
+) -> Result<T, Failure> {
+    let cause = tokio::select! {
         reason = stop => return Ok(reason),
-        () = node.stopped() => {}
-    }
-    let cause = node
-        .failure()
-        .map(|error| format!(": {error}"))
-        .unwrap_or_default();
+        () = node.stopped() => node.failure().map(|error| error.to_string()),
+        Some(panic) = first_panic(tasks) => Some(panic.to_string()),
+    };
+    let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
     // This saves what can be saved.
     let _ = node.shutdown().await;
     Err(Failure::new(
@@ -272,6 +274,16 @@ async fn wait_for_stop<T>(node: &Node, stop: impl Future<Output = T>) -> Result<
         format!("the node has stopped unexpectedly{cause}"),
     )
     .with_hint("see its log, and restart it"))
+}
+
+/// `None` once all tasks have ended without a panic.
+async fn first_panic(tasks: &mut JoinSet<()>) -> Option<task::JoinError> {
+    while let Some(ended) = tasks.join_next().await {
+        if let Err(panic) = ended {
+            return Some(panic);
+        }
+    }
+    None
 }
 
 /// Logs once if there is no node to join. The node logs everything else itself.
@@ -289,13 +301,14 @@ async fn watch_joining(node: Node) {
 /// Reloads the deny list on SIGHUP. An invalid file changes nothing.
 async fn reload(node: Node, deny: Option<PathBuf>, mut hangup: Signal) {
     while hangup.recv().await.is_some() {
-        let Some(path) = &deny else {
+        let Some(path) = deny.clone() else {
             tracing::info!(
                 "SIGHUP: there is no deny list to reload; restart the node to change other settings"
             );
             continue;
         };
-        let list = match DenyList::read(path) {
+        let read = spawn_blocking(move || DenyList::read(&path)).await;
+        let list = match read.expect("reading a deny list does not panic") {
             Ok(list) => list,
             Err(error) => {
                 tracing::warn!("{}; the previous list stays in effect", error_chain(&error));
@@ -321,20 +334,44 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn an_unexpected_stop_fails_the_process() {
-        let builder = Node::builder().listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-        let node = builder
+    async fn start() -> Node {
+        Node::builder()
+            .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
             .port_mapping(false)
             .mdns(Mdns::Off)
             .spawn()
             .await
-            .unwrap();
-        wait_for_stop(&node, std::future::ready(())).await.unwrap();
-        node.shutdown().await.unwrap();
-        let failure = wait_for_stop(&node, tokio::time::sleep(Duration::from_secs(60)))
+            .unwrap()
+    }
+
+    /// The failure of a daemon that gets no signal for a minute.
+    async fn failure_of(node: &Node, mut tasks: JoinSet<()>) -> Failure {
+        let signal = tokio::time::sleep(Duration::from_secs(60));
+        wait_for_stop(node, &mut tasks, signal).await.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn an_unexpected_stop_fails_the_process() {
+        let node = start().await;
+        let signal = std::future::ready(());
+        wait_for_stop(&node, &mut JoinSet::new(), signal)
             .await
-            .unwrap_err();
+            .unwrap();
+
+        node.shutdown().await.unwrap();
+        let failure = failure_of(&node, JoinSet::new()).await;
         assert_eq!(failure.status, crate::failure::EXIT_FAILURE);
+    }
+
+    #[tokio::test]
+    async fn a_panic_of_a_task_fails_the_process() {
+        let node = start().await;
+        let mut tasks = JoinSet::new();
+        tasks.spawn(async {});
+        tasks.spawn(async { panic!("on purpose") });
+
+        let failure = failure_of(&node, tasks).await;
+        assert_eq!(failure.status, crate::failure::EXIT_FAILURE);
+        assert!(format!("{failure:?}").contains("on purpose"), "{failure:?}");
     }
 }

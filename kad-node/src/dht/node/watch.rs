@@ -255,7 +255,7 @@ impl<A: kad_net::WireAddress> Observer<A> {
         let (sender, view) = watch::channel(View::new(key, kind, node.rules().max_lifetime));
         let (error_sender, errors) = mpsc::channel(1);
         let refreshing = Refresher::new(node.clone(), sender).run(error_sender);
-        let task = TaskGuard::spawn(refreshing.map(drop));
+        let task = TaskGuard::spawn(node.tasks().finite("watch", refreshing.map(drop)));
         Self {
             node,
             view,

@@ -97,9 +97,16 @@ impl Health {
 
     /// Marks the store as failing. An error of a single record is only logged.
     pub(super) fn on_error(&self, error: &Arc<StoreError>) {
-        if !is_lasting(error) {
+        if is_lasting(error) {
+            self.on_failure(error);
+        } else {
             tracing::error!(%error, "a record could not be read or written");
-        } else if self.set_error(Some(error)) {
+        }
+    }
+
+    /// Marks the store as failing, whatever the error is.
+    pub(super) fn on_failure(&self, error: &Arc<StoreError>) {
+        if self.set_error(Some(error)) {
             tracing::debug!(%error, "the store still fails");
         } else {
             tracing::error!(

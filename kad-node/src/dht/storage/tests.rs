@@ -1,7 +1,7 @@
 //! Tests of the store's writer.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::sync_channel;
 
 use kad_core::raw::Content;
@@ -359,6 +359,38 @@ async fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_t
             "the store does not accept records again"
         );
     }
+    assert!(storage.error().is_none());
+    storage.close().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_check_that_finds_damage_marks_the_store_as_failing_and_is_repeated_after_a_pause() {
+    let damage = || StoreError::Corrupt {
+        what: "a page".to_owned(),
+    };
+    let checks = Arc::new(AtomicUsize::new(0));
+    let before = {
+        let checks = checks.clone();
+        move |_: &MemoryBackend, call: Call<'_>| match call {
+            Call::Commit(commit) if !commit.changes.is_empty() => {
+                if checks.fetch_add(1, Ordering::SeqCst) < 4 {
+                    return Err(damage());
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    };
+    let backend = Arc::default();
+    let store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
+    let storage = start(store, policy(OptionalValidator(None)), Arc::default());
+    storage.on_read_error(damage());
+
+    // The checks are after 0, 2, 6, 14 and 24 seconds.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!(checks.load(Ordering::SeqCst), 3);
+    assert!(storage.stats().is_failing);
+    tokio::time::sleep(Duration::from_secs(20)).await;
     assert!(storage.error().is_none());
     storage.close().await;
 }

@@ -57,6 +57,9 @@ const COUNT_INTERVAL_PER_CONTACT: Duration = Duration::from_secs(10);
 /// The pause after a count lasts at least this many times as long as the count.
 const COUNT_PAUSE_FACTOR: u32 = 10;
 
+/// The running downloads. A download records its own failure, so its error is that of the store.
+type Downloads = JoinSet<Result<(), NodeError>>;
+
 /// Runs until it is dropped.
 pub(crate) async fn run<A: WireAddress>(node: Node<A>) {
     // If joining fails, the downloads report that.
@@ -78,6 +81,7 @@ async fn complete_pins<A: WireAddress>(node: &Node<A>) -> Infallible {
     loop {
         row_changes.mark_unchanged();
         let round = async {
+            collect_downloads(&mut downloads)?;
             release_leases(node).await?;
             if let Some(error) = node.store_error() {
                 return Err(NodeError::Store(error));
@@ -85,10 +89,13 @@ async fn complete_pins<A: WireAddress>(node: &Node<A>) -> Infallible {
             check_after_rebuild(node, &mut checked_rebuilds).await?;
             start_downloads(node, &mut downloads).await
         };
-        // The store reports its own failures.
-        let Ok(next_retry) = round.await else {
-            sleep(RETRY_DELAY).await;
-            continue;
+        let next_retry = match round.await {
+            Ok(next_retry) => next_retry,
+            Err(error) => {
+                log_failure(node, &error);
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
         };
         let retry = sleep(next_retry);
         sleep(MIN_INTERVAL).await;
@@ -97,6 +104,26 @@ async fn complete_pins<A: WireAddress>(node: &Node<A>) -> Infallible {
             () = node.files_state().pinner.notified() => {}
             _ = row_changes.changed() => {}
         }
+    }
+}
+
+/// Removes the downloads that have ended. Fails if a download could not read or save its state.
+fn collect_downloads(downloads: &mut Downloads) -> Result<(), NodeError> {
+    let mut result = Ok(());
+    while let Some(ended) = downloads.try_join_next() {
+        if let Ok(Err(error)) = ended {
+            result = Err(error);
+        }
+    }
+    result
+}
+
+/// Warns of an error of the store, unless the store has reported that it fails as a whole.
+fn log_failure<A: WireAddress>(node: &Node<A>, error: &NodeError) {
+    if matches!(error, NodeError::Store(_)) && node.store_error().is_none() {
+        tracing::warn!(%error, "pins and names cannot be read or saved; the node keeps trying");
+    } else {
+        tracing::debug!(%error, "the upkeep of pins and names has failed");
     }
 }
 
@@ -126,7 +153,7 @@ async fn release_leases<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError>
 /// Returns the time until the next failed download is due.
 async fn start_downloads<A: WireAddress>(
     node: &Node<A>,
-    downloads: &mut JoinSet<()>,
+    downloads: &mut Downloads,
 ) -> Result<Duration, NodeError> {
     let mut next_retry = Duration::MAX;
     let mut incomplete = pin!(rows(node, &INCOMPLETE));
@@ -144,17 +171,16 @@ async fn start_downloads<A: WireAddress>(
         let node = node.clone();
         downloads.spawn(async move {
             let attempt = AssertUnwindSafe(download(&node, key, attempts)).catch_unwind();
-            match attempt.await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => {
-                    tracing::debug!(%key, %error, "the state of a pin could not be saved");
-                    // No row has changed, so nothing else would cause another attempt.
-                    sleep(RETRY_DELAY).await;
-                    node.files_state().pinner.notify_one();
-                }
+            let Ok(result) = attempt.await else {
                 // The panic hook has logged the message. The failure delays the next attempt.
-                Err(_) => node.pins().record_panic(key).await,
+                node.pins().record_panic(key).await;
+                return Ok(());
+            };
+            if result.is_err() {
+                // No row has changed, so nothing else would cause another attempt.
+                node.files_state().pinner.notify_one();
             }
+            result
         });
     }
     Ok(next_retry)
@@ -213,8 +239,8 @@ async fn follow_names<A: WireAddress>(node: &Node<A>) -> Infallible {
         row_changes.mark_unchanged();
         let mut changed_pins = node.files_state().changed_pins.subscribe();
         let names = rows(node, &NAMES).map_ok(|([key], row)| (key, row.name));
-        // The store reports its own failures.
         let names = names.try_collect::<BTreeMap<_, _>>().await;
+        let names = names.inspect_err(|error| log_failure(node, error));
         let has_failed = names.is_err();
         if let Ok(mut names) = names {
             names.retain(|_, name| !name.belongs_to(node.id()));
@@ -295,8 +321,10 @@ async fn settle_names<A: WireAddress>(node: &Node<A>) -> Infallible {
                 Ok(())
             }
         });
-        // The store reports its own failures.
-        let has_failed = updates.await.is_err();
+        let updated = updates.await;
+        let has_failed = updated
+            .inspect_err(|error| log_failure(node, error))
+            .is_err();
         sleep(NAMES_INTERVAL).await;
         if !has_proposal && !has_failed {
             let _ = timeout_at(next_full_round, row_changes.changed()).await;

@@ -12,6 +12,7 @@ use kad_net::nat::observation::Family;
 use kad_net::quic::KrpcSocket;
 use kad_net::wire::Scope;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep_until, timeout};
 
 use crate::atomic_file;
@@ -157,9 +158,11 @@ impl Dht {
                 .await;
             self.has_contacts(family)
         };
-        if self.has_contacts(family)
-            || ask(self.file.as_deref().map(read).unwrap_or_default()).await
-        {
+        if self.has_contacts(family) {
+            return Ok(());
+        }
+        let has_answer = ask(self.saved().await).await;
+        if has_answer {
             return Ok(());
         }
         // A name without an answer must not delay the others.
@@ -178,14 +181,26 @@ impl Dht {
         Err(unresolved)
     }
 
-    /// Saves the contacts for the next start.
+    /// The contacts of the last start.
+    async fn saved(&self) -> Vec<SocketAddr> {
+        let Some(file) = self.file.clone() else {
+            return Vec::new();
+        };
+        spawn_blocking(move || read(&file))
+            .await
+            .unwrap_or_default()
+    }
+
+    /// Saves the contacts for the next start, unless the file has them.
     pub(super) async fn save(&self) {
         let contacts = self.contacts.borrow().clone();
         let Some(file) = self.file.clone().filter(|_| !contacts.is_empty()) else {
             return;
         };
-        let saved =
-            tokio::task::spawn_blocking(move || atomic_file::write_json(&file, &contacts)).await;
+        if self.saved().await == contacts {
+            return;
+        }
+        let saved = spawn_blocking(move || atomic_file::write_json(&file, &contacts)).await;
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "the nodes of the Mainline DHT could not be saved");
         }

@@ -112,7 +112,8 @@ impl Writer {
                     self.update_stats();
                     self.health.on_success();
                 }
-                Err(error) => self.on_error(error),
+                // A check writes no record, so each of its errors affects the whole store.
+                Err(error) => self.on_failure(&Arc::new(error)),
             }
         }
         self.retry.is_none()
@@ -120,14 +121,22 @@ impl Writer {
 
     pub(super) fn on_error(&mut self, error: impl Into<Arc<StoreError>>) {
         let error = error.into();
-        self.health.on_error(&error);
+        if is_lasting(&error) {
+            self.on_failure(&error);
+        } else {
+            self.health.on_error(&error);
+        }
+    }
+
+    /// Marks the store as failing, and schedules its next check.
+    fn on_failure(&mut self, error: &Arc<StoreError>) {
+        self.health.on_failure(error);
         let now = Instant::now();
         let delay = match self.retry {
-            _ if !is_lasting(&error) => return,
             // Several writes of one batch may fail; they count as one failure.
             Some((at, _)) if now < at => return,
             // A timeout has taken its time already.
-            Some(_) if matches!(*error, StoreError::Timeout) => FIRST_RETRY_DELAY,
+            Some(_) if matches!(**error, StoreError::Timeout) => FIRST_RETRY_DELAY,
             Some((_, delay)) => (delay * 2).min(LONGEST_RETRY_DELAY),
             None => FIRST_RETRY_DELAY,
         };
