@@ -145,7 +145,8 @@ mod tests {
             start(TWO, 6 - pages).unwrap();
             let rows = backend.range(Table::Meta, &b"a"[..]..&b"z"[..], 9).unwrap();
             let values = Vec::from_iter(rows.into_iter().map(|(_, value)| value));
-            assert_eq!(values, ["a12", "b12", "c12", "12"]);
+            let format = (OLDEST_FORMAT + 2).to_string();
+            assert_eq!(values, ["a12", "b12", "c12", &format]);
         }
     }
 

@@ -32,7 +32,7 @@ fn every_default_has_the_value_that_the_table_says() {
     flatten(&mut settings, &RelayConfig::default(), &[]);
     flatten(&mut settings, &Limits::default(), &[]);
     flatten(&mut settings, &RedbConfig::default(), &[]);
-    flatten(&mut settings, &Node::builder(), &["parameters", "quic"]);
+    flatten(&mut settings, &Node::builder(), &["parameters"]);
     // Tests and applications of the crate set these.
     for internal in [
         "put_rule",
