@@ -1,5 +1,8 @@
 //! The settings of the core, with units, defaults and their sources.
 
+use alloc::vec;
+use alloc::vec::Vec;
+
 use crate::raw::ReplicaClass;
 use crate::table::TableConfig;
 use crate::{Duration, Parameters};
@@ -8,11 +11,24 @@ use crate::{Duration, Parameters};
 /// space and copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum NetworkKind {
-    /// One's own machines. A peer may use the whole store, and addresses do not affect placement.
+    /// One's own machines. A peer may use the whole store, and addresses do not affect placement. A
+    /// machine that does not answer still counts as a holder, so a write fails unless more than half
+    /// of the machines acknowledge it.
     Own,
+    /// Trusted nodes that come and go. This is like [`Own`](Self::Own), but only nodes that answer
+    /// count as holders.
+    Private,
     /// An open network. Peers are strangers: space and replicas are shared out by address group.
     #[default]
     Open,
+}
+
+impl NetworkKind {
+    /// Whether peers are trusted with space and copies, whatever their addresses.
+    #[must_use]
+    pub const fn is_trusted(self) -> bool {
+        matches!(self, Self::Own | Self::Private)
+    }
 }
 
 /// The configuration of a node: [`Config::for_network`] has the defaults. Any number of nodes can
@@ -42,6 +58,9 @@ pub struct Config {
     pub stores: bool,
     /// The kind of network. Default [`NetworkKind::Open`].
     pub network_kind: NetworkKind,
+    /// The [classes](crate::record::RecordTypes::classes) of the optional kinds of record that this
+    /// node holds and repairs, ascending. Default: key-value pairs.
+    pub optional_classes: Vec<ReplicaClass>,
     /// The routing table.
     pub table: TableConfig,
     /// The node refreshes a bucket with a lookup after this time without one. Default 1 h (paper,
@@ -90,10 +109,10 @@ pub struct Tuning {
     /// Most requests of peers that wait for the store. Further ones get
     /// [`Rejection::Busy`](crate::raw::Rejection). Default 1024.
     pub max_pending_requests: usize,
-    /// Write rate limit: interval between new versions of one signed record that peers may store
-    /// here, after a burst of
-    /// 16. Further ones get [`Verdict::RateLimited`](crate::Verdict). Default 1 s.
-    ///     [`Duration::ZERO`] turns the limit off.
+    /// Write rate limit: interval between new versions of one record that peers may store here,
+    /// after a burst of [`REWRITE_BURST`](crate::raw::REWRITE_BURST). Key-value pairs and typed
+    /// records have a limit for each address group. Further versions get
+    /// [`Verdict::RateLimited`](crate::Verdict). Default 1 s; [`Duration::ZERO`] turns the limit off.
     pub rewrite_interval: Duration,
 }
 
@@ -128,6 +147,7 @@ impl Config {
             client_mode: false,
             stores: true,
             network_kind: NetworkKind::Open,
+            optional_classes: vec![ReplicaClass::KeyValue],
             table: TableConfig::new(k),
             refresh_interval: hour,
             repair_interval: hour,

@@ -90,6 +90,7 @@ impl Address for u32 {}
 
 /// A node with its address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Contact<A> {
     /// The id of the node.
     pub id: NodeId,

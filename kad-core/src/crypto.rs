@@ -29,6 +29,8 @@ pub enum Domain {
     ImmutableValue,
     /// The key of a mutable value, from its owner and salt.
     MutableKey,
+    /// A subkey from any bytes.
+    Subkey,
     /// The message that the signature of a record covers.
     RecordSignature,
     /// The digest of a record.
@@ -56,6 +58,7 @@ impl Domain {
             Self::Network => "nautilus-kad 2026-11 network",
             Self::ImmutableValue => "nautilus-kad 2026-11 immutable value",
             Self::MutableKey => "nautilus-kad 2026-11 mutable key",
+            Self::Subkey => "nautilus-kad 2026-12 subkey",
             Self::RecordSignature => "nautilus-kad 2026-11 record signature",
             Self::RecordDigest => "nautilus-kad 2026-11 record digest",
             Self::Fingerprint => "nautilus-kad 2026-11 fingerprint",

@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `config.rs`, `output.rs` | the settings; what the driver receives |
 //! | `put.rs` | the steps of a put, and when it succeeds |
+//! | `key_value.rs`, `watch.rs` | the next version of a key-value pair; what a watch reports |
 //! | `packet.rs` | the bytes of a datagram |
 //! | `requester.rs`, `pages.rs` | own requests: retransmission; splitting into pages |
 //! | `responder.rs`, `fit.rs` | requests of peers: address validation and duplicates; shortening of responses |
 
 mod config;
 mod fit;
+mod key_value;
 mod output;
 mod packet;
 mod pages;
@@ -17,11 +19,15 @@ mod put;
 mod recent;
 mod requester;
 mod responder;
+mod watch;
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::slice;
 
 pub use self::config::{Config, ConfigBuilder, ConfigError};
+use self::key_value::PairWrite;
 use self::output::Outputs;
 pub use self::output::{Event, Output};
 use self::packet::{Packet, Secret};
@@ -29,10 +35,16 @@ use self::put::{Put, Step};
 pub use self::put::{PutError, PutOptions, Stored};
 use self::requester::Requester;
 use self::responder::Responder;
-use crate::raw::{Command, Event as RawEvent, Input, Kademlia, Outbox, Output as RawOutput, Read};
+use self::watch::{MAX_WATCHES, Watch};
+use crate::raw::{
+    Command, Event as RawEvent, Finished, Input, Kademlia, Outbox, Output as RawOutput, Read, Slot,
+    Source, WRITER_BURST, WriteLimits,
+};
+use crate::record::chosen_key;
 use crate::wire::EncodeAddress;
 use crate::{
-    Contact, Instant, Key, Keypair, Kind, NodeId, Now, QueryId, Record, RecordStore, Rules,
+    Contact, Duration, Instant, Key, Keypair, Kind, Listing, NodeId, Now, QueryError, QueryId,
+    Record, RecordStore, Rules, Verdict, outcome,
 };
 
 /// A Kademlia node that exchanges datagrams with addresses of type `A`, and keeps its records in
@@ -82,10 +94,26 @@ pub struct Endpoint<A, S> {
     store: S,
     requester: Requester<A>,
     responder: Responder<A>,
-    /// The running puts by the query of their current step, each with the id that the application
-    /// knows.
-    puts: BTreeMap<QueryId, (QueryId, Put<A>)>,
+    /// The running puts by the query of their current step.
+    puts: BTreeMap<QueryId, (PutInfo, Put<A>)>,
+    /// The writes of key-value pairs by the query of their read.
+    pair_writes: BTreeMap<QueryId, PairWrite>,
+    write_limits: WriteLimits,
+    /// The watches by the query of their first read.
+    watches: BTreeMap<QueryId, Watch>,
     outputs: Outputs<A>,
+}
+
+/// What an endpoint needs to end a put.
+#[derive(Debug, Clone, Copy)]
+struct PutInfo {
+    /// The id that the application knows.
+    id: QueryId,
+    slot: Slot,
+    /// Whether a failure ends the pin, which this put has added.
+    unpins_on_failure: bool,
+    /// Whether a success ends the pin of an earlier version.
+    unpins_on_success: bool,
 }
 
 impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
@@ -103,6 +131,9 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
             requester: Requester::new(keypair.clone(), config.clone(), secret.clone()),
             responder: Responder::new(keypair.clone(), config.clone(), secret),
             puts: BTreeMap::new(),
+            pair_writes: BTreeMap::new(),
+            write_limits: WriteLimits::new(WRITER_BURST, config.core.tuning.rewrite_interval),
+            watches: BTreeMap::new(),
             outputs: Outputs::new(),
             keypair,
             config,
@@ -128,16 +159,80 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
 
     /// Reads the records of one kind under a key. Ends in [`Event::Got`].
     ///
-    /// The result is the immutable value, the newest version of the mutable record at a quorum of
-    /// its holders, or up to about 1,000 providers. The newest version may be a
-    /// [tombstone](crate::raw::RawRecord::is_tombstone).
+    /// The result is the immutable value, or the newest version of each subkey at a quorum of the
+    /// holders, for up to about 1,000 subkeys. The newest version of a mutable record may be a
+    /// tombstone. A key-value pair that was deleted, or has ended, is left out.
+    ///
+    /// The key of a key-value pair or a typed record is the [`chosen_key`] of its bytes.
     pub fn get(&mut self, now: Now, key: Key, kind: Kind) -> QueryId {
-        let read = match kind {
-            Kind::Immutable => Read::First,
-            Kind::Mutable => Read::Quorum(self.config.core.read_quorum()),
-            Kind::Provider => Read::Providers(usize::MAX),
-        };
-        self.query(now, Command::FindValue { key, kind, read })
+        self.query(now, self.read_command(key, kind))
+    }
+
+    /// Reads the records of one kind under a key now, and again at an interval of at least 1 s,
+    /// until the watch is [cancelled](Self::cancel). Reports each difference in [`Event::Changed`].
+    /// Versions that last for less than the interval may be skipped.
+    ///
+    /// # Errors
+    /// [`QueryError::TooMany`] if the endpoint has 128 watches.
+    pub fn watch(
+        &mut self,
+        now: Now,
+        key: Key,
+        kind: Kind,
+        interval: Duration,
+    ) -> Result<QueryId, QueryError> {
+        if self.watches.len() >= MAX_WATCHES {
+            return Err(QueryError::TooMany);
+        }
+        let id = self.start(now, self.read_command(key, kind));
+        self.watches.insert(id, Watch::new(key, kind, interval, id));
+        self.advance(now);
+        Ok(id)
+    }
+
+    /// Stores a value under a key of 1 to 1,024 bytes. Ends in [`Event::Put`].
+    ///
+    /// Any node may write any key, and the last write wins. The value ends after `ttl`. Without a
+    /// `ttl`, this node renews it until it sees a version of another writer.
+    ///
+    /// The key and the value may together exceed [`max_value`](ConfigBuilder::max_value) by 55
+    /// bytes.
+    ///
+    /// # Errors
+    /// [`PutError::Record`], [`PutError::RateLimited`] or [`PutError::InProgress`]. Nothing is stored
+    /// then, and no event follows.
+    pub fn put_pair(
+        &mut self,
+        now: Now,
+        key: &[u8],
+        value: &[u8],
+        ttl: Option<Duration>,
+    ) -> Result<QueryId, PutError> {
+        let key = key.to_vec();
+        let value = Some(value.to_vec());
+        self.write_pair(now, PairWrite { key, value, ttl })
+    }
+
+    /// Reads a key-value pair: [`get`](Self::get) with the [`chosen_key`] of `key`. The
+    /// [`author`](crate::raw::RawRecord::author) of the record is its writer.
+    pub fn get_pair(&mut self, now: Now, key: &[u8]) -> QueryId {
+        self.get(now, chosen_key(key), Kind::KeyValue)
+    }
+
+    /// Deletes a key-value pair, whichever node has written it. Ends in [`Event::Put`].
+    ///
+    /// # Errors
+    /// As for [`put_pair`](Self::put_pair).
+    pub fn delete_pair(&mut self, now: Now, key: &[u8]) -> Result<QueryId, PutError> {
+        let key = key.to_vec();
+        self.write_pair(
+            now,
+            PairWrite {
+                key,
+                value: None,
+                ttl: None,
+            },
+        )
     }
 
     /// Stores a record at the k nodes closest to its key. Ends in [`Event::Put`] when all have
@@ -148,26 +243,32 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     /// set [`PutOptions::expected`].
     ///
     /// # Errors
-    /// [`PutError::Record`], [`PutError::LifetimeTooShort`] or [`PutError::NotASuccessor`]. Nothing
-    /// is stored then, and no event follows.
+    /// [`PutError::Record`], [`PutError::LifetimeTooShort`], [`PutError::NotRenewable`],
+    /// [`PutError::NotASuccessor`] or [`PutError::RateLimited`]. Nothing is stored then, and no event follows.
     pub fn put(
         &mut self,
         now: Now,
         record: Record,
         options: PutOptions,
     ) -> Result<QueryId, PutError> {
-        let (put, command) = Put::start(record, options, self.rules(), now.unix)?;
-        let query = self.core.query(now, command, &mut self.outbox);
-        self.puts.insert(query, (query, put));
+        let (put, command) = Put::start(record, options, &self.keypair, self.rules(), now.unix)?;
+        self.check_rate(put.slot(), now)?;
+        let query = self.start(now, command);
+        self.add_put(query, query, put);
         self.advance(now);
         Ok(query)
     }
 
-    /// Ends a running query without an event. A cancelled put may have stored or pinned its record.
-    /// A query that has already ended keeps its event.
+    /// Ends a running query or a watch without an event. A cancelled put may have stored or pinned
+    /// its record. A query that has already ended keeps its event.
     pub fn cancel(&mut self, now: Now, query: QueryId) {
-        let put = self.puts.extract_if(.., |_, (id, _)| *id == query).next();
-        let query = put.map_or(query, |(step, _)| step);
+        self.pair_writes.remove(&query);
+        let put = self
+            .puts
+            .extract_if(.., |_, (info, _)| info.id == query)
+            .next();
+        let read = self.watches.remove(&query).and_then(|watch| watch.read);
+        let query = put.map(|(step, _)| step).or(read).unwrap_or(query);
         self.handle(now, Input::Cancel { query });
     }
 
@@ -202,6 +303,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
             self.handle(now, Input::Timeout);
         }
         self.requester.retransmit(now, &mut self.outputs);
+        self.read_due_watches(now);
     }
 
     /// The next output; [`Output::Timeout`] if nothing is left to do.
@@ -209,9 +311,10 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     /// Up to 4,096 datagrams wait for this call, and further datagrams are lost. Results of queries
     /// are never lost.
     pub fn poll_output(&mut self) -> Output<A> {
-        self.outputs
-            .pop()
-            .unwrap_or_else(|| Output::Timeout(self.deadline.min(self.requester.deadline())))
+        self.outputs.pop().unwrap_or_else(|| {
+            let reads = self.watches.values().map(|watch| watch.due);
+            Output::Timeout(reads.fold(self.deadline.min(self.requester.deadline()), Instant::min))
+        })
     }
 
     /// The id of this node. Peers need it with the address to [`bootstrap`](Self::bootstrap).
@@ -238,13 +341,89 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         &self.store
     }
 
-    /// The store, for example to end a pin with `unpin` and `flush` of `kad_store::Store`.
+    /// The store, for example to [end a pin](RecordStore::end_pin).
     pub const fn store_mut(&mut self) -> &mut S {
         &mut self.store
     }
 
+    fn read_command(&self, key: Key, kind: Kind) -> Command<A> {
+        let read = match kind {
+            Kind::Immutable => Read::First,
+            Kind::Provider => Read::Providers(usize::MAX),
+            Kind::Mutable | Kind::KeyValue | Kind::Application(_) => {
+                Read::Quorum(self.config.core.read_quorum())
+            }
+        };
+        Command::FindValue { key, kind, read }
+    }
+
+    fn read_due_watches(&mut self, now: Now) {
+        let due = self
+            .watches
+            .extract_if(.., |_, watch| watch.due <= now.monotonic);
+        for (id, mut watch) in Vec::from_iter(due) {
+            watch.read = Some(self.start(now, self.read_command(watch.key, watch.kind)));
+            watch.due = Instant::MAX;
+            self.watches.insert(id, watch);
+        }
+        self.advance(now);
+    }
+
+    fn write_pair(&mut self, now: Now, write: PairWrite) -> Result<QueryId, PutError> {
+        // A trial finds invalid arguments before the read.
+        let (trial, _) = write.start::<A>(None, &self.keypair, self.rules(), now.unix)?;
+        let slot = trial.slot();
+        // Two writes that read the same version would sign the same successor.
+        let is_reading = self
+            .pair_writes
+            .values()
+            .any(|running| running.key == write.key);
+        if is_reading || self.puts.values().any(|(info, _)| info.slot == slot) {
+            return Err(PutError::InProgress);
+        }
+        self.check_rate(slot, now)?;
+        let query = self.start(now, self.read_command(slot.key, slot.kind));
+        self.pair_writes.insert(query, write);
+        self.advance(now);
+        Ok(query)
+    }
+
+    /// Counts a version of a record, unless holders would refuse it for its rate.
+    fn check_rate(&mut self, slot: Slot, now: Now) -> Result<(), PutError> {
+        if slot.kind == Kind::Immutable {
+            return Ok(());
+        }
+        if self
+            .write_limits
+            .available(&slot, Source::UNKNOWN, now.monotonic)
+            == 0
+        {
+            return Err(PutError::RateLimited);
+        }
+        self.write_limits
+            .record(slot, Source::UNKNOWN, now.monotonic);
+        Ok(())
+    }
+
+    /// Adds a put whose first `step` has started, but has not reached the store yet.
+    fn add_put(&mut self, id: QueryId, step: QueryId, put: Put<A>) {
+        let slot = put.slot();
+        let info = PutInfo {
+            id,
+            slot,
+            unpins_on_failure: put.renews() && !self.store.is_pinned(&slot),
+            unpins_on_success: !put.renews() && slot.kind == Kind::KeyValue,
+        };
+        self.puts.insert(step, (info, put));
+    }
+
+    /// Starts a query, whose outputs wait for [`advance`](Self::advance).
+    fn start(&mut self, now: Now, command: Command<A>) -> QueryId {
+        self.core.query(now, command, &mut self.outbox)
+    }
+
     fn query(&mut self, now: Now, command: Command<A>) -> QueryId {
-        let query = self.core.query(now, command, &mut self.outbox);
+        let query = self.start(now, command);
         self.advance(now);
         query
     }
@@ -273,9 +452,12 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
                         .respond(now, reply_to, response, &mut self.outputs);
                 }
                 RawOutput::Store { id, op } => {
-                    let reply =
-                        self.store
-                            .execute(op, &self.keypair, self.config.rules(), now.unix);
+                    let reply = self.store.execute(
+                        op,
+                        slice::from_ref(&self.keypair),
+                        self.config.rules(),
+                        now.unix,
+                    );
                     self.core
                         .handle(now, Input::Store { id, reply }, &mut self.outbox);
                 }
@@ -287,13 +469,10 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
 
     fn on_event(&mut self, now: Now, event: RawEvent<A>) {
         let event = match event {
-            RawEvent::Found(read) if let Some((id, put)) = self.puts.remove(&read.query) => {
-                return self.continue_put(now, id, put.on_read(read.result));
+            RawEvent::Found(read) => return self.on_read(now, read),
+            RawEvent::Stored(write) if let Some((info, put)) = self.puts.remove(&write.query) => {
+                return self.continue_put(now, info, put.on_written(write.result));
             }
-            RawEvent::Stored(write) if let Some((id, put)) = self.puts.remove(&write.query) => {
-                return self.continue_put(now, id, put.on_written(write.result));
-            }
-            RawEvent::Found(read) => Event::Got(read.query, read.result.map(|found| found.records)),
             RawEvent::Closest(lookup) => {
                 Event::Closest(lookup.query, lookup.result.map(|closest| closest.0))
             }
@@ -306,14 +485,71 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         self.outputs.emit(event);
     }
 
-    fn continue_put(&mut self, now: Now, id: QueryId, step: Result<Step<A>, PutError>) {
-        match step {
-            Ok(Step::Query(put, command)) => {
-                let query = self.core.query(now, command, &mut self.outbox);
-                self.puts.insert(query, (id, *put));
+    fn on_read(&mut self, now: Now, Finished { query, result, .. }: Finished<outcome::Found<A>>) {
+        if let Some((info, put)) = self.puts.remove(&query) {
+            return self.continue_put(now, info, put.on_read(result));
+        }
+        if let Some(write) = self.pair_writes.remove(&query) {
+            return self.continue_pair_write(now, query, &write, result);
+        }
+        let mut watches = self.watches.iter_mut();
+        let Some((&id, watch)) = watches.find(|(_, watch)| watch.read == Some(query)) else {
+            let listing = result.map(|found| {
+                let mut items = found.records;
+                items.retain(|record| record.kind() != Kind::KeyValue || record.is_live(now.unix));
+                let is_complete = found.is_complete;
+                Listing { items, is_complete }
+            });
+            return self.outputs.emit(Event::Got(query, listing));
+        };
+        watch.schedule(now.monotonic);
+        let change = result.map(|found| {
+            let items = watch.update([found.records, found.withdrawals].concat(), now.unix)?;
+            let is_complete = found.is_complete;
+            Some(Listing { items, is_complete })
+        });
+        if let Some(change) = change.transpose() {
+            self.outputs.emit(Event::Changed(id, change));
+        }
+    }
+
+    fn continue_pair_write(
+        &mut self,
+        now: Now,
+        id: QueryId,
+        write: &PairWrite,
+        read: Result<outcome::Found<A>, QueryError>,
+    ) {
+        let started = read.map_err(PutError::from).and_then(|found| {
+            write.start(found.records.first(), &self.keypair, self.rules(), now.unix)
+        });
+        match started {
+            Ok((put, command)) => {
+                let step = self.start(now, command);
+                self.add_put(id, step, put);
             }
-            Ok(Step::Done(stored)) => self.outputs.emit(Event::Put(id, Ok(stored))),
             Err(error) => self.outputs.emit(Event::Put(id, Err(error))),
         }
+    }
+
+    fn continue_put(&mut self, now: Now, info: PutInfo, step: Result<Step<A>, PutError>) {
+        let mut result = match step {
+            Ok(Step::Query(put, command)) => {
+                let query = self.start(now, command);
+                self.puts.insert(query, (info, *put));
+                return;
+            }
+            Ok(Step::Done(stored)) => Ok(stored),
+            Err(error) => Err(error),
+        };
+        let unpins = if result.is_ok() {
+            info.unpins_on_success
+        } else {
+            info.unpins_on_failure
+        };
+        if unpins && !self.store.end_pin(&info.slot) {
+            result = result.and(Err(PutError::NotPinned(Verdict::Failed)));
+        }
+        self.outputs.emit(Event::Put(info.id, result));
     }
 }

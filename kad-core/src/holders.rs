@@ -44,7 +44,7 @@ pub(crate) fn sort<T, A: Address>(
     locate: impl Fn(&T) -> (Distance, Option<&A>),
 ) -> bool {
     nodes.sort_by_key(|node| locate(node).0);
-    if kind == NetworkKind::Own {
+    if kind.is_trusted() {
         return false;
     }
     let mut turns = Turns::default();
@@ -68,8 +68,7 @@ pub(crate) fn count<'a, A: Address + 'a>(
     kind: NetworkKind,
 ) -> usize {
     let mut turns = Turns::default();
-    let counts =
-        |node: &&Contact<A>| kind == NetworkKind::Own || turns.take(Some(&node.address)) == 0;
+    let counts = |node: &&Contact<A>| kind.is_trusted() || turns.take(Some(&node.address)) == 0;
     nodes.filter(counts).count()
 }
 

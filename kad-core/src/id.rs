@@ -1,6 +1,6 @@
-//! Node ids, keys, and the XOR distance between them.
+//! Node ids, keys, subkeys, and the XOR distance between keys.
 //!
-//! All three have 256 bits, in four `u64` limbs with the most significant one first, so that they
+//! All four have 256 bits, in four `u64` limbs with the most significant one first, so that they
 //! compare as big-endian numbers and an XOR takes four instructions.
 
 use core::fmt;
@@ -117,6 +117,11 @@ u256! {
     Key
 }
 u256! {
+    /// Distinguishes the records under one key: the providers of a key, or the entries of an
+    /// application's [type](crate::RecordType).
+    Subkey
+}
+u256! {
     /// The distance between two keys or ids: their XOR as a number (Kademlia paper, section 2.1).
     Distance
 }
@@ -138,6 +143,33 @@ impl NodeId {
     #[must_use]
     pub const fn distance(self, to: Key) -> Distance {
         self.to_key().distance(to)
+    }
+}
+
+impl Subkey {
+    /// The subkey of a record that is the only one of its kind under its key: 32 zero bytes.
+    pub const NONE: Self = Self([0; 4]);
+
+    /// The greatest subkey.
+    pub const MAX: Self = Self([u64::MAX; 4]);
+
+    /// The hash of any bytes, such as a public key or an element of a set.
+    #[must_use]
+    pub fn of(bytes: &[u8]) -> Self {
+        Self::from_bytes(crypto::hash(crypto::Domain::Subkey, &[bytes]))
+    }
+
+    /// The node id with the same bits, such as that of a provider.
+    #[must_use]
+    pub const fn to_node_id(self) -> NodeId {
+        NodeId(self.0)
+    }
+}
+
+/// The subkey with the same bits.
+impl From<NodeId> for Subkey {
+    fn from(id: NodeId) -> Self {
+        Self(id.0)
     }
 }
 

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use crate::raw::{Difference, Failure, Fingerprint, Found, ReplicaClass, Request, Response};
 use crate::record::{Record, Verdict};
 use crate::replication::{REPUBLISH_OFFER_THRESHOLD, URGENT_LIFETIME};
-use crate::{Contact, Duration, Key, Kind, NodeId, UnixTime};
+use crate::{Contact, Duration, Key, Kind, NodeId, Subkey, UnixTime};
 
 /// Something that happened outside of the core.
 #[derive(Debug, Clone)]
@@ -46,7 +46,8 @@ pub enum Input<A> {
     /// request has no deadline as long as any request makes progress, or `sent: false` is repeated
     /// within 30 s because other users of the uplink make progress. Afterwards its deadlines start.
     /// While a large response arrives, `sent: true` may be repeated: it marks the peer as slow, not
-    /// as unresponsive. Unknown and ended ids are ignored.
+    /// as unresponsive. A driver also passes `sent: false` if the response has arrived, and waits
+    /// for the application. Unknown and ended ids are ignored.
     Progress {
         /// The request.
         id: RequestId,
@@ -115,6 +116,13 @@ pub enum Command<A> {
     FindNode {
         /// The key.
         target: Key,
+    },
+    /// Finds the first k nodes in the [order of holders](crate::raw::sort_holders) of a key, in
+    /// which the ids of one address group cannot displace the other groups. Ends in
+    /// [`Event::Closest`](crate::raw::Event::Closest).
+    FindHolders {
+        /// The key.
+        key: Key,
     },
     /// Runs the lookup of [`FindNode`](Self::FindNode), and logs each request. Ends in
     /// [`Event::Traced`](crate::raw::Event::Traced), which has a result even if no peer answered.
@@ -261,7 +269,8 @@ pub enum Read {
     /// is asked at a time, so that the value is transferred once. Another node is asked as well if
     /// the first is silent or unusually slow.
     Large,
-    /// The read ends after responses of this many holders. The newest version wins, and is sent to
+    /// The read ends after this many holders have sent all their pages; in an open network,
+    /// holders in this many address groups. The newest version of each subkey wins, and is sent to
     /// holders of older versions.
     Quorum(usize),
     /// When this many providers are known, and holders in three address groups have answered or
@@ -278,8 +287,10 @@ pub enum StoreReply {
     Found {
         /// Verified records; empty if there are none.
         found: Vec<Found>,
-        /// The provider after which the next page starts; `None` if this is the last one.
-        next: Option<NodeId>,
+        /// The subkey after which the next page starts; `None` if this is the last one.
+        next: Option<Subkey>,
+        /// As in [`Response::Values`].
+        is_partial: bool,
     },
     /// To [`StoreOp::Put`](crate::raw::StoreOp::Put),
     /// [`StoreOp::Renew`](crate::raw::StoreOp::Renew) and
@@ -319,6 +330,13 @@ pub enum StoreReply {
 }
 
 impl StoreReply {
+    /// The reply to a [`StoreOp::Get`](crate::raw::StoreOp::Get) of a key without records.
+    pub const NOT_FOUND: Self = Self::Found {
+        found: Vec::new(),
+        next: None,
+        is_partial: false,
+    };
+
     /// Whether the store has accepted any of the records.
     pub(crate) fn has_stored(&self) -> bool {
         matches!(self, Self::Put(verdicts) if verdicts.iter().any(Verdict::is_acknowledgement))
@@ -353,11 +371,11 @@ impl Pinned {
         }
     }
 
-    /// The time at which the republished replicas expire.
+    /// The time at which the republished replicas [end](crate::raw::RawRecord::end).
     #[must_use]
     pub fn expiry(&self) -> UnixTime {
         match self {
-            Self::Record(record) => record.expiry(),
+            Self::Record(record) => record.end(),
             Self::Unread(value) => value.expiry,
         }
     }

@@ -45,7 +45,7 @@ use crate::slab::{Handle, Slab};
 use crate::storing_nodes::StoringNodes;
 use crate::table::{ClosestScratch, RoutingTable};
 use crate::timers::{Timer, Timers};
-use crate::write_limits::WriteLimits;
+use crate::write_limits::{REWRITE_BURST, WriteLimits};
 use crate::{Address, Instant, Key, NodeId, Now, QueryId};
 
 /// Timers that one [`Input::Timeout`] handles, to limit its output. The rest follows a microsecond
@@ -123,10 +123,7 @@ impl<A: Address> Kademlia<A> {
             maintenance: Maintenance::new(&config, &mut rng, now.monotonic),
             samples: Samples::new(),
             forwarding: None,
-            write_limits: WriteLimits::new(
-                admission::REWRITE_BURST,
-                config.tuning.rewrite_interval,
-            ),
+            write_limits: WriteLimits::new(REWRITE_BURST, config.tuning.rewrite_interval),
             clocks: Clocks::new(now.monotonic),
             stats: Stats::default(),
             rng,

@@ -71,7 +71,7 @@
 //! | term | meaning |
 //! |---|---|
 //! | holder | a node that stores a replica of a record; [`raw::sort_holders`] says which nodes should |
-//! | [slot](raw::Slot) | key, kind and provider of a record; a store keeps one version per slot |
+//! | [slot](raw::Slot) | key, kind and subkey of a record; a store keeps one version per slot |
 //! | [verdict](Verdict) | the result of storing one record at one node: an acknowledgement, or the reason of a refusal |
 //! | own record | a record that this node has pinned: it is republished and never expires there |
 //! | due time | when a stored record is republished if it is an own one, or else checked against its holders |
@@ -81,7 +81,8 @@
 //! # Features
 //!
 //! `wire`: [`Endpoint`] and the codec. `mainline`: a client of BitTorrent's DHT around the same
-//! state machine. `std`: `Now::system`.
+//! state machine. `std`: `Now::system`. `serde`: `Serialize` and `Deserialize` for ids, keys,
+//! contacts, unverified records and the [messages between nodes](raw#messages).
 #![no_std]
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
@@ -102,6 +103,7 @@ mod holders;
 mod id;
 mod input;
 mod kademlia;
+mod listing;
 mod lookup;
 #[cfg(feature = "mainline")]
 pub mod mainline;
@@ -118,6 +120,10 @@ mod record_store;
 mod replication;
 mod requests;
 mod rng;
+#[cfg(feature = "serde")]
+mod serde_bytes;
+#[cfg(feature = "serde")]
+mod serialization;
 mod shares;
 mod slab;
 mod source;
@@ -139,10 +145,14 @@ pub use self::crypto::{Keypair, PublicKey};
 pub use self::endpoint::{
     Config, ConfigBuilder, ConfigError, Endpoint, Event, Output, PutError, PutOptions, Stored,
 };
-pub use self::id::{Distance, Key, NodeId, ParseIdError};
+pub use self::id::{Distance, Key, NodeId, ParseIdError, Subkey};
 pub use self::input::QueryId;
+pub use self::listing::Listing;
 pub use self::network::{NetworkId, Parameters};
 pub use self::outcome::QueryError;
-pub use self::record::{Announcement, Kind, MutableVersion, Record, RecordError, Rules, Verdict};
+pub use self::record::{
+    Announcement, Checked, KeyValueVersion, Kind, MutableVersion, Record, RecordError, RecordType,
+    RecordTypeId, Rules, Verdict,
+};
 pub use self::record_store::RecordStore;
 pub use self::time::{Duration, Instant, Now, UnixTime};

@@ -4,8 +4,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::raw::{Difference, Fingerprint, Segment};
-use crate::record::{Kind, Record, Verdict};
-use crate::{Contact, Key, NodeId, UnixTime};
+use crate::record::{Kind, RawRecord, Record, RecordError, Rules, Verdict};
+use crate::{Contact, Key, NodeId, Subkey, UnixTime};
 
 /// Most contacts in a response. k is at most this.
 pub const MAX_CLOSER: usize = 32;
@@ -26,9 +26,24 @@ pub const MAX_PEER_RECORD_BYTES: usize = 2048;
 /// busy.
 pub const MAX_OFFER_HOLDERS: usize = 4;
 
-/// A request to a peer.
+/// The longest software version in bytes, which fits into a column of a table.
+#[cfg(any(feature = "wire", feature = "serde"))]
+const MAX_SOFTWARE_VERSION: usize = 32;
+
+/// Reads the software version of a peer; `None` unless it has 1 to 32 printable ASCII characters
+/// without spaces, as it is shown in terminals.
+#[cfg(any(feature = "wire", feature = "serde"))]
+#[must_use]
+pub fn parse_software_version(bytes: &[u8]) -> Option<&str> {
+    let is_valid =
+        (1..=MAX_SOFTWARE_VERSION).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic);
+    str::from_utf8(bytes).ok().filter(|_| is_valid)
+}
+
+/// A request to a peer. `R` is [`RawRecord`] until its records are verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Request {
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub enum Request<R = Record> {
     /// Checks that the peer is alive (Kademlia paper, section 2.3).
     Ping,
     /// Asks for the closest known contacts to a key.
@@ -44,7 +59,7 @@ pub enum Request {
     /// Stores records. The response has one verdict for each, in order.
     Store {
         /// The records: at least one, at most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`].
-        entries: Vec<StoreEntry>,
+        entries: Vec<StoreEntry<R>>,
     },
     /// Stores immutable values by key, without their bytes. The receiver extends the lifetime of
     /// those that it has, and fetches the others from holders that it knows. It answers as to
@@ -67,6 +82,7 @@ pub enum Request {
         /// The segment that has them.
         segment: Segment,
         /// Their marks, ascending, at most [`MAX_RECORDS`].
+        #[cfg_attr(feature = "serde", serde(with = "crate::serde_bytes::marks"))]
         marks: Vec<u128>,
     },
     /// Asks whether the peer stores records, and how much it would accept from the sender.
@@ -81,6 +97,7 @@ pub enum Request {
 
 /// The response to SPACE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Space {
     /// Bytes of new records that the node would accept from the requester now.
     pub free: u64,
@@ -91,6 +108,7 @@ pub struct Space {
 
 /// The fields of FIND_VALUE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct FindValue {
     /// The key.
     pub key: Key,
@@ -98,24 +116,25 @@ pub struct FindValue {
     pub kind: Kind,
     /// The oldest acceptable version of a mutable record.
     pub min_seq: u64,
-    /// The start of a page of providers. Providers are sorted by id. The first is the one after
-    /// this id; the smallest follows the greatest, and this id itself comes last. `None` starts
-    /// with the smallest.
-    pub after: Option<NodeId>,
+    /// The start of a page, for kinds [with subkeys](Kind::has_subkeys). Records are sorted by
+    /// subkey. The first is the one after this subkey; the smallest follows the greatest, and this
+    /// subkey itself comes last. `None` starts with the smallest.
+    pub after: Option<Subkey>,
     /// Whether to return records or their digests.
     pub want: Want,
 }
 
 impl FindValue {
-    /// The position of a provider in the order of the pages; smaller ones come first.
+    /// The position of a subkey in the order of the pages; smaller ones come first.
     #[must_use]
-    pub fn page_position(&self, provider: NodeId) -> (bool, NodeId) {
-        (self.after.is_some_and(|after| provider <= after), provider)
+    pub fn page_position(&self, subkey: Subkey) -> (bool, Subkey) {
+        (self.after.is_some_and(|after| subkey <= after), subkey)
     }
 }
 
 /// The form in which a record is requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Want {
     /// The whole record.
     Record,
@@ -129,25 +148,73 @@ pub enum Want {
 
 /// One record of a STORE.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoreEntry {
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct StoreEntry<R = Record> {
     /// The verified record, or the reason why it is invalid.
-    pub record: Result<Record, crate::RecordError>,
+    pub record: Result<R, RecordError>,
+    /// The key of a record that was refused, if its bytes have one. The response names contacts
+    /// near it, so that a node also routes the writes of records that it does not accept.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub refused_key: Option<Key>,
     /// Store only if no later version is held; 0 for none. Each holder checks this independently.
     pub expected: Option<u64>,
+}
+
+impl StoreEntry {
+    /// The entry for a record, with an [`expected`](Self::expected) version.
+    #[must_use]
+    pub const fn new(record: Record, expected: Option<u64>) -> Self {
+        Self {
+            record: Ok(record),
+            refused_key: None,
+            expected,
+        }
+    }
+
+    /// Verifies the record of a received entry.
+    #[must_use]
+    pub fn verify(
+        raw: Result<RawRecord, RecordError>,
+        expected: Option<u64>,
+        rules: &Rules,
+        now: UnixTime,
+    ) -> Self {
+        let record = raw.clone().and_then(|raw| Record::verify(raw, rules, now));
+        let refused = raw.ok().filter(|_| record.is_err());
+        Self {
+            record,
+            refused_key: refused.map(|raw| raw.derive_key()),
+            expected,
+        }
+    }
+
+    /// Replaces the record with the reason for its refusal.
+    pub fn refuse(&mut self, reason: RecordError) {
+        self.refused_key = self.key();
+        self.record = Err(reason);
+    }
+
+    /// The key of the record, also if it was refused.
+    #[must_use]
+    pub fn key(&self) -> Option<Key> {
+        self.record
+            .as_ref()
+            .ok()
+            .map(Record::key)
+            .or(self.refused_key)
+    }
 }
 
 /// An entry without an expected version.
 impl From<Record> for StoreEntry {
     fn from(record: Record) -> Self {
-        Self {
-            record: Ok(record),
-            expected: None,
-        }
+        Self::new(record, None)
     }
 }
 
 /// An immutable value that a node should hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Offered {
     /// Its key, which is the hash of its content.
     pub key: Key,
@@ -159,9 +226,10 @@ pub struct Offered {
     pub holders: Vec<NodeId>,
 }
 
-/// A response to a peer.
+/// A response to a peer. `R` is [`RawRecord`] until its records are verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Response<A> {
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub enum Response<A, R = Record> {
     /// To PING.
     Pong {
         /// The wall clock of the responder.
@@ -178,15 +246,18 @@ pub enum Response<A> {
         closer: Vec<Contact<A>>,
         /// The requested peer record, if the responder has it, of at most
         /// [`MAX_PEER_RECORD_BYTES`].
-        peer_record: Option<Record>,
+        peer_record: Option<R>,
     },
     /// To FIND_VALUE: records and closer contacts.
     Values {
-        /// The records found, within [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`]. Only providers can
-        /// be more than one.
-        found: Vec<Found>,
-        /// The provider after which the next page starts; `None` if this is the last one.
-        next: Option<NodeId>,
+        /// The records found, within [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`]. Only kinds
+        /// [with subkeys](Kind::has_subkeys) can have more than one.
+        found: Vec<Found<R>>,
+        /// The subkey after which the next page starts; `None` if this is the last one.
+        next: Option<Subkey>,
+        /// Whether the key has records that no page of this holder has: the holder had no space for
+        /// them, or the driver of the requester could not validate them yet.
+        is_partial: bool,
         /// Contacts closer to the key. May be empty if there are records.
         closer: Vec<Contact<A>>,
     },
@@ -207,7 +278,7 @@ pub enum Response<A> {
         /// The requested records that exist and fit into the response, at most [`MAX_RECORDS`] and
         /// [`MAX_RECORD_BYTES`]. The first always fits, so repeated requests for the remaining ones
         /// come to an end.
-        records: Vec<Record>,
+        records: Vec<R>,
     },
     /// To SPACE and FORGET.
     Space(Space),
@@ -215,7 +286,7 @@ pub enum Response<A> {
     Rejected(Rejection),
 }
 
-impl<A> Response<A> {
+impl<A, R> Response<A, R> {
     /// The contacts in the response.
     pub fn contacts_mut(&mut self) -> Option<&mut Vec<Contact<A>>> {
         match self {
@@ -233,20 +304,23 @@ impl<A> Response<A> {
 
 /// One result of FIND_VALUE.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Found {
-    /// A verified record.
-    Record(Record),
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub enum Found<R = Record> {
+    /// A record.
+    Record(R),
     /// The digest of a record, as the holder claims.
     Digest {
         /// The version.
         seq: u64,
         /// See [`Record::digest`](crate::raw::RawRecord::digest).
+        #[cfg_attr(feature = "serde", serde(with = "crate::serde_bytes::array"))]
         digest: [u8; 32],
     },
 }
 
 /// Why a request was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum Rejection {
     /// A kind of request that the node does not support. The connection stays open.

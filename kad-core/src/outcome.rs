@@ -99,13 +99,17 @@ pub struct Located<A> {
 /// The records under a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found<A> {
-    /// The records found: at most one, except for providers; none for
+    /// The records found: the newest version of each subkey; none for
     /// [`Read::CountReplicas`](crate::raw::Read::CountReplicas).
     pub records: Vec<Record>,
     /// The withdrawals of providers, which are not among `records`.
     pub withdrawals: Vec<Record>,
     /// The nodes that reported a replica.
     pub holders: Vec<Holder<A>>,
+    /// Whether `records` has every subkey of a successful write. False if the read has ended with
+    /// enough providers, at a limit or at its timeout, or if a response [was
+    /// partial](crate::raw::Response::Values).
+    pub is_complete: bool,
 }
 
 /// The verdicts on a record.
@@ -115,6 +119,8 @@ pub struct Stored<A> {
     pub holders: Vec<Contact<A>>,
     /// Whether this node is one of the closest, and stores a replica itself.
     pub local: bool,
+    /// Why this node has no replica, although it is one of the closest.
+    pub local_refusal: Option<Verdict>,
     /// The verdict of this node's store on the pinned copy; `None` if there is none, or the store
     /// has not answered yet.
     pub pinned: Option<Verdict>,
@@ -125,11 +131,19 @@ pub struct Stored<A> {
     pub counted: usize,
     /// The replicas that the record should have, counted in the same way: those of its class, or
     /// the number of storing nodes if that is smaller. Among one's own machines, full and
-    /// unreachable nodes are storing nodes too.
+    /// unreachable nodes are storing nodes too, and in a private network full nodes.
     pub wanted: usize,
 }
 
 impl<A> Stored<A> {
+    /// The verdicts of all nodes that refused a replica, including this node.
+    pub fn refusals(&self) -> impl Iterator<Item = Verdict> + Clone {
+        self.refused
+            .iter()
+            .map(|(_, verdict)| *verdict)
+            .chain(self.local_refusal)
+    }
+
     /// Whether the write has succeeded: it has made more than half of the wanted replicas.
     #[must_use]
     pub const fn is_success(&self) -> bool {

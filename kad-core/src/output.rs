@@ -58,9 +58,11 @@ pub enum Output<A> {
 pub enum StoreOp {
     /// Read records.
     Get {
-        /// The records; for providers a page of at most [`MAX_RECORDS`](crate::raw::MAX_RECORDS)
+        /// The records; for kinds with subkeys a page of at most [`MAX_RECORDS`](crate::raw::MAX_RECORDS)
         /// and [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES).
         query: FindValue,
+        /// Whether the records are for a read of this node's application.
+        for_application: bool,
     },
     /// Store records, each according to [`put_status`](crate::record::put_status).
     Put {
@@ -93,7 +95,7 @@ pub enum StoreOp {
         source: Source,
     },
     /// Read the pinned records that are due, in the order of their slots, and
-    /// [renew](crate::record::renew) them. A signed record of another key is returned as it is,
+    /// [renew](crate::record::renew) them. A record that cannot be renewed is returned as it is,
     /// even if it has expired. An immutable value may stay
     /// [unread](crate::raw::UnreadValue::is_allowed). The reply may end early once it has 4 MiB of
     /// records.
@@ -139,11 +141,23 @@ pub enum StoreOp {
     },
 }
 
+impl StoreOp {
+    /// Reads records for a peer, or for the node itself.
+    #[must_use]
+    pub const fn get(query: FindValue) -> Self {
+        Self::Get {
+            query,
+            for_application: false,
+        }
+    }
+}
+
 /// Where the records of a [`StoreOp::Put`] come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
     /// A peer has sent, offered or served the records; [`Source::UNKNOWN`] if this node stores them
-    /// without a pin. A pinned slot stays pinned, and its due time is not postponed.
+    /// without a pin. A pinned slot stays pinned, and its due time is not postponed. Only the pin
+    /// of a key-value pair ends, if the new version has another writer.
     Peer(Source),
     /// This node pins the records.
     Pin {
@@ -178,7 +192,8 @@ pub struct Due {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event<A> {
-    /// A [`Command::FindNode`](crate::raw::Command::FindNode) has ended.
+    /// A [`Command::FindNode`](crate::raw::Command::FindNode) or
+    /// [`Command::FindHolders`](crate::raw::Command::FindHolders) has ended.
     Closest(Finished<outcome::Closest<A>>),
     /// A [`Command::Trace`](crate::raw::Command::Trace) has ended.
     Traced(Finished<outcome::Traced<A>>),

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 
 pub(crate) use self::bootstrap::Bootstrap;
 pub(crate) use self::find_node::FindNode;
-pub(crate) use self::find_value::FindValueTask;
+pub(crate) use self::find_value::{FindValueTask, ReadPolicy};
 pub(crate) use self::single::SingleRequest;
 pub(crate) use self::store::{StoreReason, StoreTask};
 use self::trace::Trace;

@@ -37,6 +37,11 @@
 //! [`wire::Datagrams`](crate::wire::Datagrams) signs messages for transports that do not
 //! authenticate peers.
 //!
+//! With the feature `serde`, a transport can use any serde format instead. It serializes a
+//! [`Request`] or a [`Response`]. The receiver deserializes a `Request<RawRecord>` or a
+//! `Response<A, RawRecord>`, and calls its method `verify`. The transport limits the size of a
+//! message, and filters the addresses in responses.
+//!
 //! # A driver
 //!
 //! Two nodes in one process, over a link with a delay of 1 ms:
@@ -132,9 +137,12 @@ pub use crate::output::{Due, Event, Origin, Outbox, Outcome, Output, StoreOp};
 pub use crate::record::{
     Content, MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE, RawRecord, ReplicaClass, Slot,
 };
+#[cfg(feature = "serde")]
+pub use crate::serialization::InvalidMessage;
 pub use crate::shares::{Shares, eviction_victim, is_within_share};
 pub use crate::source::Source;
 pub use crate::stats::{Refused, Stats};
 pub use crate::storing_nodes::{FORGET_AFTER, MAX_STORING_NODES, StoringNode};
 pub use crate::summary::{Difference, Fingerprint, Prefix, Segment};
 pub use crate::token_bucket::TokenBucket;
+pub use crate::write_limits::{REWRITE_BURST, WRITER_BURST, WriteLimits};

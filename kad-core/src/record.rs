@@ -1,4 +1,5 @@
-//! Records: the signed or content-addressed values that the network stores.
+//! Records: the values that the network stores, of a built-in [`Kind`] or of an application's
+//! [`RecordType`].
 //!
 //! The bytes of a record are the same in messages, on disk and under the signature;
 //! `docs/protocol.md` specifies them. There are two types, and [`Record::verify`] turns one into
@@ -14,8 +15,10 @@
 //! that received the bytes.
 
 mod error;
+mod kind;
 mod layout;
 mod precedence;
+mod types;
 mod versions;
 
 use core::fmt;
@@ -24,12 +27,15 @@ use core::ops::Deref;
 use bytes::Bytes;
 
 pub use self::error::RecordError;
+pub use self::kind::{Content, Kind, ReplicaClass, Slot};
+use self::layout::SignedFields;
 pub use self::layout::{
     IMMUTABLE_HEADER_BYTES, MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_RECORD_OVERHEAD, MAX_SALT,
     RawRecord,
 };
-pub use self::precedence::{Verdict, precedence, put_status};
-pub use self::versions::{next_clock_version, next_issued, next_version, renew};
+pub use self::precedence::{Verdict, precedence, put_status, version_order};
+pub use self::types::{Checked, RecordType, RecordTypeId, RecordTypes};
+pub use self::versions::{is_renewable, next_key_value, next_seq, next_version, renew, sign_again};
 use crate::crypto::{self, Domain, Keypair};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 
@@ -37,9 +43,15 @@ use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 /// other sizes.
 pub const MAX_VALUE: usize = 256 * 1024;
 
-/// The largest value of a mutable record in bytes, 64 KiB. Its writer sends each version to each
-/// holder.
+/// The largest value of a mutable record or of a key-value pair in bytes, 64 KiB. Its writer sends
+/// each version to each holder.
 pub const MAX_MUTABLE_VALUE: usize = 64 * 1024;
+
+/// The largest value of a record of an application's [type](RecordType) in bytes, 128 KiB.
+pub const MAX_TYPED_VALUE: usize = 128 * 1024;
+
+/// The longest key that a writer can choose, in bytes.
+pub const MAX_KEY: usize = 1024;
 
 /// The largest payload of a provider record in bytes, enough for a few addresses.
 pub const MAX_PROVIDER_PAYLOAD: usize = 1024;
@@ -52,144 +64,23 @@ pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(600);
 /// and its STOREs.
 pub const MIN_PINNED_LIFETIME: Duration = Duration::from_secs(10);
 
-/// The kinds of record, with their numbers in messages.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
-pub enum Kind {
-    /// The key is the hash of the value, so any node can store and verify it.
-    Immutable = 0,
-    /// The key is the hash of the owner's node id and a salt. The owner signs each version.
-    Mutable = 1,
-    /// An announcement that a node provides what the key names, signed by that node.
-    Provider = 2,
-}
-
-impl Kind {
-    /// The kind with this number in messages.
-    #[must_use]
-    pub const fn from_u8(number: u8) -> Option<Self> {
-        match number {
-            0 => Some(Self::Immutable),
-            1 => Some(Self::Mutable),
-            2 => Some(Self::Provider),
-            _ => None,
-        }
-    }
-}
-
-/// Which setting of the network decides how many nodes hold a record.
-///
-/// Repair compares each class separately. A new kind of record needs a new class, so that older
-/// releases never fetch it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub enum ReplicaClass {
-    /// k nodes.
-    #[default]
-    All,
-    /// [`Config::chunk_replicas`](crate::raw::Config::chunk_replicas) nodes, for the chunks of
-    /// files.
-    Chunk,
-    /// All nodes of a network of members, also those that store nothing else. These values form the
-    /// *shared set*: they never expire, and
-    /// [`Command::Synchronize`](crate::raw::Command::Synchronize) spreads them. A write goes to k
-    /// nodes.
-    Shared,
-}
-
-impl ReplicaClass {
-    /// All classes.
-    pub const EACH: [Self; 3] = [Self::All, Self::Chunk, Self::Shared];
-
-    /// The classes whose holders depend on the key.
-    pub const PLACED: [Self; 2] = [Self::All, Self::Chunk];
-
-    /// The number of replicas in a network with these settings: at least 1, and at most k.
-    pub(crate) fn count(self, k: usize, chunk_replicas: usize) -> usize {
-        match self {
-            Self::All | Self::Shared => k,
-            Self::Chunk => chunk_replicas.max(1).min(k),
-        }
-    }
-}
-
-/// The type of the value of an immutable record. The key is the hash of type and value, so no peer
-/// can pass a chunk of a file as an index, or change its replica class. The number of replicas is
-/// not a part of the key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Content {
-    /// Bytes of the application, or a chunk of a file.
-    Plain(ReplicaClass),
-    /// A node of the tree of a large file. k nodes hold it.
-    FileIndex,
-}
-
-impl Content {
-    /// Bytes of the application that k nodes hold.
-    pub const PLAIN: Self = Self::Plain(ReplicaClass::All);
-
-    /// A data chunk or a parity chunk of a file that has several chunks.
-    pub const CHUNK: Self = Self::Plain(ReplicaClass::Chunk);
-
-    /// An entry of the [shared set](ReplicaClass::Shared).
-    pub const SHARED: Self = Self::Plain(ReplicaClass::Shared);
-
-    /// The number in messages.
-    #[must_use]
-    pub const fn to_u8(self) -> u8 {
-        match self {
-            Self::PLAIN => 0,
-            Self::FileIndex => 1,
-            Self::CHUNK => 2,
-            Self::SHARED => 3,
-        }
-    }
-
-    /// The content with this number in messages.
-    #[must_use]
-    pub const fn from_u8(number: u8) -> Option<Self> {
-        match number {
-            0 => Some(Self::PLAIN),
-            1 => Some(Self::FileIndex),
-            2 => Some(Self::CHUNK),
-            3 => Some(Self::SHARED),
-            _ => None,
-        }
-    }
-
-    /// Its replica class.
-    #[must_use]
-    pub const fn replicas(self) -> ReplicaClass {
-        match self {
-            Self::Plain(class) => class,
-            Self::FileIndex => ReplicaClass::All,
-        }
-    }
-}
-
-/// Identifies a record in a store. All versions of a record have the same slot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Slot {
-    /// The key. It comes first, so that slots sort by key.
-    pub key: Key,
-    /// The kind of record.
-    pub kind: Kind,
-    /// The provider for [`Kind::Provider`], else the zero id.
-    pub provider: NodeId,
-}
-
-/// The rules of a network for its records.
-#[derive(Debug, Clone, Copy)]
+/// The rules of a network for its records, and the types that this node knows. Clones are cheap.
+#[derive(Debug, Clone)]
 pub struct Rules {
     /// The network that signatures must name.
     pub network: NetworkId,
     /// The longest lifetime of a record.
     pub max_lifetime: Duration,
-    /// The largest value in bytes. A mutable record also has at most [`MAX_MUTABLE_VALUE`].
+    /// The largest value in bytes. Each kind but [`Kind::Immutable`] also has a lower limit of its
+    /// own, such as [`MAX_MUTABLE_VALUE`].
     pub max_value: usize,
+    /// The optional kinds of record. They are not a part of the network's id, and may differ from
+    /// node to node.
+    pub types: RecordTypes,
 }
 
 impl Rules {
-    /// The rules of a network.
+    /// The rules of a network, with the built-in kinds of record.
     #[must_use]
     pub fn new(network: NetworkId, parameters: &Parameters) -> Self {
         let max_value = (parameters.max_value as usize).min(MAX_VALUE);
@@ -197,6 +88,7 @@ impl Rules {
             network,
             max_lifetime: parameters.max_lifetime,
             max_value,
+            types: RecordTypes::default(),
         }
     }
 }
@@ -240,7 +132,7 @@ impl Record {
     /// everywhere.
     ///
     /// # Errors
-    /// [`RecordError::TooLarge`] (value or salt), [`RecordError::BadLifetime`] or
+    /// [`RecordError::TooLarge`], [`RecordError::SaltTooLong`], [`RecordError::BadLifetime`] or
     /// [`RecordError::Expired`].
     pub fn mutable(
         owner: &Keypair,
@@ -248,9 +140,17 @@ impl Record {
         rules: &Rules,
         now: UnixTime,
     ) -> Result<Self, RecordError> {
+        let fields = SignedFields {
+            kind: Kind::Mutable,
+            name: version.salt,
+            seq: version.seq,
+            issued: version.issued,
+            expiry: version.expiry,
+            end: version.expiry,
+            value: version.value,
+        };
         let key = mutable_key(owner.node_id(), version.salt);
-        let digest = |unsigned: &[u8]| signed_digest(&rules.network, key, unsigned);
-        Self::verify(RawRecord::mutable(owner, version, digest)?, rules, now)
+        Self::sign(owner, key, &fields, rules, now)
     }
 
     /// The announcement that `provider` has what the key names, with an optional payload such as
@@ -265,56 +165,105 @@ impl Record {
         rules: &Rules,
         now: UnixTime,
     ) -> Result<Self, RecordError> {
-        let digest = |unsigned: &[u8]| signed_digest(&rules.network, announcement.key, unsigned);
-        Self::verify(
-            RawRecord::provider(provider, announcement, digest)?,
-            rules,
-            now,
-        )
+        let fields = SignedFields {
+            kind: Kind::Provider,
+            name: &announcement.key.to_bytes(),
+            seq: announcement.seq,
+            issued: announcement.issued,
+            expiry: announcement.expiry,
+            end: announcement.expiry,
+            value: announcement.payload,
+        };
+        Self::sign(provider, announcement.key, &fields, rules, now)
     }
 
-    /// Verifies a record: sizes, dates, and the hash or the signature.
+    /// A version of a key-value pair. Its holders keep it for the longest lifetime of the network.
+    ///
+    /// # Errors
+    /// [`RecordError::BadKeyLength`], [`RecordError::TooLarge`], [`RecordError::BadLifetime`],
+    /// [`RecordError::FromTheFuture`] if the version is too great, or [`RecordError::UnknownKind`]
+    /// if the rules have no key-value pairs.
+    pub fn key_value(
+        writer: &Keypair,
+        version: &KeyValueVersion<'_>,
+        rules: &Rules,
+        now: UnixTime,
+    ) -> Result<Self, RecordError> {
+        let fields = SignedFields {
+            kind: Kind::KeyValue,
+            name: version.key,
+            seq: version.seq,
+            issued: version.issued,
+            expiry: version.expiry,
+            end: version.end,
+            value: version.value,
+        };
+        Self::sign(writer, chosen_key(version.key), &fields, rules, now)
+    }
+
+    /// A record of the application's type with this id, which must be among the types of `rules`.
+    ///
+    /// # Errors
+    /// [`RecordError::Invalid`] with the reason that the [check](RecordType::check) has returned,
+    /// [`RecordError::UnknownKind`], [`RecordError::BadKeyLength`], [`RecordError::TooLarge`] or
+    /// [`RecordError::Expired`].
+    pub fn typed(
+        id: RecordTypeId,
+        key: &[u8],
+        value: &[u8],
+        rules: &Rules,
+        now: UnixTime,
+    ) -> Result<Self, RecordError> {
+        let record_type = rules.types.get(id)?;
+        let raw = RawRecord::typed(id, key, value, || {
+            let checked = record_type.check(key, value, now);
+            let checked = checked.map_err(RecordError::Invalid)?;
+            let expiry = checked.expiry.min(now + rules.max_lifetime);
+            Ok(Checked { expiry, ..checked })
+        })?;
+        check_size_and_expiry(&raw, rules, now)?;
+        let key = raw.derive_key();
+        Ok(Self { raw, key })
+    }
+
+    fn sign(
+        author: &Keypair,
+        key: Key,
+        fields: &SignedFields<'_>,
+        rules: &Rules,
+        now: UnixTime,
+    ) -> Result<Self, RecordError> {
+        let digest = |unsigned: &[u8]| signed_digest(&rules.network, key, unsigned);
+        Self::verify(RawRecord::sign(author, fields, digest)?, rules, now)
+    }
+
+    /// Verifies a record: its kind, sizes and dates, and the hash, the signature or the check of its
+    /// type.
     ///
     /// # Errors
     /// The first check that failed; see [`RecordError`].
     pub fn verify(raw: RawRecord, rules: &Rules, now: UnixTime) -> Result<Self, RecordError> {
-        if raw.value().len() > rules.max_value {
-            return Err(RecordError::TooLarge);
+        if !rules.types.contains(raw.kind()) {
+            return Err(RecordError::UnknownKind);
         }
-        if raw.expiry() <= now {
-            return Err(RecordError::Expired);
-        }
-        let longest = rules.max_lifetime.as_secs();
-        let Some((author, issued)) = raw.author().zip(raw.issued()) else {
-            if raw.expiry().secs_since(now) > longest {
-                return Err(RecordError::BadLifetime);
+        check_size_and_expiry(&raw, rules, now)?;
+        let key = raw.derive_key();
+        if let Kind::Application(id) = raw.kind() {
+            verify_typed(&raw, id, rules, now)?;
+        } else if let Some((author, issued)) = raw.author().zip(raw.issued()) {
+            check_signed_dates(&raw, issued, rules, now)?;
+            let (unsigned, signature) = raw.split_signature();
+            if !author.verifies(&signed_digest(&rules.network, key, unsigned), &signature) {
+                return Err(RecordError::BadSignature);
             }
-            let key = immutable_key(raw.content(), raw.value());
-            return Ok(Self { raw, key });
-        };
-        if issued > now + MAX_CLOCK_SKEW {
-            return Err(RecordError::FromTheFuture);
-        }
-        let lifetime = raw.expiry().secs_since(issued);
-        let backwards = raw.expiry() < issued;
-        if backwards || lifetime > longest || (raw.is_tombstone() && lifetime < longest) {
+        } else if raw.expiry() > now + rules.max_lifetime {
             return Err(RecordError::BadLifetime);
-        }
-        let key = match raw.kind() {
-            Kind::Provider => raw.provider_key(),
-            Kind::Mutable | Kind::Immutable => {
-                mutable_key(NodeId::from_public_key(&author), raw.salt())
-            }
-        };
-        let (unsigned, signature) = raw.split_signature();
-        if !author.verifies(&signed_digest(&rules.network, key, unsigned), &signature) {
-            return Err(RecordError::BadSignature);
         }
         Ok(Self { raw, key })
     }
 
-    /// Returns this immutable value with a new expiry. A signed record contains its expiry and is
-    /// returned unchanged.
+    /// Returns this immutable value with a new expiry. A record of another kind contains its
+    /// expiry, and is returned unchanged.
     #[must_use]
     pub fn with_expiry(&self, expiry: UnixTime) -> Self {
         let raw = self.raw.with_expiry(expiry);
@@ -330,14 +279,10 @@ impl Record {
     /// The slot of the record in a store.
     #[must_use]
     pub fn slot(&self) -> Slot {
-        let provider = self.author().filter(|_| self.kind() == Kind::Provider);
-        let provider = provider
-            .as_ref()
-            .map_or_else(NodeId::default, NodeId::from_public_key);
         Slot {
             key: self.key,
             kind: self.kind(),
-            provider,
+            subkey: self.subkey(),
         }
     }
 
@@ -345,7 +290,7 @@ impl Record {
     /// record.
     #[must_use]
     pub fn value(&self) -> Bytes {
-        self.as_bytes().slice(self.value_range())
+        self.as_bytes().slice_ref(self.raw.value())
     }
 
     /// The bytes with the expiry, for a store or a codec.
@@ -396,13 +341,41 @@ pub struct MutableVersion<'a> {
 pub struct Announcement<'a> {
     /// The key of what it provides.
     pub key: Key,
-    /// The time of the signature. The newest announcement wins.
+    /// The version. The greatest version wins.
+    pub seq: u64,
+    /// The time of the signature.
     pub issued: UnixTime,
     /// The time at which it expires. A withdrawal needs exactly the longest lifetime of the
     /// network.
     pub expiry: UnixTime,
     /// A payload of at most [`MAX_PROVIDER_PAYLOAD`] bytes, or `None` to withdraw the announcement.
     pub payload: Option<&'a [u8]>,
+}
+
+/// One version of a key-value pair; see [`next_key_value`].
+#[derive(Debug, Clone, Copy)]
+pub struct KeyValueVersion<'a> {
+    /// The key, with 1 to [`MAX_KEY`] bytes.
+    pub key: &'a [u8],
+    /// The version. As a time in microseconds, it may be at most [`MAX_CLOCK_SKEW`] ahead.
+    pub seq: u64,
+    /// The time at which this version was signed.
+    pub issued: UnixTime,
+    /// The time at which holders drop this version: the longest lifetime of the network after
+    /// `issued`, or the expiry of its predecessor if that is later.
+    pub expiry: UnixTime,
+    /// The time from which readers no longer get the value: at most the longest lifetime of the
+    /// network after `issued`.
+    pub end: UnixTime,
+    /// The value, or `None` to delete the pair.
+    pub value: Option<&'a [u8]>,
+}
+
+/// The key in the DHT for bytes that an application has chosen: the key of a key-value pair or of a
+/// typed record, or a topic. It is the key of these bytes as an immutable value.
+#[must_use]
+pub fn chosen_key(bytes: &[u8]) -> Key {
+    immutable_key(Content::PLAIN, bytes)
 }
 
 /// The key of an immutable value.
@@ -422,6 +395,76 @@ pub fn mutable_key(owner: NodeId, salt: &[u8]) -> Key {
         [] => owner.to_key(),
         _ => Key::from_bytes(crypto::hash(Domain::MutableKey, &[&owner.to_bytes(), salt])),
     }
+}
+
+fn check_size_and_expiry(raw: &RawRecord, rules: &Rules, now: UnixTime) -> Result<(), RecordError> {
+    if raw.value().len() > rules.max_value
+        || raw.as_bytes().len() > rules.max_value + MAX_RECORD_OVERHEAD
+    {
+        return Err(RecordError::TooLarge);
+    }
+    if raw.expiry() <= now {
+        return Err(RecordError::Expired);
+    }
+    Ok(())
+}
+
+fn check_signed_dates(
+    raw: &RawRecord,
+    issued: UnixTime,
+    rules: &Rules,
+    now: UnixTime,
+) -> Result<(), RecordError> {
+    let latest = now + MAX_CLOCK_SKEW;
+    let is_key_value = raw.kind() == Kind::KeyValue;
+    // Any peer may write a pair, so no version may be out of reach of the next writer.
+    if issued > latest || is_key_value && UnixTime::from_micros(raw.seq()) > latest {
+        return Err(RecordError::FromTheFuture);
+    }
+    let longest = issued + rules.max_lifetime;
+    // Pairs and tombstones have to outlive their predecessors. That of a pair may come from a clock
+    // that is ahead.
+    let expiries = if is_key_value {
+        longest..=latest + rules.max_lifetime
+    } else if raw.is_tombstone() {
+        longest..=longest
+    } else {
+        issued..=longest
+    };
+    let is_valid = expiries.contains(&raw.expiry()) && raw.end() <= longest;
+    if is_valid {
+        Ok(())
+    } else {
+        Err(RecordError::BadLifetime)
+    }
+}
+
+/// Fails unless the check of the type confirms the subkey, version and expiry in the record's
+/// header. The header lets a store order records without knowing their types.
+fn verify_typed(
+    raw: &RawRecord,
+    id: RecordTypeId,
+    rules: &Rules,
+    now: UnixTime,
+) -> Result<(), RecordError> {
+    let latest = now + MAX_CLOCK_SKEW;
+    if raw.expiry() > latest + rules.max_lifetime {
+        return Err(RecordError::BadLifetime);
+    }
+    let record_type = rules.types.get(id)?;
+    let check = |time| {
+        let checked = record_type.check(raw.name(), raw.value(), time);
+        checked.map_err(RecordError::Invalid)
+    };
+    let checked = check(now)?;
+    if checked.subkey != raw.subkey() || checked.version != raw.seq() {
+        return Err(RecordError::Malformed);
+    }
+    // The type may derive the expiry from the time, and the writer's clock may be ahead.
+    if raw.expiry() > checked.expiry && raw.expiry() > check(latest)?.expiry {
+        return Err(RecordError::BadLifetime);
+    }
+    Ok(())
 }
 
 /// The signed message: a hash of the network, the key and all bytes before the signature.

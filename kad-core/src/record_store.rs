@@ -1,6 +1,6 @@
 //! The interface between an endpoint and its records.
 
-use crate::raw::{StoreOp, StoreReply};
+use crate::raw::{Slot, StoreOp, StoreReply};
 use crate::{Keypair, Rules, UnixTime};
 
 /// The records of an [`Endpoint`](crate::Endpoint).
@@ -13,8 +13,20 @@ pub trait RecordStore {
     /// and peers wait 2 s for the endpoint.
     ///
     /// Writes must be durable when the call returns. Records that are read must be
-    /// [verified](crate::Record::verify) by `rules`. `owner` is the key of the node, with which
+    /// [verified](crate::Record::verify) by `rules`. `signers` are the keys with which
     /// [`StoreOp::Due`] [renews](crate::record::renew) pinned records.
-    fn execute(&mut self, op: StoreOp, owner: &Keypair, rules: &Rules, now: UnixTime)
-    -> StoreReply;
+    fn execute(
+        &mut self,
+        op: StoreOp,
+        signers: &[Keypair],
+        rules: &Rules,
+        now: UnixTime,
+    ) -> StoreReply;
+
+    /// Whether this node has pinned the record in a slot, and it is not a tombstone.
+    fn is_pinned(&mut self, slot: &Slot) -> bool;
+
+    /// Ends the pin of a record, durably. The record stays until it expires. Returns false if the
+    /// store has failed.
+    fn end_pin(&mut self, slot: &Slot) -> bool;
 }

@@ -106,7 +106,7 @@ impl Replication {
             next_repair: now + rng.with_jitter(config.repair_interval),
             next_census: now + rng.with_jitter(census_interval(config)),
             next_heartbeat: match config.network_kind {
-                NetworkKind::Own => now + HEARTBEAT_INTERVAL,
+                NetworkKind::Own | NetworkKind::Private => now + HEARTBEAT_INTERVAL,
                 NetworkKind::Open => Instant::MAX,
             },
             early_scans: BTreeSet::new(),

@@ -91,7 +91,8 @@ pub struct Refused {
     pub too_large: u64,
     /// Under a wrong key.
     pub wrong_key: u64,
-    /// Records without a valid signature of the owner for this network and key.
+    /// Records without a valid signature of the owner for this network and key, or that fail the
+    /// check of their type.
     pub forged: u64,
     /// Expired.
     pub expired: u64,
@@ -103,6 +104,8 @@ pub struct Refused {
     pub future: u64,
     /// Denied by the operator or the application.
     pub denied: u64,
+    /// Records about which the application could not decide yet.
+    pub postponed: u64,
     /// Older than the stored version.
     pub stale: u64,
     /// The stored version is later than the expected one.
@@ -122,7 +125,7 @@ pub struct Refused {
 impl Refused {
     /// The counters with their names, in the order of the fields.
     #[must_use]
-    pub const fn by_name(&self) -> [(&'static str, u64); 15] {
+    pub const fn by_name(&self) -> [(&'static str, u64); 16] {
         [
             ("malformed", self.malformed),
             ("too_large", self.too_large),
@@ -132,6 +135,7 @@ impl Refused {
             ("bad_lifetime", self.bad_lifetime),
             ("future", self.future),
             ("denied", self.denied),
+            ("postponed", self.postponed),
             ("stale", self.stale),
             ("conflict", self.conflict),
             ("full", self.full),
@@ -147,20 +151,22 @@ impl Refused {
         let reason = match verdict {
             Verdict::Stored | Verdict::Unchanged | Verdict::Wanted => return,
             Verdict::Refused(error) => match error {
-                RecordError::Malformed | RecordError::UnknownVersion | RecordError::UnknownKind => {
-                    &mut self.malformed
-                }
-                RecordError::TooLarge => &mut self.too_large,
+                RecordError::Malformed
+                | RecordError::UnknownVersion
+                | RecordError::UnknownKind
+                | RecordError::BadKeyLength => &mut self.malformed,
+                RecordError::TooLarge | RecordError::SaltTooLong => &mut self.too_large,
                 RecordError::WrongKey => &mut self.wrong_key,
-                RecordError::BadSignature => &mut self.forged,
+                RecordError::BadSignature | RecordError::Invalid(_) => &mut self.forged,
                 RecordError::Expired => &mut self.expired,
                 RecordError::BadLifetime => &mut self.bad_lifetime,
                 RecordError::FromTheFuture => &mut self.future,
                 RecordError::Denied => &mut self.denied,
+                RecordError::Postponed => &mut self.postponed,
             },
             Verdict::Stale { .. } => &mut self.stale,
             Verdict::Conflict { .. } => &mut self.conflict,
-            Verdict::Full => &mut self.full,
+            Verdict::Full | Verdict::KeyFull => &mut self.full,
             Verdict::Failed => &mut self.failed,
             Verdict::NotNear => &mut self.not_near,
             Verdict::RateLimited => &mut self.rate_limited,
@@ -185,6 +191,7 @@ mod tests {
             Verdict::Refused(RecordError::BadLifetime),
             Verdict::Refused(RecordError::FromTheFuture),
             Verdict::Refused(RecordError::Denied),
+            Verdict::Refused(RecordError::Postponed),
             Verdict::Stale { current: 1 },
             Verdict::Conflict { current: 1 },
             Verdict::Full,
@@ -202,7 +209,7 @@ mod tests {
                 .by_name()
                 .into_iter()
                 .map(|(_, count)| count)
-                .eq(1..=15)
+                .eq(1..=16)
         );
         for verdict in [RecordError::UnknownVersion, RecordError::UnknownKind].map(Verdict::Refused)
         {
@@ -218,7 +225,7 @@ mod tests {
                 .into_iter()
                 .map(|(_, count)| count)
                 .sum::<u64>(),
-            122
+            138
         );
         // The names are those of the fields.
         let fields = alloc::format!("{refused:?}");

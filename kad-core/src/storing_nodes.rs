@@ -98,10 +98,10 @@ impl<A: Address> StoringNodes<A> {
         self.remove(|node| node.contact.id == id)
     }
 
-    /// Removes the nodes that have not answered for [`FORGET_AFTER`], and returns whether there
-    /// were any.
-    pub(crate) fn expire(&mut self, now: UnixTime) -> bool {
-        self.remove(|node| node.last_seen + FORGET_AFTER <= now)
+    /// Removes the nodes that have not answered after this time, and returns whether there were
+    /// any.
+    pub(crate) fn expire(&mut self, time: UnixTime) -> bool {
+        self.remove(|node| node.last_seen <= time)
     }
 
     fn remove(&mut self, is_gone: impl Fn(&StoringNode<A>) -> bool) -> bool {

@@ -61,7 +61,7 @@ pub const MAX_COMPARED: usize = 64;
 /// further request.
 pub const LISTED: usize = 64;
 
-/// The most marks listed for one prefix: twice the providers that a store keeps for one key by
+/// The most marks listed for one prefix: twice the subkeys that a store keeps for one key by
 /// default.
 pub const MAX_LISTED: usize = 512;
 
@@ -218,6 +218,7 @@ impl Prefix {
 /// The records under a prefix with the same number of replicas, on which the responsible nodes
 /// depend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Segment {
     /// How many nodes hold the records.
     pub replicas: ReplicaClass,
@@ -315,10 +316,12 @@ impl Position {
 
 /// The number of records in a set, and the root of their Merkle tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Fingerprint {
     /// The number of records, at most [`u32::MAX`].
     pub count: u32,
     /// The root of the tree.
+    #[cfg_attr(feature = "serde", serde(with = "crate::serde_bytes::array"))]
     pub hash: [u8; 32],
 }
 
@@ -385,6 +388,7 @@ impl Fingerprint {
 
 /// How the records of a node under a prefix differ from those of the requester.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Difference {
     /// Both hold the same records.
     Same,
@@ -392,7 +396,9 @@ pub enum Difference {
     /// [`parts`](Prefix::parts).
     Parts(Box<[Fingerprint; PARTS]>),
     /// It holds the records with these marks, ascending, at most [`MAX_LISTED`].
-    Listed(Vec<u128>),
+    Listed(#[cfg_attr(feature = "serde", serde(with = "crate::serde_bytes::marks"))] Vec<u128>),
+    /// It does not know the kind of these records, and holds none.
+    UnknownKind,
 }
 
 #[cfg(test)]

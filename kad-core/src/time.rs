@@ -60,6 +60,7 @@ impl Add<Duration> for Instant {
 /// A reading of the wall clock, in seconds since the Unix epoch. Used for expiries only, as wall
 /// clocks may jump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct UnixTime(u64);
 
 impl UnixTime {
@@ -73,6 +74,18 @@ impl UnixTime {
     #[must_use]
     pub const fn as_secs(self) -> u64 {
         self.0
+    }
+
+    /// From microseconds since the epoch, such as a [version](crate::record::next_seq). Rounds down.
+    #[must_use]
+    pub const fn from_micros(micros: u64) -> Self {
+        Self(micros / 1_000_000)
+    }
+
+    /// The time since the epoch.
+    #[must_use]
+    pub const fn since_epoch(self) -> Duration {
+        Duration::from_secs(self.0)
     }
 
     /// Seconds since `earlier`; zero if that is later.

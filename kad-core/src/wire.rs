@@ -38,6 +38,7 @@ pub use self::contacts::{MIN_CONTACT_BYTES, read_contact, write_contact};
 pub use self::datagrams::{DATAGRAM_OVERHEAD, Datagrams};
 pub use self::error::{DecodeError, EncodeError};
 use self::records::Context;
+pub use crate::message::parse_software_version;
 use crate::raw::{Request, Response};
 use crate::{Rules, UnixTime};
 
@@ -66,6 +67,9 @@ const INITIAL_CAPACITY: usize = 2048;
 /// The sender is in client mode: it answers no requests and must not enter routing tables.
 const FLAG_CLIENT_MODE: u8 = 1;
 
+/// The holder that sends VALUES has refused records under the key for lack of space.
+const FLAG_PARTIAL: u8 = 2;
+
 /// Flags that a receiver must know or else refuse the frame. It ignores the others.
 const FLAGS_MUST_UNDERSTAND: u8 = 0xf0;
 
@@ -78,18 +82,6 @@ const EXTENSION_EXTERNAL_ADDRESS: u16 = 2;
 
 /// Number of the extension of PONG that carries the software version of its sender.
 const EXTENSION_SOFTWARE_VERSION: u16 = 3;
-
-/// The longest software version in bytes, which fits into a column of a table.
-const MAX_SOFTWARE_VERSION: usize = 32;
-
-/// Reads the software version of a peer; `None` unless it has 1 to 32 printable ASCII characters
-/// without spaces, as it is shown in terminals.
-#[must_use]
-pub fn parse_software_version(bytes: &[u8]) -> Option<&str> {
-    let is_valid =
-        (1..=MAX_SOFTWARE_VERSION).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic);
-    str::from_utf8(bytes).ok().filter(|_| is_valid)
-}
 
 /// Kinds of frames. The kind of a response is that of its request with the top bit set; OFFER is
 /// answered with STORED, and FORGET like SPACE.
@@ -254,7 +246,15 @@ impl Codec {
         now: UnixTime,
         response: &Response<A>,
     ) -> Result<Bytes, EncodeError> {
-        let mut body = BodyWriter::new(responses::kind(response), 0, INITIAL_CAPACITY);
+        let is_partial = matches!(
+            response,
+            Response::Values {
+                is_partial: true,
+                ..
+            }
+        );
+        let flags = u8::from(is_partial) * FLAG_PARTIAL;
+        let mut body = BodyWriter::new(responses::kind(response), flags, INITIAL_CAPACITY);
         responses::write(&mut body, now, response)?;
         let peer_record = responses::peer_record(now, response)?;
         let version = match response {
@@ -283,6 +283,11 @@ impl Codec {
         let mut response = responses::read(&mut cx, header.kind, &mut body, request)?;
         let [extension, software] =
             body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_SOFTWARE_VERSION])?;
+        if let (Response::Values { is_partial, .. }, Request::FindValue(query)) =
+            (&mut response, request)
+        {
+            *is_partial = header.flags & FLAG_PARTIAL != 0 && query.kind.has_subkeys();
+        }
         if let Response::Pong { version, .. } = &mut response {
             *version = software.and_then(parse_software_version).map(Into::into);
         }

@@ -4,29 +4,41 @@
 //! for each record allows a burst of versions and then one per interval. Only versions that were
 //! stored count: another peer could otherwise use up the tokens of a record by sending known
 //! versions.
+//!
+//! A record that any peer may write has a bucket for each address group, so that one writer cannot
+//! lock the others out.
 
 use alloc::collections::BTreeMap;
 
-use crate::raw::{Slot, TokenBucket};
+use crate::raw::{Slot, Source, TokenBucket};
 use crate::{Duration, Instant};
+
+/// New versions of one record that peers may store at a holder in a burst: enough for a few
+/// concurrent writers with retries.
+pub const REWRITE_BURST: usize = 16;
+
+/// New versions of one record that a writer signs in a burst. The rest of [`REWRITE_BURST`] is for
+/// renewals, and for writes that arrive closer together than they were sent.
+pub const WRITER_BURST: usize = REWRITE_BURST - 2;
 
 /// Records whose buckets are not full: those written within the last seconds. Beyond, the one whose
 /// bucket is full first is dropped. To evade its limit, a writer has to write a thousand other
 /// records.
 const MAX_LIMITED_RECORDS: usize = 1024;
 
-/// The token buckets of records.
+/// The token buckets of records, at a holder or at a writer.
 #[derive(Debug)]
-pub(crate) struct WriteLimits {
+pub struct WriteLimits {
     burst: u64,
     interval: Duration,
-    buckets: BTreeMap<Slot, TokenBucket>,
+    buckets: BTreeMap<(Slot, Source), TokenBucket>,
 }
 
 impl WriteLimits {
     /// Allows `burst` versions of each record, and one more per `interval`. An interval of zero is
     /// no limit.
-    pub(crate) const fn new(burst: usize, interval: Duration) -> Self {
+    #[must_use]
+    pub const fn new(burst: usize, interval: Duration) -> Self {
         Self {
             burst: burst as u64,
             interval,
@@ -34,21 +46,24 @@ impl WriteLimits {
         }
     }
 
-    /// The number of versions that may be stored now.
-    pub(crate) fn available(&self, slot: &Slot, now: Instant) -> usize {
+    /// The number of versions that may be stored now for this sender.
+    #[must_use]
+    pub fn available(&self, slot: &Slot, source: Source, now: Instant) -> usize {
         let full = TokenBucket::new(self.burst, 1, self.interval);
-        let available = self.buckets.get(slot).unwrap_or(&full).available(now);
+        let bucket = self.buckets.get(&bucket_key(*slot, source));
+        let available = bucket.unwrap_or(&full).available(now);
         available.try_into().unwrap_or(usize::MAX)
     }
 
     /// Counts a stored version. Concurrent writes may exceed the limit; then the record waits for
     /// longer, by a second burst at most, because another peer may have replayed its whole history
     /// to a node that held none of it.
-    pub(crate) fn record(&mut self, slot: Slot, now: Instant) {
+    pub fn record(&mut self, slot: Slot, source: Source, now: Instant) {
         if self.interval == Duration::ZERO {
             return;
         }
-        if self.buckets.len() >= MAX_LIMITED_RECORDS && !self.buckets.contains_key(&slot) {
+        let key = bucket_key(slot, source);
+        if self.buckets.len() >= MAX_LIMITED_RECORDS && !self.buckets.contains_key(&key) {
             self.buckets.retain(|_, bucket| bucket.full_at() > now);
             if self.buckets.len() >= MAX_LIMITED_RECORDS
                 && let Some((&first, _)) = self
@@ -60,23 +75,29 @@ impl WriteLimits {
             }
         }
         let full = TokenBucket::new(self.burst, 1, self.interval);
-        self.buckets.entry(slot).or_insert(full).take(now, 1);
+        self.buckets.entry(key).or_insert(full).take(now, 1);
+    }
+}
+
+/// A record with one owner has one bucket, whichever addresses the owner uses.
+const fn bucket_key(slot: Slot, source: Source) -> (Slot, Source) {
+    if slot.kind.has_many_writers() {
+        (slot, source)
+    } else {
+        (slot, Source::UNKNOWN)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Key, Kind, NodeId};
+    use crate::{Key, Kind};
 
     const SECOND: Duration = Duration::from_secs(1);
+    const PEER: Source = Source::new(1);
 
     fn slot(n: usize) -> Slot {
-        Slot {
-            key: Key::from_limbs([n as u64, 0, 0, 0]),
-            kind: Kind::Mutable,
-            provider: NodeId::default(),
-        }
+        Slot::new(Key::from_limbs([n as u64, 0, 0, 0]), Kind::Mutable)
     }
 
     fn at(millis: u64) -> Instant {
@@ -97,40 +118,54 @@ mod tests {
             let now = before + (state >> 33) % 1_800;
             tokens = 16_000.min(tokens + (now - before));
             before = now;
-            let available = write_limits.available(&slot(1), at(now));
+            let available = write_limits.available(&slot(1), PEER, at(now));
             assert_eq!(available as u64, tokens / 1_000, "after {now} ms");
             if available > 0 {
-                write_limits.record(slot(1), at(now));
+                write_limits.record(slot(1), PEER, at(now));
                 tokens -= 1_000;
             }
         }
         assert_eq!(
-            write_limits.available(&slot(2), at(before)),
+            write_limits.available(&slot(2), PEER, at(before)),
             16,
             "another slot"
         );
     }
 
     #[test]
+    fn only_a_record_with_many_writers_has_a_bucket_for_each_address_group() {
+        for (kind, left_for_others) in [(Kind::Mutable, 0), (Kind::KeyValue, 16)] {
+            let slot = Slot::new(Key::default(), kind);
+            let mut write_limits = WriteLimits::new(16, SECOND);
+            (0..16).for_each(|_| write_limits.record(slot, PEER, at(0)));
+            assert_eq!(write_limits.available(&slot, PEER, at(0)), 0);
+            assert_eq!(
+                write_limits.available(&slot, Source::new(2), at(0)),
+                left_for_others
+            );
+        }
+    }
+
+    #[test]
     fn versions_beyond_the_burst_delay_later_ones() {
         let mut write_limits = WriteLimits::new(16, SECOND);
-        (0..25).for_each(|_| write_limits.record(slot(1), at(0)));
-        assert_eq!(write_limits.available(&slot(1), at(9_000)), 0);
-        assert_eq!(write_limits.available(&slot(1), at(10_000)), 1);
+        (0..25).for_each(|_| write_limits.record(slot(1), PEER, at(0)));
+        assert_eq!(write_limits.available(&slot(1), PEER, at(9_000)), 0);
+        assert_eq!(write_limits.available(&slot(1), PEER, at(10_000)), 1);
     }
 
     #[test]
     fn replaying_a_long_history_makes_its_owner_wait_for_a_burst_and_no_longer() {
         let mut write_limits = WriteLimits::new(16, SECOND);
-        (0..1_000_000).for_each(|_| write_limits.record(slot(1), at(0)));
-        assert_eq!(write_limits.available(&slot(1), at(16_000)), 0);
-        assert_eq!(write_limits.available(&slot(1), at(17_000)), 1);
-        assert_eq!(write_limits.available(&slot(1), at(32_000)), 16);
+        (0..1_000_000).for_each(|_| write_limits.record(slot(1), PEER, at(0)));
+        assert_eq!(write_limits.available(&slot(1), PEER, at(16_000)), 0);
+        assert_eq!(write_limits.available(&slot(1), PEER, at(17_000)), 1);
+        assert_eq!(write_limits.available(&slot(1), PEER, at(32_000)), 16);
         for (n, burst) in [(2, 0), (3, 1), (4, usize::MAX)] {
             let mut write_limits = WriteLimits::new(burst, Duration::MAX);
-            write_limits.record(slot(n), at(0));
+            write_limits.record(slot(n), PEER, at(0));
             assert_eq!(
-                write_limits.available(&slot(n), at(0)),
+                write_limits.available(&slot(n), PEER, at(0)),
                 burst.saturating_sub(1)
             );
         }
@@ -139,25 +174,25 @@ mod tests {
     #[test]
     fn without_a_rate_there_is_no_limit_and_nothing_is_remembered() {
         let mut write_limits = WriteLimits::new(16, Duration::ZERO);
-        (0..100).for_each(|_| write_limits.record(slot(1), at(0)));
-        assert_eq!(write_limits.available(&slot(1), at(0)), usize::MAX);
+        (0..100).for_each(|_| write_limits.record(slot(1), PEER, at(0)));
+        assert_eq!(write_limits.available(&slot(1), PEER, at(0)), usize::MAX);
         assert!(write_limits.buckets.is_empty());
     }
 
     #[test]
     fn a_full_list_drops_the_bucket_that_is_full_first() {
         let mut write_limits = WriteLimits::new(16, SECOND);
-        (0..20).for_each(|_| write_limits.record(slot(0), at(0)));
+        (0..20).for_each(|_| write_limits.record(slot(0), PEER, at(0)));
         for n in 1..=2 * MAX_LIMITED_RECORDS {
-            write_limits.record(slot(n), at(1));
+            write_limits.record(slot(n), PEER, at(1));
             assert!(write_limits.buckets.len() <= MAX_LIMITED_RECORDS);
         }
         assert_eq!(
-            write_limits.available(&slot(0), at(1)),
+            write_limits.available(&slot(0), PEER, at(1)),
             0,
             "the one that writes most"
         );
-        write_limits.record(slot(1), at(3_600_000));
+        write_limits.record(slot(1), PEER, at(3_600_000));
         assert_eq!(write_limits.buckets.len(), 1, "full buckets are dropped");
     }
 }

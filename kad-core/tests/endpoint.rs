@@ -2,6 +2,7 @@
 
 mod amplification;
 mod frames;
+mod keys;
 mod lifetimes;
 mod medium;
 mod puts;

@@ -451,6 +451,7 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
                             continue;
                         }
                         _ => Response::Values {
+                            is_partial: false,
                             found: vec![Found::Record(record.clone())],
                             next: None,
                             closer: Vec::new(),

@@ -9,3 +9,5 @@ mod machine;
 mod memory;
 mod network;
 mod records;
+#[cfg(feature = "serde")]
+mod serialization;

@@ -45,6 +45,7 @@ fn mutable(seq: u64, value: Option<&[u8]>) -> Record {
 
 fn announcement(payload: Option<&[u8]>) -> Announcement<'_> {
     Announcement {
+        seq: NOW.as_secs(),
         key: Key::from_limbs([1, 2, 3, 4]),
         issued: NOW,
         expiry: NOW + if payload.is_some() { DAY } else { WEEK },
@@ -242,7 +243,10 @@ fn what_is_too_large_is_refused() {
     salted.salt = &salt[1..];
     assert!(Record::mutable(&owner(1), &salted, &rules(), NOW).is_ok());
     salted.salt = &salt;
-    assert_eq!(Record::mutable(&owner(1), &salted, &rules(), NOW), err);
+    assert_eq!(
+        Record::mutable(&owner(1), &salted, &rules(), NOW),
+        Err(RecordError::SaltTooLong)
+    );
     let payload = [7; MAX_PROVIDER_PAYLOAD + 1];
     assert!(Record::provider(&owner(1), &announcement(Some(&payload[1..])), &rules(), NOW).is_ok());
     assert_eq!(
@@ -267,7 +271,7 @@ fn an_unknown_layout_is_refused_with_its_reason() {
     assert_eq!(parse(&[]), Err(RecordError::Malformed));
     assert_eq!(parse(&[1]), Err(RecordError::Malformed));
     assert_eq!(parse(&[2, 0, 0]), Err(RecordError::UnknownVersion));
-    assert_eq!(parse(&[1, 3, 0]), Err(RecordError::UnknownKind));
+    assert_eq!(parse(&[1, 4, 0]), Err(RecordError::UnknownKind));
     assert_eq!(parse(&[1, 0]), Err(RecordError::Malformed));
     assert_eq!(parse(&[1, 0, 4]), Err(RecordError::UnknownKind));
     for record in [mutable(1, Some(b"")), provider(Some(b""))] {
@@ -430,9 +434,9 @@ proptest! {
         prop_assert_eq!(record.expiry(), expiry);
         prop_assert_eq!(received(&record, &rules(), NOW), Ok(record));
         let payload = value;
-        let announcement = Announcement { key: Key::from_bytes(secret), issued, expiry, payload };
+        let announcement = Announcement { seq: issued.as_secs(), key: Key::from_bytes(secret), issued, expiry, payload };
         let record = Record::provider(&owner, &announcement, &rules(), NOW).unwrap();
-        prop_assert_eq!(record.slot().provider, owner.node_id());
+        prop_assert_eq!(record.slot().subkey, owner.node_id().into());
         prop_assert_eq!(record.key(), announcement.key);
         prop_assert_eq!(received(&record, &rules(), NOW), Ok(record));
     }

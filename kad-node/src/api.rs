@@ -78,8 +78,8 @@ pub struct ApiOptions {
     /// Whether the node stops after a few requests. It then pins nothing, and what it stores
     /// expires. Default false.
     pub is_temporary: bool,
-    /// The key that signs records and announcements. Default: the key of the node, whose records
-    /// alone are renewed.
+    /// The key that signs records and announcements. Default: the key of the node. Unless the node has
+    /// this [signer](crate::Builder::signer) too, it cannot renew them, and a write needs a `ttl`.
     pub signer: Option<Keypair>,
     /// The data directory, whose free space the status reports.
     pub data: Option<PathBuf>,

@@ -47,16 +47,17 @@ pub use self::error::{JoinError, NodeError, NodeFailure, SpawnError};
 pub(crate) use self::node::Renewed;
 pub use self::node::{
     ApplicationProblem, BatchReport, Change, Closest, ConnectError, CopyCount, DEFAULT_LIFETIME,
-    Destination, ForgetError, Health, HealthState, KeyOutcome, LeaveError, LeaveProgress,
-    MutableOptions, MutableValue, Node, NodeAddresses, NodeStats, PeerContacts, PeerInfo, Pong,
-    Problem, Provider, PutOptions, ShutdownReport, Stored, Value, Watch, WatchOptions, topic_key,
+    Destination, ForgetError, Health, HealthState, KeyOutcome, KeyValueStore, KvOptions,
+    LeaveError, LeaveProgress, LocalRecord, MutableOptions, MutableValue, Node, NodeAddresses,
+    NodeStats, Pair, PeerContacts, PeerInfo, Pong, Problem, Provider, PutOptions, Records,
+    Revalidated, ShutdownReport, Stored, Value, Watch, WatchOptions, topic_key,
 };
 pub use self::peer::{Peer, PeerError, PeerErrorKind};
 pub use self::storage::StorageStats;
 pub use self::storage::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED};
-pub use self::storage::policy::{Refusal, Validator};
-#[cfg(feature = "files")]
-pub(crate) use self::storage::slot;
+pub use self::storage::validator::{
+    Decision, Entry, RecordOrigin, Refusal, VALIDATION_DEADLINE, Validator,
+};
 
 /// The traits through which the node calls an application. `docs/architecture.md` lists the hooks
 /// with their users.

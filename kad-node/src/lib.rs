@@ -15,13 +15,19 @@
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use std::net::SocketAddr;
-//! use kad_node::{MutableOptions, Node, Peer, PutOptions};
+//! use kad_node::{KvOptions, MutableOptions, Node, Peer, PutOptions};
 //!
 //! let loopback: SocketAddr = "127.0.0.1:0".parse()?;
 //! let first = Node::builder().listen(loopback).spawn().await?;
 //! let peer: Peer = first.local().address.to_string().parse()?;
 //! let second = Node::builder().listen(loopback).bootstrap(peer).spawn().await?;
 //! second.joined().await?;
+//!
+//! // Any node may write a key-value pair. The last write wins, and readers learn its writer.
+//! second.kv().put("city", "Paris", KvOptions::default()).await?;
+//! let pair = first.kv().get("city").await?.ok_or("not found")?;
+//! assert_eq!(pair.value, "Paris");
+//! assert_eq!(pair.writer, second.id());
 //!
 //! // A value is stored under its hash, so readers can verify it.
 //! let stored = second.put("forty-two", PutOptions::default()).await?;
@@ -33,7 +39,7 @@
 //! second.put_mutable(owner, b"status", "busy", MutableOptions::default()).await?;
 //! second.put_mutable(owner, b"status", "idle", MutableOptions::default()).await?;
 //! let newest = first.get_mutable(&owner.public(), b"status").await?.ok_or("not found")?;
-//! assert_eq!((newest.seq, newest.value.as_ref()), (2, b"idle".as_ref()));
+//! assert_eq!(newest.value, "idle");
 //!
 //! second.shutdown().await?;
 //! first.shutdown().await?;
@@ -111,8 +117,8 @@ pub use kad_core::raw::{
 };
 pub use kad_core::record::{Content, mutable_key};
 pub use kad_core::{
-    Contact, Key, Keypair, Kind, NetworkId, NodeId, Parameters, PublicKey, QueryError, QueryId,
-    Record, RecordError, Rules, UnixTime,
+    Checked, Contact, Key, Keypair, Kind, Listing, NetworkId, NodeId, Parameters, PublicKey,
+    QueryError, QueryId, Record, RecordError, RecordType, RecordTypeId, Rules, Subkey, UnixTime,
 };
 pub use kad_net::nat::candidates::{Candidate, CandidateKind};
 pub use kad_net::nat::observation::NatMapping;

@@ -27,7 +27,7 @@ async function trace(text) {
   try {
     own.result = await call(`v1/lookups/${encodeURIComponent(key)}`, { signal: own.controller.signal });
     const hasFailure = own.result.trace.some(({ outcome }) => outcome !== "answered");
-    if (hasFailure && state.status?.network_kind === "own") check.refresh();
+    if (hasFailure && state.status && state.status.network_kind !== "open") check.refresh();
     announce("idle", `the lookup took ${counted(own.result.trace.length, "request")}`);
   } catch (error) {
     own.error = error;

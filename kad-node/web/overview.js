@@ -126,7 +126,8 @@ function traffic(status) {
 }
 
 function details(status) {
-  const kind = status.network_kind === "own" ? "your own machines" : "open: peers are strangers";
+  const kinds = { own: "your own machines", private: "private: peers come and go", open: "open: peers are strangers" };
+  const kind = kinds[status.network_kind];
   return card("This node", facts({
     "Node id": copyable(status.id, "node id"),
     Mode: `${status.mode}: ${status.mode_reason}`,

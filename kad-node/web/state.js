@@ -85,14 +85,14 @@ const handlers = {
     if (isFirst) {
       emit("pins");
       // In an open network, a check takes many lookups.
-      if (status.network_kind === "own") check.refresh();
+      if (status.network_kind !== "open") check.refresh();
     }
     members.refresh();
     emit("tick");
   },
   peers({ peers }) {
     state.peers = peers;
-    if (state.status?.network_kind === "own") check.refresh();
+    if (state.status && state.status.network_kind !== "open") check.refresh();
     emit("change");
   },
   pin: () => emit("pins"),

@@ -15,7 +15,7 @@ use kad_core::record::renew;
 use kad_core::summary::{
     LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS, find_record, listed_mark,
 };
-use kad_core::{Keypair, Kind, NodeId, Record, RecordError, RecordStore, Rules, UnixTime, Verdict};
+use kad_core::{Keypair, Kind, Record, RecordError, RecordStore, Rules, Subkey, UnixTime, Verdict};
 
 use crate::{
     Entry, MAX_PAGE_BYTES, Page, Prefetch, Put, Reader, Scan, Store, StoreError, StoredRecord,
@@ -37,10 +37,10 @@ pub fn execute(
     rules: &Rules,
     now: UnixTime,
 ) -> Result<StoreReply, StoreError> {
-    execute_as(store, op, None, rules, now)
+    execute_as(store, op, &[], rules, now)
 }
 
-/// Carries out operations like [`execute`], and renews the pinned records of the node's key.
+/// Carries out operations like [`execute`], and renews the pinned records of the given keys.
 /// [`Store::maintain`] runs with each expiry. An error of the backend becomes
 /// [`StoreReply::Failed`]; call [`Store::check`] to test the backend.
 ///
@@ -49,22 +49,31 @@ impl RecordStore for Store {
     fn execute(
         &mut self,
         op: StoreOp,
-        owner: &Keypair,
+        signers: &[Keypair],
         rules: &Rules,
         now: UnixTime,
     ) -> StoreReply {
         let is_expiry = matches!(op, StoreOp::Expire { .. });
-        match execute_as(self, op, Some(owner), rules, now) {
+        match execute_as(self, op, signers, rules, now) {
             Ok(reply) if !is_expiry || self.maintain().is_ok() => reply,
             _ => StoreReply::Failed,
         }
+    }
+
+    /// A store that fails answers true, so that the endpoint ends no pin.
+    fn is_pinned(&mut self, slot: &Slot) -> bool {
+        Self::is_pinned(self, slot).unwrap_or(true)
+    }
+
+    fn end_pin(&mut self, slot: &Slot) -> bool {
+        self.unpin(slot, true).and_then(|_| self.flush()).is_ok()
     }
 }
 
 fn execute_as(
     store: &mut Store,
     op: StoreOp,
-    owner: Option<&Keypair>,
+    signers: &[Keypair],
     rules: &Rules,
     now: UnixTime,
 ) -> Result<StoreReply, StoreError> {
@@ -80,7 +89,9 @@ fn execute_as(
     }
     let reply = match op {
         StoreOp::Put { entries, origin } => {
-            let put = |StoreEntry { record, expected }| match &record {
+            let put = |StoreEntry {
+                           record, expected, ..
+                       }| match &record {
                 Ok(record) => store
                     .put(Put {
                         record,
@@ -113,7 +124,7 @@ fn execute_as(
             let damaged = |slot: &Slot, damage| {
                 unreadable.extend((damage == Damage::Unreadable).then_some(*slot));
             };
-            let reply = read(&store.reader(), &op, owner, rules, now, damaged)?;
+            let reply = read(&store.reader(), &op, signers, rules, now, damaged)?;
             if unreadable.is_empty() {
                 return Ok(reply);
             }
@@ -131,15 +142,15 @@ fn execute_as(
 /// write and to [`StoreOp::Space`] is [`StoreReply::Failed`]. Pinned immutable values that are due
 /// get the lifetime that they were published with.
 ///
-/// Pinned records that `owner` has signed are [signed again](renew) if they are due or have
-/// expired.
+/// Pinned records that one of the `signers` has signed are [signed again](renew) if they are due or
+/// have expired. Pinned records of the application's types are renewed if they are due.
 ///
 /// # Errors
 /// Errors of the reader.
 pub fn read(
     reader: &Reader,
     op: &StoreOp,
-    owner: Option<&Keypair>,
+    signers: &[Keypair],
     rules: &Rules,
     now: UnixTime,
     mut damaged: impl FnMut(&Slot, Damage),
@@ -147,13 +158,13 @@ pub fn read(
     reader.set_time(now, rules.max_lifetime);
     let mut verifier = Verifier {
         reader,
-        owner,
+        signers,
         rules,
         now,
         damaged: &mut damaged,
     };
     match op {
-        StoreOp::Get { query } => verifier.get(query),
+        StoreOp::Get { query, .. } => verifier.get(query),
         StoreOp::Due(due) => verifier.due(due),
         StoreOp::Fetch { segment, marks } => verifier.fetch(*segment, marks),
         StoreOp::Summarize { segments } => {
@@ -163,7 +174,7 @@ pub fn read(
                 .collect();
             summaries.map(StoreReply::Summaries)
         }
-        StoreOp::Compare { parts } => compare(reader, parts),
+        StoreOp::Compare { parts } => compare(reader, parts, rules),
         StoreOp::Missing { segment, marks } => {
             reader.missing(*segment, marks).map(StoreReply::Missing)
         }
@@ -184,7 +195,7 @@ pub fn read(
 /// Reads records, verifies them, and reports the damaged ones.
 struct Verifier<'a> {
     reader: &'a Reader,
-    owner: Option<&'a Keypair>,
+    signers: &'a [Keypair],
     rules: &'a Rules,
     now: UnixTime,
     damaged: &'a mut dyn FnMut(&Slot, Damage),
@@ -192,9 +203,13 @@ struct Verifier<'a> {
 
 impl Verifier<'_> {
     fn get(&mut self, query: &FindValue) -> Result<StoreReply, StoreError> {
-        let (records, next) = match query.kind {
-            Kind::Provider => self.providers(query)?,
-            Kind::Immutable | Kind::Mutable => (Vec::from_iter(self.record(query)?), None),
+        if !self.rules.types.contains(query.kind) {
+            return Ok(StoreReply::NOT_FOUND);
+        }
+        let (records, next) = if query.kind.has_subkeys() {
+            self.page(query)?
+        } else {
+            (Vec::from_iter(self.record(query)?), None)
         };
         let to_found = |record: Record| match query.want {
             Want::Record | Want::Replica => Found::Record(record),
@@ -204,23 +219,26 @@ impl Verifier<'_> {
             },
         };
         let found = records.into_iter().map(to_found).collect();
-        Ok(StoreReply::Found { found, next })
+        let is_partial = self.reader.has_overflow(query.key, query.kind, self.now);
+        Ok(StoreReply::Found {
+            found,
+            next,
+            is_partial,
+        })
     }
 
     fn record(&mut self, query: &FindValue) -> Result<Option<Record>, StoreError> {
-        let key = query.key;
-        let kind = query.kind;
-        let provider = NodeId::default();
-        let slot = Slot {
-            key,
-            kind,
-            provider,
+        let slot = Slot::new(query.key, query.kind);
+        let Some(entry) = self.reader.entry(&slot)? else {
+            return Ok(None);
         };
-        let record = match self.reader.entry(&slot)? {
-            Some(entry) => self.load(slot, entry)?,
-            None => None,
-        };
-        let record = record.and_then(|record| self.renew_if_expired(record));
+        let record = self.load(slot, entry)?.and_then(|record| {
+            // Holders keep a pair after its end, so only a pin is renewed then.
+            if entry.is_pinned() && slot.kind == Kind::KeyValue && !record.is_live(self.now) {
+                return self.renew(&record).or(Some(record));
+            }
+            self.renew_if_expired(record)
+        });
         Ok(record.filter(|record| record.seq() >= query.min_seq))
     }
 
@@ -249,13 +267,10 @@ impl Verifier<'_> {
         }
     }
 
-    /// A page of providers within [`MAX_RECORD_BYTES`], and the one after which the next page
+    /// A page of records within [`MAX_RECORD_BYTES`], and the subkey after which the next page
     /// starts.
-    fn providers(
-        &mut self,
-        query: &FindValue,
-    ) -> Result<(Vec<Record>, Option<NodeId>), StoreError> {
-        let (page, more) = provider_page(self.reader, query, self.now)?;
+    fn page(&mut self, query: &FindValue) -> Result<(Vec<Record>, Option<Subkey>), StoreError> {
+        let (page, more) = read_page(self.reader, query, self.now)?;
         self.report(&page.damaged);
         let mut records = Vec::new();
         let mut bytes = 0;
@@ -271,8 +286,8 @@ impl Verifier<'_> {
         let is_cut = bytes > MAX_RECORD_BYTES;
         // The next page begins after all records read, including damaged records.
         read.extend(page.damaged.into_iter().filter(|_| !is_cut));
-        let providers = read.into_iter().map(|slot| slot.provider);
-        let last = providers.max_by_key(|provider| query.page_position(*provider));
+        let subkeys = read.into_iter().map(|slot| slot.subkey);
+        let last = subkeys.max_by_key(|subkey| query.page_position(*subkey));
         Ok((records, last.filter(|_| more || is_cut)))
     }
 
@@ -402,15 +417,16 @@ impl Verifier<'_> {
     /// A pin has expired if this node was off, or has had no peer to which it could republish the
     /// pin.
     fn renew_if_expired(&self, record: Record) -> Option<Record> {
-        if record.expiry() <= self.now {
-            self.renew(&record)
-        } else {
-            Some(record)
+        match record.kind() {
+            _ if record.expiry() > self.now => Some(record),
+            // The application is asked only when the record is due, and not at each read.
+            Kind::Application(_) => None,
+            _ => self.renew(&record),
         }
     }
 
     fn renew(&self, record: &Record) -> Option<Record> {
-        renew(record, self.owner?, self.rules, self.now)
+        renew(record, self.signers, self.rules, self.now)
     }
 
     /// Returns a pinned signed record also after its expiry.
@@ -421,7 +437,10 @@ impl Verifier<'_> {
         match Record::verify(raw, self.rules, time) {
             Ok(record) if record.slot() == slot => return Some(record),
             Ok(_) => (self.damaged)(&slot, Damage::Misplaced),
-            Err(RecordError::Expired) => {}
+            // The node may have run with further types before.
+            Err(RecordError::Expired | RecordError::UnknownKind) => {}
+            // This node may have outbid a version that was just within the limit of its holders.
+            Err(RecordError::FromTheFuture) if slot.kind == Kind::KeyValue => {}
             Err(error) => (self.damaged)(&slot, Damage::Invalid(error)),
         }
         None
@@ -434,9 +453,9 @@ impl Verifier<'_> {
     }
 }
 
-/// At most [`MAX_RECORDS`] providers after `query.after`, continued from the smallest id, and
+/// At most [`MAX_RECORDS`] records after `query.after`, continued from the smallest subkey, and
 /// whether there are more.
-fn provider_page(
+fn read_page(
     reader: &Reader,
     query: &FindValue,
     now: UnixTime,
@@ -450,7 +469,7 @@ fn provider_page(
     };
     // Scan at least one record, to know whether there are more.
     let mut before = scan(None, (MAX_RECORDS - read).max(1));
-    before.last.provider = after;
+    before.last.subkey = after;
     let rest = reader.scan(&before)?;
     if read == MAX_RECORDS {
         return Ok((page, !rest.records.is_empty() || rest.next.is_some()));
@@ -462,10 +481,19 @@ fn provider_page(
 
 /// For each segment whose fingerprint differs, the reply has the marks of its records, or the
 /// fingerprints of its sixteen parts if the marks do not fit.
-fn compare(reader: &Reader, parts: &[(Segment, Fingerprint)]) -> Result<StoreReply, StoreError> {
+fn compare(
+    reader: &Reader,
+    parts: &[(Segment, Fingerprint)],
+    rules: &Rules,
+) -> Result<StoreReply, StoreError> {
     let mut remaining = MAX_MARKS;
     let mut differences = Vec::with_capacity(parts.len().min(MAX_COMPARED));
     for &(segment, theirs) in parts.iter().take(MAX_COMPARED) {
+        let optional_kind = segment.replicas.optional_kind();
+        if optional_kind.is_some_and(|kind| !rules.types.contains(kind)) {
+            differences.push(Difference::UnknownKind);
+            continue;
+        }
         let own = reader.fingerprint(segment)?;
         let is_too_large = own.count as usize > LISTED.min(remaining);
         differences.push(match segment.parts().filter(|_| is_too_large) {

@@ -6,9 +6,9 @@
 
 mod tree;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use kad_core::raw::{Fingerprint, Prefix, ReplicaClass, Segment, Slot};
+use kad_core::raw::{Fingerprint, Prefix, Segment, Slot};
 use kad_core::summary::{EXPIRING_LIFETIME, Position, covers, listed_mark};
 use kad_core::{Duration, Kind, UnixTime};
 
@@ -25,10 +25,10 @@ pub(crate) struct Index {
 
 #[derive(Debug, Default)]
 struct Trees {
-    /// The records that this node serves, for each replica class.
-    listed: [Node; ReplicaClass::EACH.len()],
+    /// The records that this node serves, by the number of their replica class.
+    listed: BTreeMap<u8, Node>,
     /// The pinned records among `listed`.
-    pinned: [Node; ReplicaClass::EACH.len()],
+    pinned: BTreeMap<u8, Node>,
     /// All other records.
     expired: Node,
 }
@@ -39,7 +39,7 @@ struct Indexed {
     expiry: UnixTime,
     key: u64,
     mark: [u32; 3],
-    replicas: ReplicaClass,
+    class: u8,
     is_immutable: bool,
     is_pinned: bool,
     is_retained: bool,
@@ -96,7 +96,7 @@ impl Indexed {
             expiry: entry.expiry,
             key: slot.key.to_limbs()[0],
             mark: [96, 64, 32].map(|shift| (entry.mark >> shift) as u32),
-            replicas: entry.replicas,
+            class: entry.replicas.to_u8(),
             is_immutable: slot.kind == Kind::Immutable,
             is_pinned: entry.own.is_some(),
             is_retained: entry.is_retained,
@@ -120,11 +120,10 @@ impl Trees {
             change(&mut self.expired, record.position(false));
             return;
         };
-        let class = record.replicas as usize;
         let position = record.position(is_expiring);
-        change(&mut self.listed[class], position);
+        change(self.listed.entry(record.class).or_default(), position);
         if record.is_pinned {
-            change(&mut self.pinned[class], position);
+            change(self.pinned.entry(record.class).or_default(), position);
         }
     }
 }
@@ -173,12 +172,14 @@ impl Index {
 
     /// Whether there are records under a prefix, expired records included.
     pub(crate) fn has(&self, prefix: Prefix) -> bool {
-        let mut trees = self.trees.listed.iter().chain([&self.trees.expired]);
+        let mut trees = self.trees.listed.values().chain([&self.trees.expired]);
         trees.any(|tree| !tree.list(prefix, 1).is_empty())
     }
 
     pub(crate) fn fingerprint(&self, Segment { replicas, prefix }: Segment) -> Fingerprint {
-        self.trees.listed[replicas as usize].fingerprint_of(prefix)
+        let tree = self.trees.listed.get(&replicas.to_u8());
+        tree.map(|tree| tree.fingerprint_of(prefix))
+            .unwrap_or_default()
     }
 
     pub(crate) fn list(&self, segment: Segment, pinned_only: bool, limit: usize) -> Vec<Position> {
@@ -187,7 +188,9 @@ impl Index {
         } else {
             &self.trees.listed
         };
-        trees[segment.replicas as usize].list(segment.prefix, limit)
+        let tree = trees.get(&segment.replicas.to_u8());
+        tree.map(|tree| tree.list(segment.prefix, limit))
+            .unwrap_or_default()
     }
 
     /// The marks that no record of a segment covers. The memory needed is that of `marks`, however
@@ -197,8 +200,11 @@ impl Index {
         Segment { replicas, prefix }: Segment,
         marks: &[u128],
     ) -> Vec<u128> {
+        let Some(tree) = self.trees.listed.get(&replicas.to_u8()) else {
+            return marks.to_vec();
+        };
         let mut missing: BTreeSet<u128> = marks.iter().copied().collect();
-        self.trees.listed[replicas as usize].visit(prefix, |held| {
+        tree.visit(prefix, |held| {
             for wanted in [false, true].map(|is_expiring| listed_mark(held.mark(), is_expiring)) {
                 if covers(held.mark(), wanted) {
                     missing.remove(&wanted);

@@ -3,7 +3,7 @@
 
 use bytes::{BufMut as _, Bytes};
 use kad_core::raw::{ReplicaClass, Slot, Source};
-use kad_core::{Duration, Key, Kind, NodeId, UnixTime};
+use kad_core::{Duration, Key, Kind, Subkey, UnixTime};
 
 use crate::backend::SLOT_BYTES;
 use crate::{Entry, StoreError};
@@ -11,8 +11,8 @@ use crate::{Entry, StoreError};
 /// time:8 slot:65
 pub(crate) const TIMED_KEY_BYTES: usize = 8 + SLOT_BYTES;
 
-/// expiry:8 due:8 flags:1 lifetime:4 length:4 mark:16 source:8
-const ENTRY_BYTES: usize = 49;
+/// expiry:8 due:8 flags:1 class:1 lifetime:4 length:4 mark:16 source:8
+const ENTRY_BYTES: usize = 50;
 
 /// The flag of an own record.
 const OWN: u8 = 1;
@@ -29,15 +29,12 @@ const IS_RETAINED: u8 = 64;
 /// The flag of a record that only a pin keeps.
 const IS_ONLY_PINNED: u8 = 128;
 
-/// The replica class is in the flags from this bit on.
-const REPLICAS_SHIFT: u8 = 3;
-
-/// key:32 kind:1 provider:32
+/// key:32 kind:1 subkey:32
 pub(crate) fn slot_to_bytes(slot: &Slot) -> [u8; SLOT_BYTES] {
     let mut bytes = [0; SLOT_BYTES];
     bytes[..32].copy_from_slice(&slot.key.to_bytes());
-    bytes[32] = slot.kind as u8;
-    bytes[33..].copy_from_slice(&slot.provider.to_bytes());
+    bytes[32] = slot.kind.to_u8();
+    bytes[33..].copy_from_slice(&slot.subkey.to_bytes());
     bytes
 }
 
@@ -47,12 +44,8 @@ pub(crate) fn slot_from_bytes(mut bytes: &[u8]) -> Result<Slot, StoreError> {
     let kind = Kind::from_u8(kind).ok_or_else(|| StoreError::Corrupt {
         what: format!("a slot has kind {kind}"),
     })?;
-    let provider = NodeId::from_bytes(take(&mut bytes)?);
-    Ok(Slot {
-        key,
-        kind,
-        provider,
-    })
+    let subkey = Subkey::from_bytes(take(&mut bytes)?);
+    Ok(Slot { key, kind, subkey })
 }
 
 pub(crate) fn timed_to_bytes(time: UnixTime, slot: &[u8; SLOT_BYTES]) -> [u8; TIMED_KEY_BYTES] {
@@ -77,7 +70,8 @@ impl Entry {
         let mut bytes = Vec::with_capacity(ENTRY_BYTES);
         bytes.put_u64(self.expiry.as_secs());
         bytes.put_u64(self.due.as_secs());
-        bytes.put_u8(flags | (self.replicas as u8) << REPLICAS_SHIFT);
+        bytes.put_u8(flags);
+        bytes.put_u8(self.replicas.to_u8());
         bytes.put_u32(u32::try_from(self.own.unwrap_or_default().as_secs()).unwrap_or(u32::MAX));
         bytes.put_u32(self.length as u32); // MAX_RECORD is below 2^32.
         bytes.put_u128(self.mark);
@@ -88,11 +82,8 @@ impl Entry {
     pub(crate) fn from_bytes(mut bytes: &[u8]) -> Result<Self, StoreError> {
         let expiry = take_time(&mut bytes)?;
         let due = take_time(&mut bytes)?;
-        let [flags] = take(&mut bytes)?;
+        let [flags, class] = take(&mut bytes)?;
         let lifetime = Duration::from_secs(u32::from_be_bytes(take(&mut bytes)?).into());
-        let replicas = ReplicaClass::EACH.get(usize::from(
-            (flags & !(IS_ONLY_PINNED | IS_RETAINED)) >> REPLICAS_SHIFT,
-        ));
         Ok(Self {
             expiry,
             due,
@@ -101,8 +92,8 @@ impl Entry {
             is_retained: flags & IS_RETAINED != 0,
             is_tombstone: flags & IS_TOMBSTONE != 0,
             is_file_index: flags & IS_FILE_INDEX != 0,
-            replicas: *replicas.ok_or_else(|| StoreError::Corrupt {
-                what: format!("an entry has the flags {flags}"),
+            replicas: ReplicaClass::from_u8(class).ok_or_else(|| StoreError::Corrupt {
+                what: format!("an entry has the replica class {class}"),
             })?,
             length: u32::from_be_bytes(take(&mut bytes)?).into(),
             mark: u128::from_be_bytes(take(&mut bytes)?),
@@ -133,18 +124,23 @@ mod tests {
     use super::*;
 
     fn slot() -> impl Strategy<Value = Slot> {
-        (any::<[u8; 32]>(), 0..3u8, any::<[u8; 32]>()).prop_map(|(key, kind, provider)| Slot {
-            key: Key::from_bytes(key),
-            kind: Kind::from_u8(kind).unwrap(),
-            provider: NodeId::from_bytes(provider),
-        })
+        (
+            any::<[u8; 32]>(),
+            prop_oneof![0..4u8, 16..240u8],
+            any::<[u8; 32]>(),
+        )
+            .prop_map(|(key, kind, subkey)| Slot {
+                key: Key::from_bytes(key),
+                kind: Kind::from_u8(kind).unwrap(),
+                subkey: Subkey::from_bytes(subkey),
+            })
     }
 
     proptest! {
         #[test]
         fn bytes_come_back_and_sort_alike(
             a in slot(), b in slot(), s in any::<u64>(), t in any::<u64>(), own: Option<u32>, is_tombstone: bool,
-            class in 0..ReplicaClass::EACH.len(), length: u32, mark: u128, source: u64, is_file_index: bool,
+            class in prop_oneof![0..4u8, 16..240u8], length: u32, mark: u128, source: u64, is_file_index: bool,
         ) {
             let s = UnixTime::from_secs(s);
             let t = UnixTime::from_secs(t);
@@ -159,7 +155,7 @@ mod tests {
             let source = Source::new(source);
             let length = length.into();
             let own = own.map(|secs| Duration::from_secs(secs.into()));
-            let replicas = ReplicaClass::EACH[class];
+            let replicas = ReplicaClass::from_u8(class).unwrap();
             let is_held = mark % 2 == 0;
             let is_retained = mark % 3 == 0;
             let entry = Entry { expiry: s, due: t, own, is_held, is_retained, is_tombstone, is_file_index, replicas, length, mark, source };
@@ -174,7 +170,7 @@ mod tests {
             slot_from_bytes(&bytes[1..]),
             Err(StoreError::Corrupt { .. })
         ));
-        bytes[32] = 3;
+        bytes[32] = 4;
         assert!(matches!(
             slot_from_bytes(&bytes),
             Err(StoreError::Corrupt { .. })

@@ -84,6 +84,7 @@ mod memory;
 mod meta;
 #[cfg(feature = "s3")]
 pub mod objects;
+mod overflows;
 mod ownership;
 #[cfg(feature = "postgres")]
 pub mod postgres;

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use kad_core::raw::{Fingerprint, Prefix, RawRecord, Segment, Slot};
 use kad_core::summary::{MAX_PREFIX_BITS, Position};
-use kad_core::{Duration, Key, UnixTime};
+use kad_core::{Duration, Key, Kind, UnixTime};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::index::{Clock, Index};
 use crate::meta::{Meta, MetaChanges};
+use crate::overflows::Overflows;
 use crate::tables::{SlotContent, Tables};
 use crate::{Entry, MAX_PAGE_BYTES, Page, Scan, StoreError, StoredRecord, Table};
 
@@ -28,6 +29,9 @@ pub(crate) struct Shared {
     pub(crate) tables: RwLock<Option<Tables>>,
     /// The hashes of all records.
     pub(crate) index: RwLock<Index>,
+    pub(crate) overflows: RwLock<Overflows>,
+    /// [`Limits::max_subkeys`](crate::Limits::max_subkeys).
+    pub(crate) max_subkeys: u32,
 }
 
 impl Reader {
@@ -180,6 +184,20 @@ impl Reader {
     #[must_use]
     pub fn may_hold(&self, key: Key) -> bool {
         self.0.may_hold(key)
+    }
+
+    /// Whether other nodes may hold subkeys of a key for which this store has had no space.
+    /// Answered from memory.
+    #[must_use]
+    pub fn has_overflow(&self, key: Key, kind: Kind, now: UnixTime) -> bool {
+        // A store forgets its refusals when it is closed, but a full key still shows.
+        let segment = Segment {
+            replicas: kind.replicas(),
+            prefix: Prefix::new(key.to_limbs()[0], MAX_PREFIX_BITS),
+        };
+        kind.has_subkeys()
+            && (self.0.overflows.read().contains(key, kind, now)
+                || self.0.index().fingerprint(segment).count >= self.0.max_subkeys)
     }
 
     /// Sets the time for the fingerprints and lists of all readers: expired records are left out,

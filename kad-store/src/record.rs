@@ -139,7 +139,13 @@ impl Entry {
     /// Whether the record stays until it is removed, whatever its expiry. A pinned tombstone does
     /// not.
     pub(crate) const fn is_permanent(&self) -> bool {
-        self.is_retained || self.own.is_some() && !self.is_tombstone
+        self.is_retained || self.is_pinned()
+    }
+
+    /// Whether this node renews the record: it is pinned, and is not a tombstone.
+    #[must_use]
+    pub const fn is_pinned(&self) -> bool {
+        self.own.is_some() && !self.is_tombstone
     }
 
     /// Whether the record counts as absent at this time.
@@ -169,9 +175,9 @@ pub struct Limits {
     /// [`MIN_COUNTED_BYTES`]. Default 1 GB. On disk, records of a few kB can take twice their size,
     /// and chunks of files a few percent more.
     pub max_bytes: u64,
-    /// Unpinned provider records under one key. Default 256: readers need fewer, and a popular key
-    /// must not fill the store.
-    pub max_providers_per_key: u32,
+    /// Unpinned records of one kind under one key: providers, or the subkeys of an application's
+    /// type. Default 256: readers need fewer, and a popular key must not fill the store.
+    pub max_subkeys: u32,
     /// Whether each address group gets only its [share](kad_core::raw::Shares) of both limits, as
     /// an open network requires. Default false: a sender may use the whole store.
     pub has_shares: bool,
@@ -191,7 +197,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             max_bytes: 1_000_000_000,
-            max_providers_per_key: 256,
+            max_subkeys: 256,
             has_shares: false,
         }
     }
@@ -227,7 +233,7 @@ pub struct Usage {
     pub pinned_bytes: u64,
 }
 
-/// Records that a store has refused with [`Verdict::Full`](kad_core::Verdict::Full), by reason.
+/// Records that a store has refused with a [full](kad_core::Verdict::is_full) verdict, by reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Refusals {
@@ -237,6 +243,6 @@ pub struct Refusals {
     pub full_disk: u64,
     /// The address group had used its share.
     pub full_source: u64,
-    /// The key had the most providers that it may have from this address group.
+    /// The key had the most subkeys that it may have from this address group.
     pub full_key: u64,
 }

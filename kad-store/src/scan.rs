@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use kad_core::raw::Slot;
-use kad_core::{Key, Kind, NodeId, UnixTime};
+use kad_core::{Key, Kind, RecordTypeId, Subkey, UnixTime};
 
 use crate::{Entry, StoreError, StoredRecord};
 
@@ -56,11 +56,10 @@ pub struct Page {
     pub next: Option<Slot>,
 }
 
-const FIRST_ID: NodeId = NodeId::from_limbs([0; 4]);
-const LAST_ID: NodeId = NodeId::from_limbs([u64::MAX; 4]);
+const LAST_KIND: Kind = Kind::Application(RecordTypeId::MAX);
 
 /// The greatest slot.
-pub(crate) const LAST_SLOT: Slot = slot(Key::from_limbs([u64::MAX; 4]), Kind::Provider, LAST_ID);
+pub(crate) const LAST_SLOT: Slot = slot(Key::from_limbs([u64::MAX; 4]), LAST_KIND, Subkey::MAX);
 
 impl Scan {
     /// All records.
@@ -77,8 +76,8 @@ impl Scan {
     #[must_use]
     pub const fn keys(first: Key, last: Key, limit: usize) -> Self {
         Self {
-            first: slot(first, Kind::Immutable, FIRST_ID),
-            last: slot(last, Kind::Provider, LAST_ID),
+            first: slot(first, Kind::Immutable, Subkey::NONE),
+            last: slot(last, LAST_KIND, Subkey::MAX),
             after: None,
             due_by: None,
             or_due_from: None,
@@ -88,14 +87,13 @@ impl Scan {
         }
     }
 
-    /// The records of one kind under one key: its providers after `after_provider`, or the only
-    /// record of another kind.
+    /// The records of one kind under one key: those after the subkey `after`, or all.
     #[must_use]
-    pub fn slots_of(key: Key, kind: Kind, after_provider: Option<NodeId>, limit: usize) -> Self {
+    pub fn slots_of(key: Key, kind: Kind, after: Option<Subkey>, limit: usize) -> Self {
         Self {
-            first: slot(key, kind, FIRST_ID),
-            last: slot(key, kind, LAST_ID),
-            after: after_provider.map(|provider| slot(key, kind, provider)),
+            first: slot(key, kind, Subkey::NONE),
+            last: slot(key, kind, Subkey::MAX),
+            after: after.map(|subkey| slot(key, kind, subkey)),
             ..Self::keys(key, key, limit)
         }
     }
@@ -203,12 +201,8 @@ impl Scan {
     }
 }
 
-const fn slot(key: Key, kind: Kind, provider: NodeId) -> Slot {
-    Slot {
-        key,
-        kind,
-        provider,
-    }
+const fn slot(key: Key, kind: Kind, subkey: Subkey) -> Slot {
+    Slot { key, kind, subkey }
 }
 
 #[cfg(test)]
@@ -216,7 +210,7 @@ mod tests {
     use super::*;
 
     fn numbered(n: u64) -> Slot {
-        slot(Key::from_limbs([n, 0, 0, 0]), Kind::Immutable, FIRST_ID)
+        slot(Key::from_limbs([n, 0, 0, 0]), Kind::Immutable, Subkey::NONE)
     }
 
     /// Chooses from the slots 0..n, of which `due` selects the due ones. Also returns the number of

@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kad_core::raw::{Content, Origin, RawRecord, Slot, Source};
-use kad_core::record::put_status;
-use kad_core::{Duration, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict};
+use kad_core::record::{put_status, version_order};
+use kad_core::{Duration, Key, Kind, Record, RecordError, UnixTime, Verdict};
 use parking_lot::RwLock;
 
 use self::admission::Full;
@@ -131,6 +131,34 @@ enum Version<'a> {
     Stored(Entry, UnixTime),
 }
 
+/// A write to one slot.
+#[derive(Debug)]
+struct SlotWrite<'a> {
+    slot: Slot,
+    /// The current entry of the slot.
+    before: Option<Entry>,
+    version: Version<'a>,
+    origin: Origin,
+    /// The time until which the writer wants the record to last.
+    requested: UnixTime,
+    /// Whether the write ends a pin of the slot.
+    ends_pin: bool,
+}
+
+impl SlotWrite<'_> {
+    /// A new expiry for a stored immutable value.
+    const fn renewal(slot: Slot, stored: Entry, origin: Origin, expiry: UnixTime) -> Self {
+        Self {
+            slot,
+            before: Some(stored),
+            version: Version::Stored(stored, expiry),
+            origin,
+            requested: expiry,
+            ends_pin: false,
+        }
+    }
+}
+
 impl Store {
     /// Opens the store in a backend. Reads the metadata of all records, but no record. A damaged
     /// entry counts as absent. A store of an earlier release is migrated, and an interrupted
@@ -160,6 +188,8 @@ impl Store {
         let shared = Shared {
             tables: RwLock::new(Some(tables.clone())),
             index: RwLock::default(),
+            overflows: RwLock::default(),
+            max_subkeys: limits.max_subkeys,
         };
         let mut store = Self {
             tables,
@@ -219,10 +249,11 @@ impl Store {
     ///
     /// A `Stored` record counts for the address group that sent it, unless the slot is pinned. An
     /// `Unchanged` record stays as it is, but [`Origin::Pin`] pins it, and both that and
-    /// [`Origin::Republished`] set its due time.
+    /// [`Origin::Republished`] set its due time. The pin of a key-value pair ends with a version of
+    /// another writer.
     ///
     /// # When a limit is reached
-    /// The verdict is `Full`, and the slot does not change. No unexpired record is deleted for a
+    /// The verdict is `Full` or `KeyFull`, and the slot does not change. No unexpired record is deleted for a
     /// new record, except that a withdrawal gives way to an announcement at a full key.
     ///
     /// | record | needs |
@@ -288,9 +319,31 @@ impl Store {
             }
             _ => return Ok(verdict),
         };
-        let before = stored.map(|stored| stored.entry);
-        let is_written = self.write(slot, before, version, put.origin, expiry)?;
-        Ok(if is_written { verdict } else { Verdict::Full })
+        // The renewal of a pair ends with the first other version, unless that version is pinned too.
+        let is_overwritten = slot.kind == Kind::KeyValue
+            && matches!(put.origin, Origin::Peer(_))
+            && old
+                .and_then(|old| old.raw.as_ref())
+                .is_some_and(|old| version_order(old, put.record).is_ne());
+        let change = SlotWrite {
+            slot,
+            before: stored.map(|stored| stored.entry),
+            version,
+            origin: put.origin,
+            requested: put.record.end(),
+            ends_pin: is_overwritten,
+        };
+        let refusal = self.write(change)?;
+        if refusal.is_some() && is_overwritten {
+            self.unpin(&slot, true)?;
+        }
+        if refusal.is_some() && slot.kind.has_subkeys() && !put.record.is_tombstone() {
+            self.shared
+                .overflows
+                .write()
+                .insert(slot.key, slot.kind, expiry);
+        }
+        Ok(refusal.unwrap_or(verdict))
     }
 
     /// Records that a pinned immutable value was republished with this expiry, like a
@@ -305,21 +358,17 @@ impl Store {
         expiry: UnixTime,
         due: UnixTime,
     ) -> Result<Verdict, StoreError> {
-        let kind = Kind::Immutable;
-        let provider = NodeId::default();
-        let slot = Slot {
-            key,
-            kind,
-            provider,
-        };
+        let slot = Slot::new(key, Kind::Immutable);
         let origin = Origin::Republished { due };
         let Some(old) = self.entry_of(&slot)?.filter(|old| old.own.is_some()) else {
             return Ok(Verdict::Unchanged);
         };
-        let version = Version::Stored(old, old.expiry.max(expiry));
-        let fits = self.write(slot, Some(old), version, origin, expiry)?;
-        if !fits {
-            Ok(Verdict::Full)
+        let change = SlotWrite {
+            version: Version::Stored(old, old.expiry.max(expiry)),
+            ..SlotWrite::renewal(slot, old, origin, expiry)
+        };
+        if let Some(refusal) = self.write(change)? {
+            Ok(refusal)
         } else if expiry > old.expiry {
             Ok(Verdict::Stored)
         } else {
@@ -340,13 +389,7 @@ impl Store {
         expiry: UnixTime,
         source: Source,
     ) -> Result<Verdict, StoreError> {
-        let kind = Kind::Immutable;
-        let provider = NodeId::default();
-        let slot = Slot {
-            key,
-            kind,
-            provider,
-        };
+        let slot = Slot::new(key, Kind::Immutable);
         let now = self.totals.now();
         let Some(old) = self.entry_of(&slot)?.filter(|old| !old.has_expired(now)) else {
             let admitted = self
@@ -363,29 +406,25 @@ impl Store {
             self.hold(slot)?;
             return Ok(Verdict::Unchanged);
         }
-        let version = Version::Stored(old, expiry);
-        Ok(
-            if self.write(slot, Some(old), version, Origin::Peer(source), expiry)? {
-                Verdict::Stored
-            } else {
-                Verdict::Full
-            },
-        )
+        let refusal = self.write(SlotWrite::renewal(slot, old, Origin::Peer(source), expiry))?;
+        Ok(refusal.unwrap_or(Verdict::Stored))
     }
 
-    /// Writes a version to a slot whose current entry is `before`; returns false if a limit
-    /// prevents that. `requested` is the expiry that the writer has asked for.
-    fn write(
-        &mut self,
-        slot: Slot,
-        before: Option<Entry>,
-        version: Version<'_>,
-        origin: Origin,
-        requested: UnixTime,
-    ) -> Result<bool, StoreError> {
+    /// Writes a version to a slot. Returns the verdict if a limit prevents that.
+    fn write(&mut self, write: SlotWrite<'_>) -> Result<Option<Verdict>, StoreError> {
+        let SlotWrite {
+            slot,
+            before,
+            version,
+            origin,
+            requested,
+            ends_pin,
+        } = write;
         let now = self.totals.now();
         let old = before.filter(|old| !old.has_expired(now));
-        let pin = old.and_then(|old| old.own.map(|lifetime| (lifetime, old)));
+        let pin = old
+            .filter(|_| !ends_pin)
+            .and_then(|old| old.own.map(|lifetime| (lifetime, old)));
         let lifetime = Duration::from_secs(requested.secs_since(now).min(u32::MAX.into()));
         let (own, due, source) = match (origin, pin) {
             (Origin::Pin { due } | Origin::Republished { due }, _) => {
@@ -434,13 +473,13 @@ impl Store {
             ),
         };
         if body.is_none() && before == Some(entry) {
-            return Ok(true);
+            return Ok(None);
         }
         let obsolete = match self.admit(&slot, old, &entry)? {
             Ok(obsolete) => obsolete,
             Err(full) => {
                 self.count_refusal(full);
-                return Ok(false);
+                return Ok(Some(full.verdict()));
             }
         };
         let length = body.as_ref().map_or(0, Bytes::len);
@@ -454,7 +493,7 @@ impl Store {
         self.disk.data = self.disk.data.saturating_sub(growth);
         self.disk.small_signed = self.disk.small_signed.saturating_sub(growth);
         self.change(slot, before, Some(entry), body);
-        Ok(true)
+        Ok(None)
     }
 
     const fn count_refusal(&mut self, full: Full) {

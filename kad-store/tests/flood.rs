@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use kad_core::raw::{Slot, Source};
 use kad_core::{
     Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, UnixTime,
-    Verdict,
 };
 use kad_store::{Limits, MIN_COUNTED_BYTES, Put, Scan, Store};
 
@@ -66,11 +65,11 @@ impl Open {
     /// Whether a record is acknowledged.
     fn put(&mut self, record: &Record, source: Source) -> bool {
         let verdict = self.store.put(Put::sent_by(record, source)).unwrap();
-        if verdict != Verdict::Full {
+        if !verdict.is_full() {
             assert!(verdict.is_acknowledgement(), "{verdict:?}");
             self.acknowledged.insert(record.slot(), record.expiry());
         }
-        verdict != Verdict::Full
+        !verdict.is_full()
     }
 
     fn put_new(&mut self, source: Source) -> Option<Record> {
@@ -188,10 +187,11 @@ fn a_group_that_sends_the_values_of_a_publisher_first_gains_nothing() {
 #[test]
 fn a_flood_of_providers_displaces_none_and_leaves_space_for_other_groups() {
     let key = Key::from_limbs([7, 7, 7, 7]);
-    let announcement = |number: u64, issued| {
+    let announcement = |number: u64, issued: UnixTime| {
         let mut secret = [1; 32];
         secret[..8].copy_from_slice(&number.to_be_bytes());
         let announcement = Announcement {
+            seq: issued.as_secs(),
             key,
             issued,
             expiry: issued + DAY,

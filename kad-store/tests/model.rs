@@ -21,7 +21,7 @@ const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
 const fn limits(has_shares: bool) -> Limits {
     Limits {
         max_bytes: 14 * 2048,
-        max_providers_per_key: 3,
+        max_subkeys: 3,
         has_shares,
     }
 }
@@ -58,6 +58,7 @@ static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
             let payload = (number != 5).then_some(b"here".as_slice());
             let key = Key::from_limbs([number % 2, 0, 0, 0]);
             let announcement = Announcement {
+                seq: issued.as_secs(),
                 key,
                 issued,
                 expiry: issued + longest,
@@ -209,11 +210,12 @@ impl Model {
         };
         let is_removal =
             new.raw.is_tombstone() && held.as_ref().is_some_and(|held| !held.raw.is_tombstone());
-        let is_admitted = self.now.get(&slot) == Some(&new)
-            || is_removal
-            || self.has_space(&new, held.as_ref()) && self.admit_provider(&new, held.as_ref());
-        if !is_admitted {
+        let needs_space = self.now.get(&slot) != Some(&new) && !is_removal;
+        if needs_space && !self.has_space(&new, held.as_ref()) {
             return Verdict::Full;
+        }
+        if needs_space && !self.admit_provider(&new, held.as_ref()) {
+            return Verdict::KeyFull;
         }
         self.now.insert(slot, new);
         verdict
@@ -428,7 +430,7 @@ fn compare(
             }
             Operation::SlotsOf { of, after } => {
                 let Slot { key, kind, .. } = record(of).slot();
-                let after = after.map(|after| record(&after).slot().provider);
+                let after = after.map(|after| record(&after).slot().subkey);
                 let scan = Scan::slots_of(key, kind, after, 2);
                 assert_eq!(scan_all(&store.reader(), scan), model.scan(&scan));
             }

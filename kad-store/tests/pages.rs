@@ -1,13 +1,12 @@
 //! Pages of providers, as a store answers them: wrapping around from any id, and a fair sample of
 //! all.
 
+use kad_core::Subkey;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kad_core::raw::{FindValue, Found, StoreOp, StoreReply, Want};
-use kad_core::{
-    Announcement, Key, Keypair, Kind, NetworkId, NodeId, Parameters, Record, Rules, UnixTime,
-};
+use kad_core::{Announcement, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, UnixTime};
 use kad_store::answer::{self, Damage};
 use kad_store::{Backend as _, Change, Limits, MemoryBackend, Put, Reader, Scan, Store, Table};
 
@@ -27,7 +26,7 @@ fn filled(count: u64, payload: usize) -> Store {
 /// A store in `backend` with `count` providers of the key, each with a payload of `payload` bytes.
 fn filled_in(backend: &Arc<MemoryBackend>, count: u64, payload: usize) -> Store {
     let limits = Limits {
-        max_providers_per_key: u32::MAX,
+        max_subkeys: u32::MAX,
         ..Limits::default()
     };
     let mut store = Store::open(backend.clone(), limits).unwrap();
@@ -35,6 +34,7 @@ fn filled_in(backend: &Arc<MemoryBackend>, count: u64, payload: usize) -> Store 
         let mut secret = [1; 32];
         secret[..8].copy_from_slice(&n.to_be_bytes());
         let announcement = Announcement {
+            seq: NOW.as_secs(),
             key: KEY,
             issued: NOW,
             expiry: NOW + rules().max_lifetime,
@@ -50,12 +50,12 @@ fn filled_in(backend: &Arc<MemoryBackend>, count: u64, payload: usize) -> Store 
 }
 
 /// A page, as ids and where to go on.
-fn page(store: &Store, after: Option<NodeId>) -> (Vec<NodeId>, Option<NodeId>) {
+fn page(store: &Store, after: Option<Subkey>) -> (Vec<Subkey>, Option<Subkey>) {
     page_of(&store.reader(), after, NOW)
 }
 
 /// A page of a reader at a time.
-fn page_of(reader: &Reader, after: Option<NodeId>, now: UnixTime) -> (Vec<NodeId>, Option<NodeId>) {
+fn page_of(reader: &Reader, after: Option<Subkey>, now: UnixTime) -> (Vec<Subkey>, Option<Subkey>) {
     let ask = FindValue {
         key: KEY,
         kind: Kind::Provider,
@@ -65,19 +65,22 @@ fn page_of(reader: &Reader, after: Option<NodeId>, now: UnixTime) -> (Vec<NodeId
     };
     let reply = answer::read(
         reader,
-        &StoreOp::Get { query: ask },
-        None,
+        &StoreOp::Get {
+            for_application: false,
+            query: ask,
+        },
+        &[],
         &rules(),
         now,
         |_, damage| {
             assert_eq!(damage, Damage::Unreadable);
         },
     );
-    let StoreReply::Found { found, next } = reply.unwrap() else {
+    let StoreReply::Found { found, next, .. } = reply.unwrap() else {
         panic!("another reply");
     };
-    let id = |found| match found {
-        Found::Record(record) => record.slot().provider,
+    let id = |found: Found| match found {
+        Found::Record(record) => record.subkey(),
         Found::Digest { .. } => panic!("records were wanted"),
     };
     (found.into_iter().map(id).collect(), next)
@@ -123,7 +126,7 @@ fn a_page_wraps_around_wherever_it_begins_and_reports_whether_there_are_more() {
         let starts = all
             .iter()
             .copied()
-            .chain([NodeId::default(), NodeId::from_limbs([u64::MAX; 4])]);
+            .chain([Subkey::NONE, Subkey::from_limbs([u64::MAX; 4])]);
         for start in starts.collect::<Vec<_>>() {
             let behind = all.partition_point(|id| *id <= start);
             let round = [&all[behind..], &all[..behind]].concat();
@@ -140,7 +143,7 @@ fn a_page_wraps_around_wherever_it_begins_and_reports_whether_there_are_more() {
 }
 
 /// Damages the records of the providers up to one.
-fn damage(backend: &MemoryBackend, up_to: NodeId) {
+fn damage(backend: &MemoryBackend, up_to: Subkey) {
     let bodies = backend.range(Table::Bodies, b""..&[u8::MAX; 66], usize::MAX);
     let keys = bodies.unwrap().into_iter().map(|(key, _)| key);
     let damaged = keys.filter(|key| key[33..] <= up_to.to_bytes()[..]);
@@ -170,7 +173,7 @@ fn a_page_of_which_nothing_is_left_leads_on_to_the_next() {
         .unwrap()
         .records
         .iter()
-        .map(|record| record.slot.provider)
+        .map(|record| record.slot.subkey)
         .collect();
     ids.sort_unstable();
     // All have expired.
@@ -188,9 +191,9 @@ fn a_page_of_which_nothing_is_left_leads_on_to_the_next() {
 fn of_a_thousand_providers_each_is_seen_about_as_often() {
     let store = filled(1000, 4);
     let mut random = random();
-    let mut seen: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut seen: BTreeMap<Subkey, usize> = BTreeMap::new();
     for _ in 0..1000 {
-        let start = NodeId::from_limbs([random(), random(), 0, 0]);
+        let start = Subkey::from_limbs([random(), random(), 0, 0]);
         for id in page(&store, Some(start)).0 {
             *seen.entry(id).or_default() += 1;
         }

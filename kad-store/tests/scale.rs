@@ -28,7 +28,7 @@ impl Backend for Computed {
             let mut slot = vec![0; 65];
             let mut entry = Vec::with_capacity(49);
             slot[..8].copy_from_slice(&(number * step).to_be_bytes());
-            slot[32] = kad_core::Kind::Immutable as u8;
+            slot[32] = kad_core::Kind::Immutable.to_u8();
             // The layout of `layout.rs`. The expiries are spread over a day.
             entry.put_u64(NOW.as_secs() + 1 + number * 7919 % 86_400);
             entry.put_bytes(0, 13);

@@ -130,7 +130,7 @@ fn same<T: PartialEq + std::fmt::Debug>(found: &T, right: &T, rule: &str) {
 const fn unlimited() -> Limits {
     Limits {
         max_bytes: u64::MAX,
-        max_providers_per_key: u32::MAX,
+        max_subkeys: u32::MAX,
         has_shares: false,
     }
 }

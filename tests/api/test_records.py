@@ -1,4 +1,4 @@
-"""Signed records, providers and event streams."""
+"""Key-value pairs, signed records, providers and event streams."""
 
 import json
 import subprocess
@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from network import Network, Node
+from network import Network, Node, run
 from processes import SECONDS
 
 
@@ -30,23 +30,61 @@ def events(node: Node, path: str, *options: str) -> Iterator[Iterator[tuple[str,
             curl.kill()
 
 
+def test_a_pair_that_the_command_writes_is_read_watched_and_overwritten_through_other_nodes(network: Network) -> None:
+    writer, reader, other = network.servers(3)
+    path = "/v1/kv/cities/K%C3%B6ln"
+    assert reader.request("GET", path).problem() == (404, "not_found")
+    version = writer.command("kv", "put", "cities/Köln", "one")["version"]
+    assert run(*reader.curl(path)).stdout == b"one"
+    read = other.request("GET", path)
+    assert (read.headers["ETag"], read.headers["Kad-Writer"]) == (f'"{version}"', writer.id)
+    assert other.request("GET", path, None, {"If-None-Match": read.headers["ETag"]}).status == 304
+
+    with events(reader, path.replace("/kv/", "/watch/kv/")) as stream:
+        assert next(stream)[1]["writer"] == writer.id
+        written = other.request("PUT", f"{path}?ttl=2s", b"two").json()
+        assert (written["previous"], written["renewed"]) == (version, False)
+        assert next(stream)[1]["value"] == "two"
+        expiry = next(stream)[1]
+        assert (expiry["expired"], expiry["version"]) == (True, written["version"])
+    assert writer.request("GET", path).problem() == (404, "not_found")
+
+
+def test_a_failed_write_of_a_pair_says_whether_its_value_may_spread(network: Network) -> None:
+    node, other = network.servers(2)
+    path = "/v1/kv/%FF%00"
+    for refused, problem in [
+        (node.request("PUT", path, bytes(65537)), (413, "too_large")),
+        (node.request("PUT", "/v1/kv/" + "k" * 1025, b""), (400, "invalid_request")),
+        (node.request("PUT", path, b"", {"If-Match": '"1"'}), (400, "invalid_request")),
+    ]:
+        assert refused.problem() == problem and not json.loads(refused.body)["may_spread"]
+    assert other.request("GET", path).problem() == (404, "not_found")
+
+    unconfirmed = node.request("PUT", f"{path}?min_copies=3", b"sent")
+    assert json.loads(unconfirmed.body)["may_spread"]
+    assert other.request("GET", path).body == b"sent"
+    assert node.get("/v1/pins")["pins"] == []
+
+
 def test_writers_that_race_with_if_match_lose_no_increment(network: Network) -> None:
     (node, other, _), path, writers, increments = network.servers(3), "/v1/records/counter", 4, 3
-    assert node.request("PUT", path, b"0", {"If-None-Match": "*"}).json()["version"] == 1
+    first = node.request("PUT", path, b"0", {"If-None-Match": "*"}).json()["version"]
     assert node.request("PUT", path, b"9", {"If-None-Match": "*"}).problem() == (412, "precondition_failed")
 
-    def increment(_: int) -> int:
+    def increment(_: int) -> dict:
         while True:
             read = node.request("GET", path)
             written = node.request("PUT", path, b"%d" % (int(read.body) + 1), {"If-Match": read.headers["ETag"]})
             if written.status == 429:
                 time.sleep(1)
             elif written.status != 412:
-                return written.json()["version"]
+                return written.json()
 
     total = writers * increments
     with ThreadPoolExecutor(writers) as pool:
-        assert sorted(pool.map(increment, range(total))) == list(range(2, total + 2))
+        writes = sorted(pool.map(increment, range(total)), key=lambda written: written["version"])
+    assert [written["previous"] for written in writes] == [first] + [written["version"] for written in writes[:-1]]
     assert int(other.request("GET", f"{path}@{node.id}").body) == total
     assert other.request("PUT", f"{path}@{node.id}", b"0").problem() == (403, "not_owner")
 
@@ -54,13 +92,13 @@ def test_writers_that_race_with_if_match_lose_no_increment(network: Network) -> 
 def test_a_watcher_resumes_after_its_last_event_and_sees_a_deletion(network: Network) -> None:
     owner, watcher = network.servers(2)
     path = f"/v1/records/state@{owner.id}"
-    owner.request("PUT", path, b"one").json()
+    first = owner.request("PUT", path, b"one").json()["version"]
     with events(watcher, f"{path}/watch") as stream:
         assert next(stream)[1]["value"] == "one"
-    with events(watcher, f"{path}/watch", "-H", "Last-Event-ID: 1") as stream:
-        owner.request("PUT", path, b"\xff").json()
+    with events(watcher, f"{path}/watch", "-H", f"Last-Event-ID: {first}") as stream:
+        second = owner.request("PUT", path, b"\xff").json()["version"]
         name, record = next(stream)
-        assert (name, record["version"], record["value"], record["value_base64"]) == ("record", 2, None, "/w==")
+        assert (name, record["version"], record["value"], record["value_base64"]) == ("record", second, None, "/w==")
         owner.request("DELETE", path).json()
         assert next(stream)[1]["deleted"]
     assert watcher.request("GET", path).problem() == (410, "deleted")

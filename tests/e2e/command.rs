@@ -17,6 +17,7 @@ mod files;
 mod forwarding;
 mod hostile;
 mod isolation;
+mod key_value;
 mod load;
 mod machines;
 mod members;

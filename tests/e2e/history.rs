@@ -1,4 +1,4 @@
-//! Histories of mutable records: real nodes write and read at once, every result is recorded, and a
+//! Histories of mutable records and key-value pairs: real nodes write and read at once, every result is recorded, and a
 //! checker says which guarantee does not hold.
 //!
 //! `docs/guarantees.md` says in words what [`check`] says in code. The tests of `faulty_stores.rs`
@@ -8,4 +8,5 @@ pub(crate) mod check;
 pub(crate) mod client;
 mod correct_stores;
 mod faulty_stores;
+mod lifetimes;
 mod network;

@@ -1,6 +1,7 @@
 //! Tests of the library through its public interface.
 
 mod addresses;
+mod applications;
 mod connecting;
 mod crawl;
 mod damage;
@@ -10,6 +11,7 @@ mod failures;
 mod files;
 mod imports;
 mod joining;
+mod key_value;
 mod many;
 mod members;
 mod mutable;
@@ -20,6 +22,7 @@ mod pins;
 mod providers;
 mod quotas;
 mod ranges;
+mod record_types;
 mod refusals;
 mod remote_store;
 mod services;

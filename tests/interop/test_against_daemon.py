@@ -20,7 +20,7 @@ from attackers.peers import Peer
 from daemons import Daemons
 from nkad import files, records, transport, wire
 from nkad.lookup import Client, WasRejected, acknowledged
-from nkad.records import Content, Identity, Immutable, Mutable, Network, Provider, Refusal, distance
+from nkad.records import Content, Identity, Immutable, Mutable, Network, Pair, Provider, Refusal, Typed, distance
 from nkad.transport import Connection, NoAnswer, StreamWasReset, Unreachable
 from nkad.wire import Digest, Entry, FindValue, Reason, RecordKind, Verdict, Want
 
@@ -80,10 +80,15 @@ class AgainstDaemons:
 
     def provider(self, key: bytes, signer: Identity | None = None, **changes) -> Provider:
         signer = signer or self.identity
-        fields = dict(issued=self.now, expiry=self.now + DAY, key=key, payload=b"here") | changes
+        fields = dict(seq=1, issued=self.now, expiry=self.now + DAY, key=key, payload=b"here") | changes
         if fields.get("tombstone"):
             fields |= dict(payload=b"", expiry=fields["issued"] + NETWORK.max_lifetime)
         return Provider(provider=signer.public_key, **fields).signed(signer, NETWORK)
+
+    def pair(self, **changes) -> Pair:
+        fields = dict(seq=self.now * 10**6, issued=self.now, end=self.now + DAY, value=b"value") | changes
+        fields = dict(name=self.identity.id.hex().encode(), expiry=self.now + NETWORK.max_lifetime) | fields
+        return Pair(writer=self.identity.public_key, **fields).signed(self.identity, NETWORK)
 
 
 class TestHandshake(AgainstDaemons):
@@ -155,7 +160,7 @@ class TestFrames(AgainstDaemons):
             "an answer as a request": b"\x01\x81\x00\x00",
             "version": b"\x02\x01\x00\x00",
             "must-understand flag": b"\x01\x01\x10\x00",
-            "record kind": bytes(question[:35]) + b"\x03\x00\x00\x00\x00",
+            "record kind": bytes(question[:35]) + b"\x04\x00\x00\x00\x00",
             "want": bytes(question[:35]) + b"\x00\x03\x00\x00\x00",
         }.items():
             assert await self.answer_to(frame) == wire.Rejected(Reason.UNSUPPORTED), name
@@ -268,7 +273,11 @@ class TestStoring(AgainstDaemons):
             (Immutable(b"none left").on_wire(0), Refusal.EXPIRED),
             (Immutable(b"too long").on_wire(NETWORK.max_lifetime + 1), Refusal.BAD_LIFETIME),
             (wire.WireRecord(DAY, b"\x02\x00\x00value"), Refusal.UNKNOWN_VERSION),
-            (wire.WireRecord(DAY, b"\x01\x03\x00value"), Refusal.UNKNOWN_KIND),
+            (wire.WireRecord(DAY, b"\x01\x04\x00value"), Refusal.UNKNOWN_KIND),
+            (Typed(16, bytes(32), 0, self.now + DAY, b"key", b"value").on_wire(), Refusal.UNKNOWN_KIND),
+            (self.pair(seq=ahead * 10**6).on_wire(), Refusal.FROM_THE_FUTURE),
+            (self.pair(expiry=self.now + DAY).on_wire(), Refusal.BAD_LIFETIME),
+            (self.pair(name=bytes(records.MAX_KEY + 1)).on_wire(), Refusal.MALFORMED),
             (wire.WireRecord(DAY, b"\x01\x00\x04value"), Refusal.UNKNOWN_KIND),
             (wire.WireRecord(DAY, b"\x01\x00"), Refusal.MALFORMED),
         ]
@@ -350,12 +359,12 @@ class TestStoring(AgainstDaemons):
         assert await self.store(self.mutable(seq=6, tombstone=True)) == (Verdict.STORED, 0)
         assert await self.store(rival) == (Verdict.STALE, 6)
 
-    async def test_compare_and_swap_of_a_provider_goes_by_its_date(self):
+    async def test_compare_and_swap_of_a_provider_goes_by_its_version(self):
         record = self.provider(self.identity.id)
         assert await self.store(record, expected=0) == (Verdict.STORED, 0)
-        later = self.provider(self.identity.id, issued=self.now + 1)
-        assert await self.store(later, expected=7) == (Verdict.CONFLICT, self.now)
-        assert await self.store(later, expected=self.now) == (Verdict.STORED, 0)
+        later = self.provider(self.identity.id, seq=2)
+        assert await self.store(later, expected=0) == (Verdict.CONFLICT, 1)
+        assert await self.store(later, expected=1) == (Verdict.STORED, 0)
 
     async def test_digests_and_versions_can_be_asked_for(self):
         record = self.mutable(seq=300)
@@ -414,7 +423,7 @@ class TestSpace:
                 self.daemons.stop()
 
     async def test_a_killed_node_counts_until_it_is_forgotten_and_a_running_one_counts_again(self, start):
-        first, second, third = await start((3, "--max-storage", "50MB"))
+        first, second, third = await start((3, "--max-storage", "50MB", "--network-kind", "own"))
         async with asyncio.timeout(SETTLE_SECONDS):
             while (space := await self.client.space_at(first)).storing_nodes < 3:
                 await asyncio.sleep(0.1)
@@ -505,14 +514,26 @@ class TestBothWays(AgainstDaemons):
         key_file = str(self.daemons.directory / f"{self.identity.id.hex()}.key")
         owner = bytes.fromhex((await self.daemons.command("key", "new", "--out", key_file))["public_key"])
         arguments = ("blog", "--sign-with", key_file)
-        for seq, value in ((1, b"old"), (2, b"new")):
+        for value in (b"old", b"new"):
             answer = await self.daemons.ask("record", "put", *arguments, "-", stdin=value)
-            assert answer["version"] == seq
+            assert self.now <= answer["version"] / 10**6 <= time.time()
         found = await self.client.get_mutable(owner, b"blog")
-        assert (found.seq, found.value, found.tombstone) == (2, b"new", False)
-        await self.daemons.ask("record", "rm", *arguments)
+        assert (found.seq, found.value, found.tombstone) == (answer["version"], b"new", False)
+        answer = await self.daemons.ask("record", "rm", *arguments)
         found = await self.client.get_mutable(owner, b"blog")
-        assert (found.seq, found.value, found.tombstone) == (3, b"", True)
+        assert (found.seq, found.value, found.tombstone) == (answer["version"], b"", True)
+
+    async def test_a_pair_from_python_with_the_greatest_version_is_overwritten_by_the_command(self):
+        pair = self.pair(seq=(self.now + records.MAX_CLOCK_AHEAD + 1) * 10**6 - 1)
+        key = pair.name.decode()
+        assert acknowledged(await self.client.put(pair)) == NODES
+        answer = await self.daemons.ask("kv", "get", key)
+        assert (answer["value"], answer["writer"]) == ("value", self.identity.id.hex())
+        written = await self.daemons.ask("kv", "put", key, "honest")
+        found = await self.client.get_pair(pair.name)
+        assert (found.value, records.node_id(found.writer).hex()) == (b"honest", written["owner"])
+        await self.daemons.ask("kv", "rm", key)
+        assert (await self.client.get_pair(pair.name)).tombstone
 
     async def test_a_peer_record_is_kept_under_the_id_of_its_owner(self):
         peer_record = self.mutable(salt=b"", value=b"card")
@@ -528,7 +549,7 @@ class TestBothWays(AgainstDaemons):
         assert acknowledged(await self.client.put(self.provider(key))) == NODES
         (listed,) = (await self.daemons.ask("providers", key.hex()))["providers"]
         assert (listed["id"], listed["value"]) == (self.identity.id.hex(), "here")
-        await self.client.put(self.provider(key, issued=self.now + 1, tombstone=True))
+        await self.client.put(self.provider(key, seq=2, tombstone=True))
         await self.daemons.ask("providers", key.hex(), status=1)
         assert await self.client.providers(key) == {}
 

@@ -1,13 +1,14 @@
 """The test vectors of docs/protocol.md, in both directions: value to bytes, and bytes to value."""
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from nkad import files, holders, records, wire
 from nkad.peer_record import CandidateKind, NatClass, PeerRecord
-from nkad.records import Content, Identity, Immutable, Mutable, Network, Provider, Refusal, Refused
+from nkad.records import Content, Identity, Immutable, Mutable, Network, Pair, Provider, Refusal, Refused, Typed
 from nkad.wire import (
     Compare,
     Compared,
@@ -36,13 +37,16 @@ from nkad.wire import (
     Space,
     Store,
     Stored,
+    UnknownKind,
     Values,
     Want,
 )
 
 DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "protocol.md"
 NOW = 1800000000
-NETWORK = Network()
+MICROS = NOW * 10**6
+TAGS = 16
+NETWORK = Network(types={TAGS: lambda key, value, now: (records.subkey_of(value), 0, now + 86400)})
 END = NOW + NETWORK.max_lifetime
 
 
@@ -57,6 +61,8 @@ ONE = Identity(bytes([1]) * 32)
 TWO = Identity(bytes([2]) * 32)
 HELLO = Immutable(b"hello")
 BLOG = Mutable(ONE.public_key, 7, NOW, END, b"blog", b"post")
+CITY = Pair(ONE.public_key, MICROS, NOW, END, NOW + 3600, b"city", b"Paris")
+DRAFT = Typed(TAGS, records.subkey_of(b"draft"), 0, NOW + 86400, b"report", b"draft")
 ZEROS = files.split(bytes(files.MAX_CHUNK + 1), NETWORK)
 RECORDS = {
     "immutable hello": HELLO,
@@ -64,8 +70,13 @@ RECORDS = {
     "mutable blog": BLOG.signed(ONE, NETWORK),
     "mutable tombstone": Mutable(ONE.public_key, 8, NOW, END, b"blog", b"", tombstone=True).signed(ONE, NETWORK),
     "peer record": Mutable(ONE.public_key, 3, NOW, END, b"", b"card").signed(ONE, NETWORK),
-    "provider": Provider(TWO.public_key, NOW, END, HELLO.key, b"here").signed(TWO, NETWORK),
-    "provider withdrawal": Provider(TWO.public_key, NOW, END, HELLO.key, b"", tombstone=True).signed(TWO, NETWORK),
+    "provider": Provider(TWO.public_key, MICROS, NOW, END, HELLO.key, b"here").signed(TWO, NETWORK),
+    "provider withdrawal": Provider(TWO.public_key, MICROS, NOW, END, HELLO.key, b"", tombstone=True).signed(
+        TWO, NETWORK
+    ),
+    "key-value pair": CITY.signed(ONE, NETWORK),
+    "key-value tombstone": replace(CITY, seq=MICROS + 1, value=b"", tombstone=True).signed(ONE, NETWORK),
+    "typed": DRAFT,
 }
 HELLO_ON_WIRE = HELLO.on_wire(86400)
 BLOG_ON_WIRE = RECORDS["mutable blog"].on_wire()
@@ -98,6 +109,7 @@ ANSWERS = {
     "values, immutable": Values([HELLO_ON_WIRE]),
     "values, digest": Values([Digest(7, records.record_digest(RECORDS["mutable blog"]))], contacts=CONTACTS),
     "values, providers": Values([RECORDS["provider"].on_wire()], next=TWO.id),
+    "values, partial": Values([DRAFT.on_wire()], is_partial=True),
     "values, none": Values([], contacts=CONTACTS),
     "stored": Stored(
         [
@@ -113,6 +125,8 @@ ANSWERS = {
             (9, 0),
             (5, Refusal.DENIED),
             (10, 0),
+            (11, 0),
+            (5, Refusal.POSTPONED),
         ],
         CONTACTS,
     ),
@@ -120,6 +134,7 @@ ANSWERS = {
     "compared, parts": Compared(
         [InParts([records.fingerprint([HELLO]) if part == 9 else Fingerprint() for part in range(16)])]
     ),
+    "compared, unknown kind": Compared([UnknownKind()]),
     "fetched": Fetched([HELLO_ON_WIRE]),
     "free_space": FreeSpace(5_000_000_000, 3),
     "rejected, unsupported": Rejected(0),
@@ -144,6 +159,8 @@ HASHES = {
     "key of the immutable value hello": HELLO.key,
     "key of the file of zeros": ZEROS[-1].key,
     "key of node id 1 and salt blog": BLOG.key,
+    "key of the chosen key city": CITY.key,
+    "subkey of draft": DRAFT.subkey,
     "digest of record, mutable blog": records.record_digest(RECORDS["mutable blog"]),
     "value of a peer record": PEER_RECORD.encode(),
     "fingerprint of 100 values": records.fingerprint([Immutable(bytes([n])) for n in range(100)]).hash,
@@ -260,7 +277,14 @@ class TestVerification:
         return Mutable(**fields).signed(ONE, NETWORK).on_wire()
 
     def test_any_changed_byte_of_a_signed_record_is_refused(self):
-        for name in ("mutable blog", "mutable tombstone", "peer record", "provider", "provider withdrawal"):
+        for name in (
+            "mutable blog",
+            "mutable tombstone",
+            "peer record",
+            "provider",
+            "provider withdrawal",
+            "key-value pair",
+        ):
             good = RECORDS[name].encode()
             for at in range(len(good)):
                 changed = bytearray(good)
@@ -280,7 +304,7 @@ class TestVerification:
     def test_sizes(self):
         self.assert_refused(Refusal.TOO_LARGE, self.mutable(value=bytes(records.MAX_MUTABLE_VALUE + 1)))
         self.assert_refused(Refusal.TOO_LARGE, Immutable(bytes(records.MAX_VALUE + 1)).on_wire(1))
-        payload = Provider(ONE.public_key, NOW, END, HELLO.key, bytes(records.MAX_PAYLOAD + 1))
+        payload = Provider(ONE.public_key, 1, NOW, END, HELLO.key, bytes(records.MAX_PAYLOAD + 1))
         self.assert_refused(Refusal.TOO_LARGE, payload.signed(ONE, NETWORK).on_wire())
 
     def test_dates(self):
@@ -293,10 +317,29 @@ class TestVerification:
         self.assert_refused(Refusal.EXPIRED, HELLO.on_wire(0))
         self.assert_refused(Refusal.BAD_LIFETIME, HELLO.on_wire(NETWORK.max_lifetime + 1))
 
+    def test_a_pair_has_a_version_that_the_next_writer_can_exceed_and_the_longest_lifetime(self):
+        def pair(**changes) -> wire.WireRecord:
+            return replace(CITY, **changes).signed(ONE, NETWORK).on_wire()
+
+        too_great = MICROS + (records.MAX_CLOCK_AHEAD + 1) * 10**6
+        records.verify(pair(seq=too_great - 1), NETWORK, NOW)
+        self.assert_refused(Refusal.FROM_THE_FUTURE, pair(seq=too_great))
+        self.assert_refused(Refusal.BAD_LIFETIME, pair(expiry=END - 1))
+        records.verify(pair(expiry=END + records.MAX_CLOCK_AHEAD), NETWORK, NOW)
+        self.assert_refused(Refusal.BAD_LIFETIME, pair(expiry=END + records.MAX_CLOCK_AHEAD + 1))
+        self.assert_refused(Refusal.BAD_LIFETIME, pair(end=END + 1))
+        self.assert_refused(Refusal.MALFORMED, pair(name=b""))
+
+    def test_the_header_of_a_typed_record_has_what_its_type_returns(self):
+        self.assert_refused(Refusal.UNKNOWN_KIND, DRAFT.on_wire(), Network())
+        self.assert_refused(Refusal.MALFORMED, replace(DRAFT, seq=1).on_wire())
+        self.assert_refused(Refusal.MALFORMED, replace(DRAFT, subkey=bytes(32)).on_wire())
+        self.assert_refused(Refusal.BAD_LIFETIME, replace(DRAFT, expiry=END).on_wire())
+
     def test_layouts(self):
         self.assert_refused(Refusal.MALFORMED, wire.WireRecord(1, b"\x01\x00"))
         self.assert_refused(Refusal.UNKNOWN_VERSION, wire.WireRecord(1, b"\x02\x00\x00hello"))
-        self.assert_refused(Refusal.UNKNOWN_KIND, wire.WireRecord(1, b"\x01\x03hello"))
+        self.assert_refused(Refusal.UNKNOWN_KIND, wire.WireRecord(1, b"\x01\x04hello"))
         self.assert_refused(Refusal.UNKNOWN_KIND, wire.WireRecord(1, b"\x01\x00\x04hello"))
         self.assert_refused(Refusal.MALFORMED, self.mutable(tombstone=True))
         self.assert_refused(Refusal.MALFORMED, self.mutable(salt=bytes(records.MAX_SALT + 1)))

@@ -120,18 +120,37 @@ async def test_pins_and_names(a, b, monkeypatch):
         await b.unpin(second.key)
 
 
+async def test_a_pair_is_read_watched_and_deleted_through_another_node(a, b):
+    with pytest.raises(kad.NotFound):
+        await b.kv_get("city/ü")
+    version = json.loads(command("kv", "put", "city/ü", "Paris", "--json", "--data", str(a.data)))["version"]
+    pair = await b.kv_get("city/ü")
+    assert (pair.value, pair.version, pair.writer) == (b"Paris", version, a.id)
+    changes = a.kv_watch("city/ü".encode())
+    assert await anext(changes) == pair
+    assert (await b.kv_put("city/ü", b"\xff", ttl=2)).previous == version
+    assert (await anext(changes)).value == b"\xff"
+    assert (await anext(changes)).expired
+    assert (await b.kv_delete("city/ü")).previous is None
+    assert (await anext(changes)).deleted
+    await changes.aclose()
+    with pytest.raises(kad.KadError) as unconfirmed:
+        await a.kv_put("city/ü", "Rome", min_copies=3)
+    assert unconfirmed.value.may_spread
+
+
 async def test_a_watch_sees_writes_and_deletions(a, b):
     written = await a.put_record("epoch", b"\xff", if_version=0)
     changes = b.watch(written.key)
     assert await anext(changes) == await b.get_record(written.name)
     with pytest.raises(kad.Conflict):
         await a.put_record("epoch", b"8", if_version=5)
-    await a.delete_record("epoch", if_version=1)
+    deletion = await a.delete_record("epoch", if_version=written.version)
     assert (await anext(changes)).deleted
     await changes.aclose()
     with pytest.raises(kad.Deleted) as deleted:
         await b.get_record(written.name)
-    assert pickle.loads(pickle.dumps(deleted.value)).version == 2
+    assert pickle.loads(pickle.dumps(deleted.value)).version == deletion.version
 
 
 def test_a_blocking_watch_follows_providers_and_times_out(pair):
@@ -139,6 +158,7 @@ def test_a_blocking_watch_follows_providers_and_times_out(pair):
     a.provide("gpu/large ü", b"a100")
     lists = b.watch_providers("gpu/large ü")
     assert [(provider.id, provider.value) for provider in next(lists)] == [(a.id, b"a100")]
+    assert b.providers("gpu/large ü").complete
     a.withdraw("gpu/large ü")
     assert next(lists) == []
     b.timeout = 0.05

@@ -47,10 +47,11 @@ def fields_and_sockets() -> None:
 
 def records() -> None:
     """Each member sends a record of a new content and class to all members every second, and prints its key."""
-    record = "kad-core/src/record.rs"
+    record = "kad-core/src/record/kind.rs"
     insert_after(record, "\n    Shared,", "\n/// The class of the new records.\nNext,")
-    replace(record, "EACH: [Self; 3]", "EACH: [Self; 4]")
-    insert_after(record, "[Self::All, Self::Chunk, Self::Shared", ", Self::Next")
+    insert_after(record, "Self::Shared => 2,", "Self::Next => 9,")
+    insert_after(record, "(2, _) => Some(Self::Shared),", "(9, _) => Some(Self::Next),")
+    insert_after(record, "Self::All | Self::Chunk | Self::Shared", " | Self::Next")
     insert_after(record, "Self::All | Self::Shared", " | Self::Next")
     insert_after(record, "Self::SHARED => 3,", "Self::Plain(ReplicaClass::Next) => 99,")
     insert_after(record, "3 => Some(Self::SHARED),", "99 => Some(Self::Plain(ReplicaClass::Next)),")

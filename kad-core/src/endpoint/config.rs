@@ -6,16 +6,16 @@ use core::ops::RangeInclusive;
 
 use super::packet;
 use crate::raw::{Config as RawConfig, MAX_CLOSER};
-use crate::record::{MAX_RECORD_OVERHEAD, MIN_PINNED_LIFETIME};
+use crate::record::{MAX_RECORD_OVERHEAD, MIN_PINNED_LIFETIME, RecordTypes};
 use crate::wire::{Codec, Scope};
-use crate::{Duration, NetworkId, Parameters, Rules};
+use crate::{Duration, NetworkId, Parameters, RecordType, RecordTypeId, Rules};
 
 /// Repair cannot split a list of 64 marks, which takes 913 bytes in a FETCH. UDP carries at most
 /// 65,507 bytes.
 const FRAME_SIZES: RangeInclusive<usize> = 1024..=65_507;
 
 /// Most bytes of a frame around a single record. VALUES has the most: header 3, two counts 2, form
-/// 1, lifetime 9, length 5, next provider 33, extensions 1.
+/// 1, lifetime 9, length 5, next subkey 33, extensions 1.
 const RECORD_FRAMING: usize = 54;
 
 /// The longest duration of a setting, far from where times overflow.
@@ -48,6 +48,8 @@ impl Config {
             scope: Scope::Global,
             client_mode: false,
             repair_interval: RawConfig::default().repair_interval,
+            types: RecordTypes::default(),
+            duplicate_type: None,
         }
     }
 
@@ -85,6 +87,8 @@ pub struct ConfigBuilder {
     scope: Scope,
     client_mode: bool,
     repair_interval: Duration,
+    types: RecordTypes,
+    duplicate_type: Option<RecordTypeId>,
 }
 
 impl ConfigBuilder {
@@ -147,6 +151,25 @@ impl ConfigBuilder {
         }
     }
 
+    /// Adds a type of record, which this node then holds, repairs, reads and writes. Nodes of one
+    /// network need not have the same types.
+    ///
+    /// The key and the value of a record may together exceed [`max_value`](Self::max_value) by 135
+    /// bytes. A panic of the type reaches the caller of the endpoint.
+    pub fn record_type<T: RecordType>(mut self, record_type: T) -> Self {
+        if !self.types.insert(record_type) {
+            self.duplicate_type = Some(T::ID);
+        }
+        self
+    }
+
+    /// Whether this node holds, reads and writes [key-value pairs](super::Endpoint::put_pair).
+    /// Default true.
+    pub fn key_value(mut self, is_enabled: bool) -> Self {
+        self.types.set_key_value(is_enabled);
+        self
+    }
+
     /// Validates the settings.
     ///
     /// # Errors
@@ -175,15 +198,22 @@ impl ConfigBuilder {
         if !(MIN_REPAIR_INTERVAL..=YEAR).contains(&self.repair_interval) {
             return Err(ConfigError::RepairInterval);
         }
+        if let Some(id) = self.duplicate_type {
+            return Err(ConfigError::DuplicateType(id));
+        }
         let parameters = Parameters {
             k,
             max_lifetime,
             max_value: max_value as u32,
         };
-        let rules = Rules::new(NetworkId::new(&self.network, &parameters), &parameters);
+        let rules = Rules {
+            types: self.types,
+            ..Rules::new(NetworkId::new(&self.network, &parameters), &parameters)
+        };
         let core = Arc::new(RawConfig {
             client_mode: self.client_mode,
             repair_interval: self.repair_interval,
+            optional_classes: rules.types.classes(),
             ..RawConfig::for_network(&parameters)
         });
         Ok(Config {
@@ -216,4 +246,7 @@ pub enum ConfigError {
     /// [`ConfigBuilder::repair_interval`] is out of range.
     #[error("repair_interval must be between 1 min and 365 days")]
     RepairInterval,
+    /// [`ConfigBuilder::record_type`] was called twice with this id.
+    #[error("two record types have the id {}; give each type its own", .0.to_u8())]
+    DuplicateType(RecordTypeId),
 }

@@ -3,9 +3,9 @@
 //! | left out | how the requester gets it |
 //! |---|---|
 //! | all contacts beside records | by a FIND_NODE (`pages.rs`) |
-//! | the last providers | by the next page (`pages.rs`) |
+//! | the last subkeys | by the next page (`pages.rs`) |
 //! | the last records of FETCHED | the repair asks again |
-//! | the last marks, of a key with more than 64 providers | the census of a holder sends the records |
+//! | the last marks, of a key with more than 64 subkeys | the census of a holder sends the records |
 //! | the farthest contacts | from other peers of the lookup |
 
 use alloc::vec::Vec;
@@ -15,14 +15,14 @@ use crate::raw::{Difference, Found, Rejection, Request, Response};
 use crate::record::MARK_BYTES;
 use crate::summary::LISTED;
 use crate::wire::EncodeAddress;
-use crate::{Contact, Key, NodeId, UnixTime};
+use crate::{Contact, Key, Subkey, UnixTime};
 
 /// The key to which the contacts in the response to a request are close.
 pub(super) fn target_of(request: &Request) -> Option<Key> {
     match request {
         Request::FindNode { target, .. } => Some(*target),
         Request::FindValue(query) => Some(query.key),
-        Request::Store { entries } => Some(entries.first()?.record.as_ref().ok()?.key()),
+        Request::Store { entries } => entries.first()?.key(),
         Request::Offer { entries } => Some(entries.first()?.key),
         _ => None,
     }
@@ -54,7 +54,7 @@ fn remove_some<A>(response: &mut Response<A>, target: Option<Key>, excess: usize
         }
         Response::Values { found, next, .. } if found.len() > 1 => {
             found.pop();
-            *next = Some(provider_of(found.last()?)?);
+            *next = Some(subkey_of(found.last()?)?);
         }
         Response::Fetched { records } if records.len() > 1 => drop(records.pop()),
         Response::Compared { differences } => {
@@ -62,7 +62,7 @@ fn remove_some<A>(response: &mut Response<A>, target: Option<Key>, excess: usize
                 .iter_mut()
                 .filter_map(|difference| match difference {
                     Difference::Listed(marks) => Some(marks),
-                    Difference::Same | Difference::Parts(_) => None,
+                    Difference::Same | Difference::Parts(_) | Difference::UnknownKind => None,
                 });
             let longest = lists
                 .max_by_key(|marks| marks.len())
@@ -82,10 +82,10 @@ fn remove_farthest<A>(contacts: &mut Vec<Contact<A>>, target: Key) -> Option<()>
     Some(())
 }
 
-/// The provider of a record; `None` for a digest.
-pub(super) fn provider_of(found: &Found) -> Option<NodeId> {
+/// The subkey of a record; `None` for a digest.
+pub(super) fn subkey_of(found: &Found) -> Option<Subkey> {
     match found {
-        Found::Record(record) => Some(record.slot().provider),
+        Found::Record(record) => Some(record.subkey()),
         Found::Digest { .. } => None,
     }
 }

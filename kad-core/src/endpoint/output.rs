@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::packet::Packet;
 use super::{PutError, Stored};
-use crate::{Contact, Instant, QueryError, QueryId, Record};
+use crate::{Contact, Instant, Listing, QueryError, QueryId, Record};
 
 /// Datagrams that wait for the driver: 16 for each of 256 queries. Further datagrams are lost, as
 /// in a full socket.
@@ -43,8 +43,13 @@ pub enum Event<A> {
     Closest(QueryId, Result<Vec<Contact<A>>, QueryError>),
     /// [`get`](super::Endpoint::get) has ended. The list is empty if peers answered, but had no
     /// record.
-    Got(QueryId, Result<Vec<Record>, QueryError>),
-    /// [`put`](super::Endpoint::put) has ended.
+    Got(QueryId, Result<Listing<Record>, QueryError>),
+    /// A [`watch`](super::Endpoint::watch) has read these live records for the first time, or other
+    /// records than before. The list is empty after a deletion or an expiry. After an error the
+    /// watch continues.
+    Changed(QueryId, Result<Listing<Record>, QueryError>),
+    /// [`put`](super::Endpoint::put), [`put_pair`](super::Endpoint::put_pair) or
+    /// [`delete_pair`](super::Endpoint::delete_pair) has ended.
     Put(QueryId, Result<Stored<A>, PutError>),
     /// The last contact has left the routing table. Bootstrap again, with pauses, until that
     /// succeeds. This also happens to the first node of a network, so each node should remember
@@ -56,7 +61,8 @@ pub enum Event<A> {
 #[derive(Debug)]
 pub(super) struct Outputs<A> {
     transmits: VecDeque<(A, Bytes)>,
-    /// One event for each query of the application, and [`Event::Isolated`] at most once.
+    /// One event for each query of the application, the latest event of each watch, and
+    /// [`Event::Isolated`] at most once.
     events: VecDeque<Event<A>>,
 }
 
@@ -75,10 +81,13 @@ impl<A> Outputs<A> {
     }
 
     pub(super) fn emit(&mut self, event: Event<A>) {
-        if matches!(event, Event::Isolated) {
-            self.events
-                .retain(|queued| !matches!(queued, Event::Isolated));
-        }
+        self.events.retain(|queued| match (queued, &event) {
+            (Event::Isolated, Event::Isolated) => false,
+            (Event::Changed(earlier, old), Event::Changed(later, new)) => {
+                earlier != later || old.is_ok() && new.is_err()
+            }
+            _ => true,
+        });
         self.events.push_back(event);
     }
 

@@ -1,19 +1,19 @@
 //! Splits a request of the core into pages, and joins their responses.
 //!
 //! Each page is a complete request that fits into a datagram, so a responder reassembles nothing. A
-//! request has at most 65 pages: one for each of 64 entries, parts or providers, and one for
+//! request has at most 65 pages: one for each of 64 entries, parts or subkeys, and one for
 //! contacts.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::Config;
-use super::fit::provider_of;
+use super::fit::subkey_of;
 use crate::raw::{FindValue, Found, MAX_RECORDS, Request, Response};
 use crate::record::MARK_BYTES;
 use crate::summary::LISTED;
 use crate::wire::HEADER_BYTES;
-use crate::{Kind, NodeId, UnixTime};
+use crate::{Kind, Subkey, UnixTime};
 
 /// Pages of one request in flight: less than the initial congestion window of ten datagrams (RFC
 /// 9002, section 7.2).
@@ -137,13 +137,13 @@ impl<A> Pages<A> {
                 *next = self
                     .read
                     .zip(*next)
-                    .and_then(|(read, start)| join_providers(read, found, more, start, end));
+                    .and_then(|(read, start)| join_subkeys(read, found, more, start, end));
             }
             (response, first) => *response = Some(first),
         }
     }
 
-    /// Asks for the contacts and the providers that the holder had to leave out.
+    /// Asks for the contacts and the subkeys that the holder had to leave out.
     fn continue_read(&mut self) {
         let (
             Some(read),
@@ -151,6 +151,7 @@ impl<A> Pages<A> {
                 found,
                 next,
                 closer,
+                ..
             }),
         ) = (self.read, &self.response)
         else {
@@ -167,7 +168,7 @@ impl<A> Pages<A> {
                 peer_record: false,
             });
         }
-        if read.kind == Kind::Provider
+        if read.kind.has_subkeys()
             && next.is_some()
             && found.len() < MAX_RECORDS
             && self.sent <= MAX_RECORDS
@@ -180,23 +181,23 @@ impl<A> Pages<A> {
     }
 }
 
-/// Appends the page of providers from `start` to `end`, and returns where the next page starts.
-fn join_providers(
+/// Appends the page of subkeys from `start` to `end`, and returns where the next page starts.
+fn join_subkeys(
     read: FindValue,
     found: &mut Vec<Found>,
     page: Vec<Found>,
-    start: NodeId,
-    end: Option<NodeId>,
-) -> Option<NodeId> {
-    // Providers form a ring, so a page may pass the point at which the read began.
-    let is_new = |provider| read.page_position(provider) > read.page_position(start);
+    start: Subkey,
+    end: Option<Subkey>,
+) -> Option<Subkey> {
+    // Subkeys form a ring, so a page may pass the point at which the read began.
+    let is_new = |subkey| read.page_position(subkey) > read.page_position(start);
     found.extend(
         page.into_iter()
-            .filter(|found| provider_of(found).is_some_and(is_new)),
+            .filter(|found| subkey_of(found).is_some_and(is_new)),
     );
     if found.len() > MAX_RECORDS {
         found.truncate(MAX_RECORDS);
-        return provider_of(found.last()?);
+        return subkey_of(found.last()?);
     }
     end.filter(|&end| is_new(end))
 }
@@ -277,8 +278,9 @@ mod tests {
         let record =
             Record::mutable(&Keypair::from_secret(&[1; 32]), &version, rules, NOW).unwrap();
         let read = crate::task::record_query(record.key(), Kind::Mutable);
-        let closer = vec![Contact::new(NodeId::default(), 1_u32); 20];
+        let closer = vec![Contact::new(crate::NodeId::default(), 1_u32); 20];
         let whole = Response::Values {
+            is_partial: false,
             found: vec![Found::Record(record)],
             next: None,
             closer: closer.clone(),
@@ -312,12 +314,13 @@ mod tests {
         let last = (1..=u8::MAX).find(|&number| {
             let (page, _) = pages.next_page().unwrap();
             let found = Vec::new();
-            let next = Some(NodeId::from_bytes([number; 32]));
+            let next = Some(Subkey::from_bytes([number; 32]));
             let closer = Vec::new();
             pages
                 .on_response(
                     page,
                     Response::Values {
+                        is_partial: false,
                         found,
                         next,
                         closer,

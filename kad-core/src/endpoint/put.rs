@@ -6,11 +6,12 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::slice;
 
 use crate::outcome::{self, Votes};
-use crate::raw::{Command, Read};
-use crate::record::{MIN_PINNED_LIFETIME, precedence};
-use crate::{Contact, Kind, QueryError, Record, RecordError, Rules, UnixTime, Verdict};
+use crate::raw::{Command, Read, Slot};
+use crate::record::{MIN_PINNED_LIFETIME, is_renewable, precedence};
+use crate::{Contact, Keypair, Kind, QueryError, Record, RecordError, Rules, UnixTime, Verdict};
 
 /// Options of [`Endpoint::put`](super::Endpoint::put). By default a put has no condition, and its
 /// record expires.
@@ -25,8 +26,9 @@ impl PutOptions {
     /// Whether this node keeps a copy and republishes it, until the pin is
     /// [ended](super::Endpoint::store_mut). The record must live for at least 10 s.
     ///
-    /// Immutable values and records signed with the key of this node are renewed before they
-    /// expire. Records of other keys expire. A tombstone is always pinned, so that it replaces a
+    /// Immutable values, records signed with the key of this node, and records whose
+    /// [type](crate::RecordType::renew) returns fresh values are renewed before they expire. A put
+    /// of another record fails with [`PutError::NotRenewable`]. A tombstone is always pinned, so that it replaces a
     /// pinned version. A new version of a pinned record stays pinned, also without this option.
     pub const fn pin(self, pin: bool) -> Self {
         Self { pin, ..self }
@@ -62,7 +64,7 @@ pub struct Stored<A> {
 }
 
 /// Why a put failed. After an error in [`Event::Put`](super::Event::Put), some nodes may have the
-/// record, and it may be pinned.
+/// record, and it may still spread. A record that was not pinned before is not renewed then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PutError {
@@ -72,6 +74,10 @@ pub enum PutError {
     /// A pinned record would expire before it is renewed.
     #[error("a pinned record must live for at least {} s", MIN_PINNED_LIFETIME.as_secs())]
     LifetimeTooShort,
+    /// This node could not renew the record, because another key has signed it, or its type returns
+    /// no fresh value.
+    #[error("this node cannot renew the record; put it without a pin")]
+    NotRenewable,
     /// The record of a compare-and-swap cannot follow the expected version.
     #[error(
         "compare-and-swap needs a mutable record with a later version than the expected version"
@@ -87,9 +93,13 @@ pub enum PutError {
         /// The version that holders report; 0 if they have no version.
         current: u64,
     },
-    /// Holders accept 16 versions of a record at once, and then one version a second.
+    /// An endpoint writes 14 versions of a record at once, and then one version a second. As the
+    /// error of an event, it means that holders have refused the version because of other writers.
     #[error("the record is written too often; try again in a second")]
     RateLimited,
+    /// This endpoint is still writing the same key-value pair.
+    #[error("an earlier write of this key has not ended; wait for its event")]
+    InProgress,
     /// The store of this node has refused the pinned copy with this verdict.
     #[error("the local store did not pin the record: {0:?}")]
     NotPinned(Verdict),
@@ -123,13 +133,20 @@ impl<A> Put<A> {
     pub(super) fn start(
         record: Record,
         options: PutOptions,
+        signer: &Keypair,
         rules: &Rules,
         now: UnixTime,
     ) -> Result<(Self, Command<A>), PutError> {
         // The record may have been created with other rules.
         Record::verify(record.as_raw().clone(), rules, now)?;
-        if options.pin && record.expiry() < record.issued().unwrap_or(now) + MIN_PINNED_LIFETIME {
+        if options.pin
+            && record.end()
+                < record.issued().map_or(now, |issued| issued.min(now)) + MIN_PINNED_LIFETIME
+        {
             return Err(PutError::LifetimeTooShort);
+        }
+        if options.pin && !is_renewable(&record, slice::from_ref(signer), rules, now) {
+            return Err(PutError::NotRenewable);
         }
         let put = Self {
             record,
@@ -142,6 +159,15 @@ impl<A> Put<A> {
             Some(_) => return Err(PutError::NotASuccessor),
         };
         Ok((put, command))
+    }
+
+    pub(super) fn slot(&self) -> Slot {
+        self.record.slot()
+    }
+
+    /// Whether the record is to be renewed.
+    pub(super) fn renews(&self) -> bool {
+        self.options.pin && !self.record.is_tombstone()
     }
 
     pub(super) fn on_read(

@@ -13,8 +13,7 @@
 //!    (`kad-node/src/dht/storage/policy.rs`);
 //! 2. [`Kademlia::admit`]: this node stores nothing for others, is not near the key, or has stored
 //!    too many versions of the record lately (`write_limits.rs`);
-//! 3. the driver's writer thread: the disk has failed, the deny list has changed meanwhile, or the
-//!    validator does not let the record replace the stored version
+//! 3. the driver's writer thread: the disk has failed, or the deny list has changed meanwhile
 //!    (`kad-node/src/dht/storage/writer.rs`);
 //! 4. the store: the order of versions (`record/precedence.rs`), then space and shares
 //!    (`kad-store/src/store/admission.rs`).
@@ -35,17 +34,13 @@ use crate::raw::{
 };
 use crate::replication::{IncomingOffer, OfferedValue};
 use crate::summary::{MAX_COMPARED, is_shared_set};
-use crate::{Address, Contact, Key, Kind, NodeId, Record, Verdict, holders};
+use crate::{Address, Contact, Key, Kind, Verdict, holders};
 
 /// A node is not near a key if 8 times k nodes are expected to be closer.
 const NOT_NEAR_FACTOR: u64 = 8;
 
 /// And at least 64, because with a small k chance alone explains holders that far away.
 const NOT_NEAR_MIN_RANK: u64 = 64;
-
-/// New versions of one signed record that peers may store here in a burst: enough for a few
-/// concurrent writers with retries.
-pub(super) const REWRITE_BURST: usize = 16;
 
 /// OFFERs that are carried out at a time. Each may have 1 MiB of values in memory.
 const MAX_OFFERS: usize = 64;
@@ -108,15 +103,15 @@ impl<A: Address> Kademlia<A> {
         entries: Vec<StoreEntry>,
     ) {
         let size = self.density().lower_bound();
-        let first = entries.iter().find_map(|entry| entry.record.as_ref().ok());
+        let source = Source::of(from);
         let mut pending = PendingStore {
             verdicts: vec![Verdict::Failed; entries.len()],
             admitted: Vec::new(),
-            target: first.map(Record::key),
+            target: entries.iter().find_map(StoreEntry::key),
         };
         let mut writes = Vec::with_capacity(entries.len());
         for (index, entry) in entries.into_iter().enumerate() {
-            match self.admit(&entry, &pending.admitted, size) {
+            match self.admit(&entry, source, &pending.admitted, size) {
                 Ok(slot) => {
                     pending.admitted.push((index, slot));
                     writes.push(entry);
@@ -137,6 +132,7 @@ impl<A: Address> Kademlia<A> {
     fn admit(
         &mut self,
         entry: &StoreEntry,
+        source: Source,
         admitted: &[(usize, Slot)],
         size: Option<NetworkSize>,
     ) -> Result<Slot, Verdict> {
@@ -152,7 +148,11 @@ impl<A: Address> Kademlia<A> {
                 .grant(slot.key, self.config.replicas(record.replicas()));
         }
         let versions = admitted.iter().filter(|(_, other)| *other == slot).count();
-        if versions < self.write_limits.available(&slot, self.now.monotonic) {
+        if versions
+            < self
+                .write_limits
+                .available(&slot, source, self.now.monotonic)
+        {
             Ok(slot)
         } else {
             Err(Verdict::RateLimited)
@@ -214,7 +214,8 @@ impl<A: Address> Kademlia<A> {
             pending.verdicts[index] = verdict;
             // Immutable values have one version, and any number of peers may extend their lifetime.
             if verdict == Verdict::Stored && slot.kind != Kind::Immutable {
-                self.write_limits.record(slot, self.now.monotonic);
+                self.write_limits
+                    .record(slot, Source::of(from), self.now.monotonic);
             }
         }
         self.store_response(from, pending.verdicts, pending.target)
@@ -262,16 +263,8 @@ impl<A: Address> Kademlia<A> {
         for (index, &Offered { key, expiry, .. }) in entries.iter().enumerate() {
             match self.admit_key(key, size) {
                 Ok(()) => {
-                    let kind = Kind::Immutable;
-                    let provider = NodeId::default();
-                    pending.admitted.push((
-                        index,
-                        Slot {
-                            key,
-                            kind,
-                            provider,
-                        },
-                    ));
+                    let slot = Slot::new(key, Kind::Immutable);
+                    pending.admitted.push((index, slot));
                     values.push((key, expiry));
                 }
                 Err(verdict) => pending.verdicts[index] = verdict,

@@ -15,7 +15,8 @@ use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::maintenance::first_sparse_bucket;
 use crate::query::{
-    Bootstrap, FindNode, FindValueTask, Query, SingleRequest, StoreReason, StoreTask, Task,
+    Bootstrap, FindNode, FindValueTask, Query, ReadPolicy, SingleRequest, StoreReason, StoreTask,
+    Task,
 };
 use crate::raw::{
     Command, Event, Finished, MAX_BULK, MAX_SEEDS, NetworkKind, Origin, QUERY_TIMEOUT, QueryStats,
@@ -27,7 +28,7 @@ use crate::requests::{OFFER_TIMEOUT, RequestState};
 use crate::slab::Handle;
 use crate::task::{QueryAction, record_query};
 use crate::timers::Timer;
-use crate::{Address, Contact, Duration, Key, Kind, NodeId, QueryError, QueryId, holders};
+use crate::{Address, Contact, Duration, Key, Kind, QueryError, QueryId, Subkey, holders};
 
 /// How long a query waits before it retries contacts that may not be dialled yet.
 const DIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -48,6 +49,10 @@ impl<A: Address> Kademlia<A> {
         let (task, lookup) = match command {
             Command::FindNode { target } => {
                 let lookup = self.node_lookup(target, alpha);
+                (Task::FindNode(FindNode::exact()), Some(lookup))
+            }
+            Command::FindHolders { key } => {
+                let lookup = self.lookup(key, k, alpha);
                 (Task::FindNode(FindNode::exact()), Some(lookup))
             }
             Command::Trace { target } => {
@@ -149,9 +154,9 @@ impl<A: Address> Kademlia<A> {
 
     fn read(&mut self, key: Key, kind: Kind, read: Read) -> (FindValueTask<A>, Lookup<A>) {
         let mut request = record_query(key, kind);
-        if kind == Kind::Provider {
-            // Without a random start, all readers would find the providers with the smallest ids.
-            request.after = Some(NodeId::from_limbs([(); 4].map(|()| self.rng.next_u64())));
+        if kind.has_subkeys() {
+            // Without a random start, all readers would find the smallest subkeys.
+            request.after = Some(Subkey::from_limbs([(); 4].map(|()| self.rng.next_u64())));
         }
         let mut config = self.lookup_config(self.config.k, self.config.alpha);
         match read {
@@ -166,9 +171,13 @@ impl<A: Address> Kademlia<A> {
             _ => config.parallelism_near = self.config.alpha + 1,
         }
         let defence = SybilDefence::new(key, self.config.k, self.density().for_sybil_defence());
-        let task = FindValueTask::new(request, read, defence)
-            .with_holder_id(self.holder_id())
-            .with_reach(holders::reach(self.config.k));
+        let task = FindValueTask::new(request, read, defence).for_application(ReadPolicy {
+            k: self.config.k,
+            holder_id: self.holder_id(),
+            reach: holders::reach(self.config.k),
+            quorum: self.config.read_quorum(),
+            kind: self.config.network_kind,
+        });
         (task, self.lookup_with(key, config, Vec::new()))
     }
 
@@ -198,7 +207,7 @@ impl<A: Address> Kademlia<A> {
                     let records = entries
                         .iter()
                         .filter_map(|entry| entry.record.as_ref().ok());
-                    let due = self.schedule_republish(when, records.map(|record| record.expiry()));
+                    let due = self.schedule_republish(when, records.map(|record| record.end()));
                     let origin = if is_first {
                         Origin::Pin { due }
                     } else {
@@ -398,7 +407,7 @@ impl<A: Address> Kademlia<A> {
             Task::FindValue(task) => {
                 self.read_repair(task);
                 if is_own {
-                    self.on_refetched(task.newest());
+                    self.continue_scan(true);
                 }
             }
             Task::Store(task) if task.reason() == StoreReason::Republish => {
@@ -432,7 +441,7 @@ fn too_many<A>(query: QueryId, command: &Command<A>) -> Event<A> {
         }
     }
     match command {
-        Command::FindNode { .. } => Event::Closest(refused(query)),
+        Command::FindNode { .. } | Command::FindHolders { .. } => Event::Closest(refused(query)),
         Command::Trace { .. } => Event::Traced(refused(query)),
         Command::Locate { .. } => Event::Located(refused(query)),
         Command::FindValue { .. } => Event::Found(refused(query)),
@@ -453,8 +462,8 @@ mod tests {
     use core::net::SocketAddr;
 
     use super::*;
-    use crate::Now;
     use crate::raw::{Config, Outbox, Output};
+    use crate::{NodeId, Now};
 
     #[test]
     fn a_ping_that_was_not_sent_says_so() {

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use crate::outcome::{Copies, Repaired};
 use crate::query::{Query, Task};
-use crate::raw::{Event, NetworkKind, Stats};
+use crate::raw::{Event, Stats};
 use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner};
 use crate::{Address, Duration, holders};
 
@@ -55,6 +55,7 @@ impl<A: Address> Kademlia<A> {
             k: self.config.k,
             chunk_replicas: self.config.chunk_replicas,
             kind: self.config.network_kind,
+            optional_classes: &self.config.optional_classes,
         };
         let task = planner.repair(!self.replication.has_repaired);
         self.start(None, Task::AntiEntropy(task), None);
@@ -109,8 +110,7 @@ impl<A: Address> Kademlia<A> {
     /// Whether any contact may hold records of this node. In a larger network, contacts change all
     /// the time.
     fn is_small_own_network(&self) -> bool {
-        self.config.network_kind == NetworkKind::Own
-            && self.table.len() < holders::reach(self.config.k)
+        self.config.network_kind.is_trusted() && self.table.len() < holders::reach(self.config.k)
     }
 
     /// The first half of a repair has ended.
@@ -128,7 +128,7 @@ impl<A: Address> Kademlia<A> {
         let is_due = self
             .replication
             .poll_census(&self.config, &mut self.rng, self.now.monotonic);
-        if is_due || self.is_leaving || self.config.network_kind == NetworkKind::Own {
+        if is_due || self.is_leaving || self.config.network_kind.is_trusted() {
             let task = self.census(CensusGoal::Restore);
             self.start(None, task, None);
         } else {
@@ -147,6 +147,7 @@ impl<A: Address> Kademlia<A> {
             chunk_replicas: self.config.chunk_replicas,
             kind: self.config.network_kind,
             holder_id: self.holder_id(),
+            optional_classes: self.config.optional_classes.clone(),
             is_leaving: self.is_leaving,
             region_bits: self.region_of(self.local_id().to_key()).len(),
             storing_nodes: answering

@@ -1,7 +1,6 @@
 //! Starts the queries that keep own records at their holders. `src/replication.rs` has the
 //! overview.
 
-use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Kademlia;
@@ -10,15 +9,15 @@ use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::query::{FindValueTask, StoreReason, StoreTask, Task};
 use crate::raw::{
-    Due, DueRecord, Event, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Pinned, Prefix, Read, StoreEntry,
-    StoreOp,
+    Due, DueRecord, Event, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Pinned, Prefix, Read, Slot,
+    StoreEntry, StoreOp,
 };
 use crate::replication::{
     MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish,
     URGENT_LIFETIME, max_due_time,
 };
 use crate::task::{NextRepublish, record_query};
-use crate::{Address, Duration, Key, Kind, Record, UnixTime, holders};
+use crate::{Address, Duration, Key, Record, UnixTime, holders};
 
 /// Expired records removed at once; if there are more, the next batch follows at once.
 const EXPIRE_BATCH: usize = 256;
@@ -101,7 +100,7 @@ impl<A: Address> Kademlia<A> {
             || tasks().any(|task| matches!(task, Task::Publish(task) if task.republishes(key)))
         {
             if let Pinned::Record(record) = record
-                && record.expiry() <= now + URGENT_LIFETIME
+                && record.end() <= now + URGENT_LIFETIME
             {
                 self.republish_single(record);
             }
@@ -140,8 +139,8 @@ impl<A: Address> Kademlia<A> {
             self.emit(Event::RepublishDue(record.clone()));
         }
         // Records beyond the capacity are due again soon.
-        for &key in done.outdated.iter().take(self.republish_capacity()) {
-            self.refetch(key);
+        for &slot in done.outdated.iter().take(self.republish_capacity()) {
+            self.refetch(slot);
         }
         for record in done.unplaced.iter().take(self.republish_capacity()) {
             self.republish_single(record.clone());
@@ -152,24 +151,15 @@ impl<A: Address> Kademlia<A> {
         self.continue_scan(done.records > 0 || !done.unplaced.is_empty());
     }
 
-    /// Reads an own record of which another node has published a newer version, to pin that one
-    /// instead. Otherwise the old version would return once the newer one has expired.
-    fn refetch(&mut self, key: Key) {
+    /// Reads an own record of which another node has published a newer version. The read repair
+    /// stores that version here. Otherwise the old version would return once the newer one has
+    /// expired.
+    fn refetch(&mut self, Slot { key, kind, .. }: Slot) {
         let read = Read::Quorum(self.config.read_quorum());
         let defence = SybilDefence::new(key, self.config.k, self.density().for_sybil_defence());
-        let task = FindValueTask::new(record_query(key, Kind::Mutable), read, defence);
+        let task = FindValueTask::new(record_query(key, kind), read, defence);
         let lookup = self.maintenance_lookup(key, self.config.k);
         self.start(None, Task::FindValue(task), Some(lookup));
-    }
-
-    /// Replaces an own record by its newest version, which stays pinned. The store treats it as a
-    /// record of others, because the application may reject these.
-    pub(super) fn on_refetched(&mut self, newest: Option<&Record>) {
-        if let Some(newest) = newest {
-            let entries = vec![StoreEntry::from(newest.clone())];
-            self.put_others(Purpose::Refetched, entries, None);
-        }
-        self.continue_scan(true);
     }
 
     /// Returns when own records are due next, and makes sure that a scan finds them in time.
@@ -221,15 +211,25 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Sends the newest version that a read has found to the holders of older ones. It is skipped
-    /// if too many queries are running, so that fast reads do not accumulate repairs at slow
-    /// holders; the next read makes up for it.
+    /// Sends the newest versions that a read has found to the holders of older ones, this node
+    /// included. Peers are skipped if too many queries are running, so that fast reads do not
+    /// accumulate repairs at slow holders; the next read makes up for it.
     pub(super) fn read_repair(&mut self, read: &FindValueTask<A>) {
-        if self.queries.len() < self.config.max_queries.saturating_mul(2)
-            && let Some((record, stale)) = read.repair()
-        {
-            let task = StoreTask::at(record, stale, &self.policy(usize::MAX, usize::MAX));
-            self.start(None, Task::Store(task), None);
+        let mut local = Vec::new();
+        for repair in read.repairs() {
+            if repair.is_local {
+                local.push(StoreEntry::from(repair.record.clone()));
+            }
+            if !repair.peers.is_empty()
+                && self.queries.len() < self.config.max_queries.saturating_mul(2)
+            {
+                let policy = self.policy(usize::MAX, usize::MAX);
+                let task = StoreTask::at(repair.record, repair.peers, &policy);
+                self.start(None, Task::Store(task), None);
+            }
+        }
+        if !local.is_empty() {
+            self.put_others(Purpose::Refetched, local, None);
         }
     }
 }

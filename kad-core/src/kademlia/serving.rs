@@ -66,24 +66,20 @@ impl<A: Address> Kademlia<A> {
             }
             Request::FindNode { target, .. } => {
                 let query = record_query(target, Kind::Mutable);
-                (Deferred::FindNode(target), StoreOp::Get { query })
+                (Deferred::FindNode(target), StoreOp::get(query))
             }
             Request::FindValue(query)
                 if query.want == Want::Replica && !self.may_forward(query.key) =>
             {
-                let found = Vec::new();
-                let next = None;
-                let closer = Vec::new();
-                return self.respond(
-                    reply_to,
-                    Response::Values {
-                        found,
-                        next,
-                        closer,
-                    },
-                );
+                let response = Response::Values {
+                    found: Vec::new(),
+                    next: None,
+                    is_partial: false,
+                    closer: Vec::new(),
+                };
+                return self.respond(reply_to, response);
             }
-            Request::FindValue(query) => (Deferred::FindValue(query), StoreOp::Get { query }),
+            Request::FindValue(query) => (Deferred::FindValue(query), StoreOp::get(query)),
             Request::Space | Request::Forget { .. } => {
                 let source = Source::of(&from);
                 (Deferred::Space, StoreOp::Space { source })
@@ -126,7 +122,14 @@ impl<A: Address> Kademlia<A> {
                     record.key() == target && record.as_bytes().len() <= MAX_PEER_RECORD_BYTES
                 }),
             },
-            (Deferred::FindValue(query), StoreReply::Found { mut found, next }) => {
+            (
+                Deferred::FindValue(query),
+                StoreReply::Found {
+                    mut found,
+                    next,
+                    is_partial,
+                },
+            ) => {
                 found.truncate(MAX_RECORDS);
                 let is_record = |found: &&Found| matches!(found, Found::Record(_));
                 self.stats.records_sent += found.iter().filter(is_record).count() as u64;
@@ -139,6 +142,7 @@ impl<A: Address> Kademlia<A> {
                 Response::Values {
                     found,
                     next,
+                    is_partial,
                     closer,
                 }
             }

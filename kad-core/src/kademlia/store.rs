@@ -28,7 +28,7 @@ pub(super) enum Purpose<A> {
     Serve(Contact<A>, ReplyId, Deferred),
     /// Reading due records.
     Scan,
-    /// Writing the newest version of a pinned record.
+    /// Writing the newest version that a read has found.
     Refetched,
     /// Removing expired records.
     Expire,
@@ -54,7 +54,7 @@ pub(super) struct PendingStore {
     pub(super) verdicts: Vec<Verdict>,
     /// The entries that the store decides about, with their indexes.
     pub(super) admitted: Vec<(usize, Slot)>,
-    /// The key of the first valid record.
+    /// The key of the first record that has one.
     pub(super) target: Option<Key>,
 }
 

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::Seed;
-use crate::raw::{Event, NetworkKind, Rejection, Response, StoringNode};
+use crate::raw::{Event, FORGET_AFTER, NetworkKind, Rejection, Response, StoringNode};
 use crate::storing_nodes::StoringNodes;
 use crate::{Address, Contact, Duration, NodeId, Verdict};
 
@@ -13,12 +13,16 @@ use crate::{Address, Contact, Duration, NodeId, Verdict};
 /// its PINGs: a busy machine misses two of them within a second.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
+/// A private network does not count an absent node, but pings it for this time, so that the two
+/// sides of a partition find each other.
+const FORGET_AFTER_IN_PRIVATE_NETWORK: Duration = Duration::from_secs(3600);
+
 impl<A: Address> Kademlia<A> {
     /// Starts with the [`storing_nodes`](Self::storing_nodes) of the last run. Has no effect in an
     /// open network.
     #[must_use]
     pub fn with_storing_nodes(mut self, nodes: Vec<StoringNode<A>>) -> Self {
-        if self.config.network_kind == NetworkKind::Own {
+        if self.config.network_kind.is_trusted() {
             let share_addresses = self.storing_nodes.share_addresses;
             self.storing_nodes = StoringNodes::new(nodes);
             self.storing_nodes.share_addresses = share_addresses;
@@ -42,12 +46,21 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// The [`storing_nodes`](Self::storing_nodes) that do not answer now. Empty while k storing
-    /// nodes answer, because no record then lacks a replica for want of a node.
+    /// nodes answer, because no record then lacks a replica for want of a node, and
+    /// unless the network is of one's [own machines](NetworkKind::Own).
     pub fn unreachable_nodes(&self) -> impl Iterator<Item = &StoringNode<A>> {
-        let answering = self.count_answering() + usize::from(self.holder_id().is_some());
-        let matters = answering < self.config.k.min(self.count_storing_nodes());
+        let matters = self.count_present() < self.config.k.min(self.count_storing_nodes());
+        self.absent_nodes().filter(move |_| matters)
+    }
+
+    fn absent_nodes(&self) -> impl Iterator<Item = &StoringNode<A>> {
         let all = self.storing_nodes().iter();
-        all.filter(move |node| matters && !self.is_answering(node.contact.id))
+        all.filter(|node| !self.is_answering(node.contact.id))
+    }
+
+    /// The number of storing nodes that answer, this one included.
+    fn count_present(&self) -> usize {
+        self.count_answering() + usize::from(self.holder_id().is_some())
     }
 
     pub(super) fn is_answering(&self, id: NodeId) -> bool {
@@ -64,6 +77,9 @@ impl<A: Address> Kademlia<A> {
     /// when a machine leaves, and a new client has met no machine that is down, so both rely on the
     /// report of a peer that answers.
     pub(super) fn count_storing_nodes(&self) -> usize {
+        if self.config.network_kind == NetworkKind::Private {
+            return self.count_present();
+        }
         let relies_on_peers = self.client_mode || !self.config.stores;
         match self.storing_nodes.reported() {
             Some((count, peer)) if relies_on_peers && self.is_answering(peer) => {
@@ -134,11 +150,15 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Forgets storing nodes after a week, and pings them all while there are fewer than k. A
+    /// Forgets storing nodes that have been absent for long, and pings them all while there are fewer than k. A
     /// machine that was only cut off does not announce its return, and a first node that was set up
     /// again knows no other.
     pub(super) fn check_storing_nodes(&mut self) {
-        if self.storing_nodes.expire(self.now.unix) {
+        let absence = match self.config.network_kind {
+            NetworkKind::Private => FORGET_AFTER_IN_PRIVATE_NETWORK,
+            NetworkKind::Own | NetworkKind::Open => FORGET_AFTER,
+        };
+        if self.storing_nodes.expire(self.now.unix - absence) {
             self.emit(Event::StoringNodesChanged);
         }
         if self.count_answering() < self.config.k {
@@ -154,7 +174,11 @@ impl<A: Address> Kademlia<A> {
             self.now.unix < node.last_seen + GRACE_PERIOD
                 && self.liveness.is_down(&node.contact, self.now.monotonic)
         };
-        let late = self.unreachable_nodes().filter(is_late);
+        let matters = match self.config.network_kind {
+            NetworkKind::Private => self.count_present() < self.config.k,
+            NetworkKind::Own | NetworkKind::Open => self.unreachable_nodes().next().is_some(),
+        };
+        let late = self.absent_nodes().filter(|node| matters && is_late(node));
         late.map(|node| node.contact.clone().into()).collect()
     }
 }

@@ -146,7 +146,7 @@ fn progress_narrows_to_alpha_again() {
     }
     assert_eq!(asked(&mut lookup).len(), 5);
     answer(&mut lookup, 13, 1..4);
-    assert_eq!(asked(&mut lookup), []);
+    assert!(asked(&mut lookup).is_empty());
     assert_eq!(lookup.next(), Step::Wait);
 }
 

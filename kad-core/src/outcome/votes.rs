@@ -13,7 +13,7 @@ pub struct Votes {
     /// The newest version that a refusal reports. It is not verified.
     pub reported_version: Option<u64>,
     /// The refusals that report a version.
-    reports: usize,
+    pub reports: usize,
     /// All refusals, except by nodes that are full or decline the key, which count like unreachable
     /// nodes.
     objections: usize,
@@ -23,7 +23,7 @@ impl Votes {
     /// Counts the verdicts of a write.
     #[must_use]
     pub fn of<A>(stored: &Stored<A>) -> Self {
-        let refusals = || stored.refused.iter().map(|(_, verdict)| *verdict);
+        let refusals = || stored.refusals();
         let versions = refusals().filter_map(|verdict| match verdict {
             Verdict::Stale { current } | Verdict::Conflict { current } => Some(current),
             _ => None,
@@ -36,7 +36,7 @@ impl Votes {
             reported_version: versions.clone().max(),
             reports: versions.count(),
             objections: refusals()
-                .filter(|verdict| !verdict.declines_key() && *verdict != Verdict::Full)
+                .filter(|verdict| !verdict.declines_key() && !verdict.is_full())
                 .count(),
         }
     }

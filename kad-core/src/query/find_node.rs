@@ -106,7 +106,7 @@ impl<A: Address> QueryTask<A> for FindNode<A> {
         {
             search.local = LocalOp::Pending;
             let query = record_query(search.target, Kind::Mutable);
-            return QueryAction::Store(StoreOp::Get { query });
+            return QueryAction::Store(StoreOp::get(query));
         }
         let search = self.search.as_ref();
         match lookup.next() {
@@ -216,6 +216,7 @@ mod tests {
         let other = Keypair::from_secret(&[2; 32]);
         let target = owner.node_id().to_key();
         let announcement = Announcement {
+            seq: NOW.as_secs(),
             key: target,
             issued: NOW,
             expiry: NOW + Duration::from_secs(60),

@@ -113,13 +113,15 @@ impl<A: Address> StoreTask<A> {
             return false;
         }
         // A peer that is late was sent the record and is likely dead. It counts as one of the k
-        // closest only for mutable records, of which a reader must find the newest version.
+        // closest only for records of which a reader must find the newest version.
         let holders = self
             .replicas
             .holders()
             .filter(|holder| match self.record.kind() {
-                Kind::Mutable => lookup.is_among_closest(holder.id),
-                _ => lookup.is_among_closest_in_time(holder.id),
+                Kind::Immutable | Kind::Provider => lookup.is_among_closest_in_time(holder.id),
+                Kind::Mutable | Kind::KeyValue | Kind::Application(_) => {
+                    lookup.is_among_closest(holder.id)
+                }
             });
         let (counted, wanted) = self.count(storing_nodes);
         (!self.pins() || self.is_stored_locally())
@@ -208,10 +210,7 @@ impl<A: Address> StoreTask<A> {
 
     /// The record, to be stored only if the holder has no later version than `expected`.
     fn entry(&self, expected: Option<u64>) -> StoreEntry {
-        StoreEntry {
-            record: Ok(self.record.clone()),
-            expected,
-        }
+        StoreEntry::new(self.record.clone(), expected)
     }
 
     /// Writes the local copy. A pinned record is due again soon, until enough nodes have accepted

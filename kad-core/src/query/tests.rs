@@ -128,6 +128,7 @@ impl World {
                 }
                 QueryAction::Store(StoreOp::Get { .. }) => {
                     query.on_store_reply(StoreReply::Found {
+                        is_partial: false,
                         found: Vec::new(),
                         next: None,
                     });
@@ -188,6 +189,7 @@ impl World {
                 peer_record: None,
             },
             Request::FindValue(_) => Response::Values {
+                is_partial: false,
                 found: if self.holders.contains(&id) {
                     vec![Found::Record(self.record.clone())]
                 } else {

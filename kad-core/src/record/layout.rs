@@ -1,23 +1,28 @@
 //! The bytes of a record. All integers are big-endian.
 //!
 //! ```text
-//! immutable  01 00  content:1       value…
-//! mutable    01 01  flags:1 owner:32    seq:8 issued:8 expiry:8  salt-length:1 salt…  value…    signature:64
-//! provider   01 02  flags:1 provider:32 issued:8 expiry:8        key:32               payload…  signature:64
+//! immutable  01 00    content:1                                                       value…
+//! mutable    01 01    flags:1 owner:32    seq:8 issued:8 expiry:8       length:1 salt… value… signature:64
+//! provider   01 02    flags:1 provider:32 seq:8 issued:8 expiry:8       length:1 key…  value… signature:64
+//! key-value  01 03    flags:1 writer:32   seq:8 issued:8 expiry:8 end:8 length:2 key…  value… signature:64
+//! typed      01 type  flags:1 subkey:32   seq:8          expiry:8       length:2 key…  value…
 //! ```
 //!
-//! Flag bit 0 marks a tombstone (which has no value); all others must be zero.
+//! Flag bit 0 of a signed record marks a tombstone, which has no value. All other flags must be
+//! zero. The field after `length` is the *name* of the record, from which its key is derived.
 
-use core::ops::Range;
+use alloc::vec::Vec;
+use core::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
 use super::{
-    Announcement, Content, Kind, MAX_MUTABLE_VALUE, MAX_PROVIDER_PAYLOAD, MAX_VALUE,
-    MutableVersion, RecordError, ReplicaClass,
+    Checked, Content, Kind, MAX_KEY, MAX_MUTABLE_VALUE, MAX_PROVIDER_PAYLOAD, MAX_TYPED_VALUE,
+    MAX_VALUE, RecordError, RecordTypeId, ReplicaClass, chosen_key, immutable_key, mutable_key,
 };
 use crate::crypto::{self, Domain, Keypair, PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES};
-use crate::{Key, UnixTime};
+use crate::id::ID_BYTES;
+use crate::{Key, NodeId, Subkey, UnixTime};
 
 /// The longest salt in bytes.
 pub const MAX_SALT: usize = 64;
@@ -25,8 +30,9 @@ pub const MAX_SALT: usize = 64;
 /// The largest record in bytes: an immutable record with the largest value.
 pub const MAX_RECORD: usize = IMMUTABLE_HEADER_BYTES + MAX_VALUE;
 
-/// Most bytes of a record besides its value: 188, for a mutable record with the longest salt.
-pub const MAX_RECORD_OVERHEAD: usize = MUTABLE_SALT + MAX_SALT + SIGNATURE_BYTES;
+/// Most bytes by which a record exceeds the largest value of its network: 188, for a mutable record
+/// with the longest salt. A longer key leaves less space for its value.
+pub const MAX_RECORD_OVERHEAD: usize = SIGNED_LENGTH + 1 + MAX_SALT + SIGNATURE_BYTES;
 
 /// Bytes of a mark. As a number it is a `u128` whose lowest 32 bits are zero.
 pub const MARK_BYTES: usize = 12;
@@ -40,10 +46,110 @@ pub const IMMUTABLE_HEADER_BYTES: usize = 3;
 const VERSION: u8 = 1;
 const TOMBSTONE: u8 = 1;
 
-const AUTHOR: usize = 3;
-const AFTER_AUTHOR: usize = AUTHOR + PUBLIC_KEY_BYTES;
-const MUTABLE_SALT: usize = AFTER_AUTHOR + 8 + 8 + 8 + 1;
-const PROVIDER_PAYLOAD: usize = AFTER_AUTHOR + 8 + 8 + 32;
+// The offsets of fields.
+const KIND: usize = 1;
+const FLAGS: usize = 2;
+const AUTHOR_OR_SUBKEY: usize = 3;
+const SEQ: usize = AUTHOR_OR_SUBKEY + PUBLIC_KEY_BYTES;
+const ISSUED: usize = SEQ + 8;
+const SIGNED_EXPIRY: usize = ISSUED + 8;
+const SIGNED_LENGTH: usize = SIGNED_EXPIRY + 8;
+const END: usize = SIGNED_EXPIRY + 8;
+const KEY_VALUE_LENGTH: usize = END + 8;
+const TYPED_EXPIRY: usize = SEQ + 8;
+const TYPED_LENGTH: usize = TYPED_EXPIRY + 8;
+
+/// What distinguishes the layouts of the kinds.
+struct Layout {
+    /// The bytes with the length of the name, which follows them.
+    length_field: Range<usize>,
+    name_lengths: RangeInclusive<usize>,
+    max_value: usize,
+    signature_bytes: usize,
+}
+
+impl Layout {
+    const fn of(kind: Kind) -> Self {
+        match kind {
+            Kind::Immutable => Self {
+                length_field: IMMUTABLE_HEADER_BYTES..IMMUTABLE_HEADER_BYTES,
+                name_lengths: 0..=0,
+                max_value: MAX_VALUE,
+                signature_bytes: 0,
+            },
+            Kind::Mutable => Self {
+                length_field: SIGNED_LENGTH..SIGNED_LENGTH + 1,
+                name_lengths: 0..=MAX_SALT,
+                max_value: MAX_MUTABLE_VALUE,
+                signature_bytes: SIGNATURE_BYTES,
+            },
+            Kind::Provider => Self {
+                length_field: SIGNED_LENGTH..SIGNED_LENGTH + 1,
+                name_lengths: ID_BYTES..=ID_BYTES,
+                max_value: MAX_PROVIDER_PAYLOAD,
+                signature_bytes: SIGNATURE_BYTES,
+            },
+            Kind::KeyValue => Self {
+                length_field: KEY_VALUE_LENGTH..KEY_VALUE_LENGTH + 2,
+                name_lengths: 1..=MAX_KEY,
+                max_value: MAX_MUTABLE_VALUE,
+                signature_bytes: SIGNATURE_BYTES,
+            },
+            Kind::Application(_) => Self {
+                length_field: TYPED_LENGTH..TYPED_LENGTH + 2,
+                name_lengths: 1..=MAX_KEY,
+                max_value: MAX_TYPED_VALUE,
+                signature_bytes: 0,
+            },
+        }
+    }
+
+    /// Where a record has its name. The bytes must include the length field.
+    fn name_range(&self, bytes: &[u8]) -> Range<usize> {
+        let digits = bytes[self.length_field.clone()].iter();
+        let length = digits.fold(0, |length, digit| length << 8 | usize::from(*digit));
+        self.length_field.end..self.length_field.end + length
+    }
+
+    /// Fails unless a name and a value have valid sizes.
+    fn check_sizes(&self, kind: Kind, name: &[u8], value: &[u8]) -> Result<(), RecordError> {
+        if !self.name_lengths.contains(&name.len()) {
+            return Err(match kind {
+                Kind::Mutable => RecordError::SaltTooLong,
+                _ => RecordError::BadKeyLength,
+            });
+        }
+        if value.len() > self.max_value {
+            return Err(RecordError::TooLarge);
+        }
+        Ok(())
+    }
+
+    /// Appends the length of a name, the name and a value.
+    fn append(&self, bytes: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+        let length = name.len().to_be_bytes();
+        bytes.reserve_exact(
+            self.length_field.len() + name.len() + value.len() + self.signature_bytes,
+        );
+        bytes.extend_from_slice(&length[length.len() - self.length_field.len()..]);
+        bytes.extend_from_slice(name);
+        bytes.extend_from_slice(value);
+    }
+}
+
+/// The fields of a signed record, without its author.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SignedFields<'a> {
+    pub(super) kind: Kind,
+    pub(super) name: &'a [u8],
+    pub(super) seq: u64,
+    pub(super) issued: UnixTime,
+    pub(super) expiry: UnixTime,
+    /// Only a key-value pair has this field.
+    pub(super) end: UnixTime,
+    /// `None` for a tombstone.
+    pub(super) value: Option<&'a [u8]>,
+}
 
 /// Bytes that have the layout of a record, with the time at which it expires. Only a
 /// [`Record`](super::Record) is verified.
@@ -54,8 +160,8 @@ pub struct RawRecord {
 }
 
 impl RawRecord {
-    /// Checks the layout. `expiry` counts for immutable records, whose bytes carry none; signed
-    /// ones carry their own.
+    /// Checks the layout. `expiry` counts for immutable records, whose bytes carry none; the other
+    /// kinds carry their own.
     ///
     /// # Errors
     /// [`RecordError::Malformed`], [`RecordError::UnknownVersion`], [`RecordError::UnknownKind`] or
@@ -64,53 +170,46 @@ impl RawRecord {
         if bytes.len() > MAX_RECORD {
             return Err(RecordError::TooLarge);
         }
-        let (&version, &kind) = bytes
-            .first()
-            .zip(bytes.get(1))
-            .ok_or(RecordError::Malformed)?;
+        let &[version, kind, ..] = &bytes[..] else {
+            return Err(RecordError::Malformed);
+        };
         if version != VERSION {
             return Err(RecordError::UnknownVersion);
         }
         let kind = Kind::from_u8(kind).ok_or(RecordError::UnknownKind)?;
+        let layout = Layout::of(kind);
+        if bytes.len() < layout.length_field.end {
+            return Err(RecordError::Malformed);
+        }
+        let name = layout.name_range(&bytes);
+        if !layout.name_lengths.contains(&name.len())
+            || bytes.len() < name.end + layout.signature_bytes
+        {
+            return Err(RecordError::Malformed);
+        }
         let mut raw = Self { bytes, expiry };
-        let limit = match kind {
-            Kind::Immutable => MAX_VALUE,
-            Kind::Mutable => MAX_MUTABLE_VALUE,
-            Kind::Provider => MAX_PROVIDER_PAYLOAD,
+        raw.check_flags()?;
+        if raw.value().len() > layout.max_value {
+            return Err(RecordError::TooLarge);
+        }
+        raw.expiry = match kind {
+            Kind::Immutable => expiry,
+            Kind::Mutable | Kind::Provider | Kind::KeyValue => raw.time_at(SIGNED_EXPIRY),
+            Kind::Application(_) => raw.time_at(TYPED_EXPIRY),
         };
-        if kind == Kind::Immutable {
-            let content = raw.bytes.get(2).ok_or(RecordError::Malformed)?;
-            Content::from_u8(*content).ok_or(RecordError::UnknownKind)?;
-        } else {
-            raw.check_signed_layout(kind)?;
-            raw.expiry = UnixTime::from_secs(raw.u64_at(raw.issued_offset() + 8));
-        }
-        if raw.value().len() > limit {
-            Err(RecordError::TooLarge)
-        } else {
-            Ok(raw)
-        }
+        Ok(raw)
     }
 
-    fn check_signed_layout(&self, kind: Kind) -> Result<(), RecordError> {
-        let smallest = match kind {
-            Kind::Mutable => MUTABLE_SALT + SIGNATURE_BYTES,
-            _ => PROVIDER_PAYLOAD + SIGNATURE_BYTES,
-        };
-        if self.bytes.len() < smallest {
-            return Err(RecordError::Malformed);
+    fn check_flags(&self) -> Result<(), RecordError> {
+        match (self.kind(), self.bytes[FLAGS]) {
+            (Kind::Immutable, content) => match Content::from_u8(content) {
+                Some(_) => Ok(()),
+                None => Err(RecordError::UnknownKind),
+            },
+            (_, 0) => Ok(()),
+            (_, TOMBSTONE) if self.is_signed() && self.value().is_empty() => Ok(()),
+            _ => Err(RecordError::Malformed),
         }
-        if kind == Kind::Mutable {
-            let salt = usize::from(self.bytes[MUTABLE_SALT - 1]);
-            if salt > MAX_SALT || self.bytes.len() < smallest + salt {
-                return Err(RecordError::Malformed);
-            }
-        }
-        let flags = self.bytes[2];
-        if flags & !TOMBSTONE != 0 || (flags & TOMBSTONE != 0 && !self.value().is_empty()) {
-            return Err(RecordError::Malformed);
-        }
-        Ok(())
     }
 
     pub(super) fn immutable(
@@ -118,119 +217,110 @@ impl RawRecord {
         value: &[u8],
         expiry: UnixTime,
     ) -> Result<Self, RecordError> {
-        let header = [VERSION, Kind::Immutable as u8, content.to_u8()];
+        let header = [VERSION, Kind::Immutable.to_u8(), content.to_u8()];
         Self::parse([&header, value].concat().into(), expiry)
     }
 
-    pub(super) fn mutable(
-        owner: &Keypair,
-        version: &MutableVersion<'_>,
-        digest: impl FnOnce(&[u8]) -> [u8; 32],
-    ) -> Result<Self, RecordError> {
-        if version.salt.len() > MAX_SALT {
-            return Err(RecordError::TooLarge);
-        }
-        let numbers = [
-            version.seq,
-            version.issued.as_secs(),
-            version.expiry.as_secs(),
-        ]
-        .map(u64::to_be_bytes);
-        let fields = [
-            numbers.as_flattened(),
-            &[version.salt.len() as u8],
-            version.salt,
-        ];
-        Self::sign(Kind::Mutable, owner, &fields, version.value, digest)
-    }
-
-    pub(super) fn provider(
-        provider: &Keypair,
-        announcement: &Announcement<'_>,
-        digest: impl FnOnce(&[u8]) -> [u8; 32],
-    ) -> Result<Self, RecordError> {
-        let times =
-            [announcement.issued, announcement.expiry].map(|time| time.as_secs().to_be_bytes());
-        let fields = [times.as_flattened(), &announcement.key.to_bytes()];
-        Self::sign(
-            Kind::Provider,
-            provider,
-            &fields,
-            announcement.payload,
-            digest,
-        )
-    }
-
-    /// A signed record with these fields between its author and its value; a tombstone if there is
-    /// no value. `digest` turns the bytes before the signature into the message to sign.
-    fn sign(
-        kind: Kind,
+    /// A signed record. `digest` turns the bytes before the signature into the message to sign.
+    pub(super) fn sign(
         author: &Keypair,
-        fields: &[&[u8]],
-        value: Option<&[u8]>,
+        fields: &SignedFields<'_>,
         digest: impl FnOnce(&[u8]) -> [u8; 32],
     ) -> Result<Self, RecordError> {
-        let header = [VERSION, kind as u8, u8::from(value.is_none()) * TOMBSTONE];
-        let public = author.public();
-        let fields = fields.concat();
-        let value = value.unwrap_or_default();
-        let mut bytes = [
-            &header[..],
-            public.as_bytes(),
-            &fields,
-            value,
-            &[0; SIGNATURE_BYTES],
-        ]
-        .concat();
-        let length = bytes.len() - SIGNATURE_BYTES;
-        let (unsigned, signature) = bytes.split_at_mut(length);
-        signature.copy_from_slice(&author.sign(&digest(unsigned)));
-        Self::parse(bytes.into(), UnixTime::default())
+        let layout = Layout::of(fields.kind);
+        let value = fields.value.unwrap_or_default();
+        layout.check_sizes(fields.kind, fields.name, value)?;
+        let flags = if fields.value.is_some() { 0 } else { TOMBSTONE };
+        let mut bytes = Vec::from([VERSION, fields.kind.to_u8(), flags]);
+        bytes.extend(author.public().as_bytes());
+        bytes.extend(fields.seq.to_be_bytes());
+        bytes.extend(fields.issued.as_secs().to_be_bytes());
+        bytes.extend(fields.expiry.as_secs().to_be_bytes());
+        if fields.kind == Kind::KeyValue {
+            bytes.extend(fields.end.as_secs().to_be_bytes());
+        }
+        layout.append(&mut bytes, fields.name, value);
+        let signature = author.sign(&digest(&bytes));
+        bytes.extend(signature);
+        Self::parse(bytes.into(), fields.expiry)
     }
 
-    /// Returns this record with another expiry. A signed record contains its expiry and is returned
-    /// unchanged.
+    /// A record of an application's type. `check` is called only if the sizes are valid.
+    pub(super) fn typed(
+        id: RecordTypeId,
+        key: &[u8],
+        value: &[u8],
+        check: impl FnOnce() -> Result<Checked, RecordError>,
+    ) -> Result<Self, RecordError> {
+        let kind = Kind::Application(id);
+        let layout = Layout::of(kind);
+        layout.check_sizes(kind, key, value)?;
+        let checked = check()?;
+        let mut bytes = Vec::from([VERSION, kind.to_u8(), 0]);
+        bytes.extend(checked.subkey.to_bytes());
+        bytes.extend(checked.version.to_be_bytes());
+        bytes.extend(checked.expiry.as_secs().to_be_bytes());
+        layout.append(&mut bytes, key, value);
+        Self::parse(bytes.into(), checked.expiry)
+    }
+
+    /// Returns this immutable value with another expiry. A record of another kind contains its
+    /// expiry, and is returned unchanged.
     #[must_use]
     pub fn with_expiry(&self, expiry: UnixTime) -> Self {
-        match self.kind() {
-            Kind::Immutable => Self {
-                expiry,
-                ..self.clone()
-            },
-            Kind::Mutable | Kind::Provider => self.clone(),
+        let mut raw = self.clone();
+        if self.kind() == Kind::Immutable {
+            raw.expiry = expiry;
         }
+        raw
     }
 
     /// The kind of record.
     #[must_use]
     pub fn kind(&self) -> Kind {
-        match self.bytes[1] {
-            0 => Kind::Immutable,
-            1 => Kind::Mutable,
-            _ => Kind::Provider,
-        }
+        // `parse` has checked the number.
+        Kind::from_u8(self.bytes[KIND]).unwrap_or(Kind::Immutable)
     }
 
     /// The content of an immutable record; [`Content::PLAIN`] for the other kinds.
     #[must_use]
     pub fn content(&self) -> Content {
-        let content = match self.kind() {
-            Kind::Immutable => Content::from_u8(self.bytes[2]),
-            Kind::Mutable | Kind::Provider => None,
-        };
-        content.unwrap_or(Content::PLAIN)
+        match self.kind() {
+            Kind::Immutable => Content::from_u8(self.bytes[FLAGS]).unwrap_or(Content::PLAIN),
+            _ => Content::PLAIN,
+        }
     }
 
     /// Its replica class.
     #[must_use]
     pub fn replicas(&self) -> ReplicaClass {
-        self.content().replicas()
+        match self.kind() {
+            Kind::Immutable => self.content().replicas(),
+            kind => kind.replicas(),
+        }
     }
 
-    /// The time at which it expires.
+    /// The time at which holders drop it.
     #[must_use]
     pub const fn expiry(&self) -> UnixTime {
         self.expiry
+    }
+
+    /// The time from which readers no longer get its value. That is its [`expiry`](Self::expiry),
+    /// except that holders keep a key-value pair after its end, to hide its predecessors.
+    #[must_use]
+    pub fn end(&self) -> UnixTime {
+        match self.kind() {
+            Kind::KeyValue => self.time_at(END),
+            _ => self.expiry,
+        }
+    }
+
+    /// Whether it has a value for readers at this time: it is not a tombstone, and has not
+    /// [ended](Self::end).
+    #[must_use]
+    pub fn is_live(&self, now: UnixTime) -> bool {
+        !self.is_tombstone() && self.end() > now
     }
 
     /// The canonical bytes.
@@ -254,65 +344,79 @@ impl RawRecord {
         u128::from_be_bytes(core::array::from_fn(|index| digest[index])) & MARK_MASK
     }
 
-    /// The version of a mutable record; for providers the second at which it was issued, 0 for
-    /// immutable records.
+    /// The version; 0 for immutable records.
     #[must_use]
     pub fn seq(&self) -> u64 {
         match self.kind() {
             Kind::Immutable => 0,
-            Kind::Mutable | Kind::Provider => self.u64_at(AFTER_AUTHOR),
+            _ => u64::from_be_bytes(self.array_at(SEQ)),
         }
     }
 
     /// The value, or a provider's payload.
     #[must_use]
     pub fn value(&self) -> &[u8] {
-        &self.bytes[self.value_range()]
+        let layout = Layout::of(self.kind());
+        let start = layout.name_range(&self.bytes).end;
+        &self.bytes[start..self.bytes.len() - layout.signature_bytes]
     }
 
-    pub(super) fn value_range(&self) -> Range<usize> {
-        match self.kind() {
-            Kind::Immutable => IMMUTABLE_HEADER_BYTES..self.bytes.len(),
-            Kind::Mutable => {
-                let salt = usize::from(self.bytes[MUTABLE_SALT - 1]);
-                MUTABLE_SALT + salt..self.bytes.len() - SIGNATURE_BYTES
-            }
-            Kind::Provider => PROVIDER_PAYLOAD..self.bytes.len() - SIGNATURE_BYTES,
-        }
-    }
-
-    /// The time of the signature, as the author claims; `None` for immutable records.
+    /// The bytes that the writer has chosen to name the record: the key of a key-value pair or of a
+    /// typed record, the salt of a mutable record, or the key of a provider record. Empty for
+    /// immutable records.
     #[must_use]
-    pub fn issued(&self) -> Option<UnixTime> {
-        self.is_signed()
-            .then(|| UnixTime::from_secs(self.u64_at(self.issued_offset())))
-    }
-
-    /// The owner or the provider; `None` for immutable records.
-    #[must_use]
-    pub fn author(&self) -> Option<PublicKey> {
-        self.is_signed()
-            .then(|| PublicKey::from_bytes(self.array_at(AUTHOR)))
-    }
-
-    /// Whether this deletes a mutable record or withdraws an announcement.
-    #[must_use]
-    pub fn is_tombstone(&self) -> bool {
-        self.is_signed() && self.bytes[2] & TOMBSTONE != 0
+    pub fn name(&self) -> &[u8] {
+        &self.bytes[Layout::of(self.kind()).name_range(&self.bytes)]
     }
 
     /// The salt of a mutable record; empty for the other kinds.
     #[must_use]
     pub fn salt(&self) -> &[u8] {
         match self.kind() {
-            Kind::Mutable => &self.bytes[MUTABLE_SALT..self.value_range().start],
-            Kind::Immutable | Kind::Provider => &[],
+            Kind::Mutable => self.name(),
+            _ => &[],
         }
     }
 
-    /// The key of a provider record.
-    pub(super) fn provider_key(&self) -> Key {
-        Key::from_bytes(self.array_at(PROVIDER_PAYLOAD - 32))
+    /// The time of the signature, as the author claims; `None` for immutable and typed records.
+    #[must_use]
+    pub fn issued(&self) -> Option<UnixTime> {
+        self.is_signed().then(|| self.time_at(ISSUED))
+    }
+
+    /// The owner, provider or writer; `None` for immutable and typed records.
+    #[must_use]
+    pub fn author(&self) -> Option<PublicKey> {
+        self.is_signed()
+            .then(|| PublicKey::from_bytes(self.array_at(AUTHOR_OR_SUBKEY)))
+    }
+
+    /// The id of a provider, or the subkey of a typed record; [`Subkey::NONE`] for the other kinds.
+    #[must_use]
+    pub fn subkey(&self) -> Subkey {
+        match self.kind() {
+            Kind::Provider => self.author_id().into(),
+            Kind::Application(_) => Subkey::from_bytes(self.array_at(AUTHOR_OR_SUBKEY)),
+            Kind::Immutable | Kind::Mutable | Kind::KeyValue => Subkey::NONE,
+        }
+    }
+
+    /// Whether this deletes a mutable record or a key-value pair, or withdraws an announcement.
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        self.is_signed() && self.bytes[FLAGS] & TOMBSTONE != 0
+    }
+
+    /// Computes the key under which the record belongs. That takes a hash of the name, or of the
+    /// whole value of an immutable record.
+    #[must_use]
+    pub fn derive_key(&self) -> Key {
+        match self.kind() {
+            Kind::Immutable => immutable_key(self.content(), self.value()),
+            Kind::Mutable => mutable_key(self.author_id(), self.name()),
+            Kind::Provider => Key::from_bytes(self.array_at(SIGNED_LENGTH + 1)),
+            Kind::KeyValue | Kind::Application(_) => chosen_key(self.name()),
+        }
     }
 
     /// The bytes of a signed record before its signature, and the signature.
@@ -322,19 +426,16 @@ impl RawRecord {
     }
 
     fn is_signed(&self) -> bool {
-        self.kind() != Kind::Immutable
+        matches!(self.kind(), Kind::Mutable | Kind::Provider | Kind::KeyValue)
     }
 
-    /// Where a signed record has the time of its signature. Its expiry follows.
-    fn issued_offset(&self) -> usize {
-        match self.kind() {
-            Kind::Mutable => AFTER_AUTHOR + 8,
-            _ => AFTER_AUTHOR,
-        }
+    /// The node id of the author of a signed record.
+    fn author_id(&self) -> NodeId {
+        NodeId::from_public_key(&PublicKey::from_bytes(self.array_at(AUTHOR_OR_SUBKEY)))
     }
 
-    fn u64_at(&self, offset: usize) -> u64 {
-        u64::from_be_bytes(self.array_at(offset))
+    fn time_at(&self, offset: usize) -> UnixTime {
+        UnixTime::from_secs(u64::from_be_bytes(self.array_at(offset)))
     }
 
     /// A field whose presence [`parse`](Self::parse) has checked.

@@ -3,21 +3,33 @@
 use core::cmp::Ordering;
 
 use super::{Kind, RawRecord, Record, RecordError};
+use crate::PublicKey;
 
 /// Compares two records of one slot. The greater one wins on each node, whatever the order of
 /// arrival.
 ///
-/// Mutable: by `(seq, tombstone, value, expiry)`; provider: the same with `issued` in the place of
-/// `seq`; immutable: the one that expires later. So concurrent writers end with the same value on
-/// all nodes.
+/// The order is by version, then tombstones after values, then by value, author and expiry. So
+/// concurrent writers end with the same value on all nodes, and a renewal changes no winner.
 #[must_use]
 pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
-    (a.seq(), a.is_tombstone(), a.value(), a.expiry()).cmp(&(
-        b.seq(),
-        b.is_tombstone(),
-        b.value(),
-        b.expiry(),
-    ))
+    version_order(a, b)
+        .then_with(|| a.expiry().cmp(&b.expiry()))
+        .then_with(|| a.end().cmp(&b.end()))
+}
+
+/// Compares two records of one slot like [`precedence`], but regardless of their dates. A record is
+/// equal to its renewals.
+#[must_use]
+pub fn version_order(a: &RawRecord, b: &RawRecord) -> Ordering {
+    fn rank(record: &RawRecord) -> (u64, bool, &[u8], Option<PublicKey>) {
+        (
+            record.seq(),
+            record.is_tombstone(),
+            record.value(),
+            record.author(),
+        )
+    }
+    rank(a).cmp(&rank(b))
 }
 
 /// The verdict of a store on an incoming record, given the record in its slot. A store applies it
@@ -35,17 +47,26 @@ pub fn put_status(stored: Option<&RawRecord>, incoming: &Record, expected: Optio
         None | Some(Ordering::Greater) => Verdict::Stored,
         Some(Ordering::Equal) => Verdict::Unchanged,
         Some(Ordering::Less) if incoming.kind() == Kind::Immutable => Verdict::Unchanged,
+        // Another writer has stored the same value, for longer.
+        Some(Ordering::Less)
+            if matches!(incoming.kind(), Kind::Application(_))
+                && stored.is_some_and(|stored| version_order(incoming, stored).is_eq()) =>
+        {
+            Verdict::Unchanged
+        }
         Some(Ordering::Less) => Verdict::Stale { current },
     }
 }
 
 /// The result of storing one record. Only the first two are acknowledgements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum Verdict {
     /// The record is on disk.
     Stored,
-    /// The node already has the same record, or an immutable value that expires later.
+    /// The node already has the same record, or the same immutable value or typed record with a later
+    /// expiry.
     Unchanged,
     /// The node has a newer version.
     Stale {
@@ -59,6 +80,8 @@ pub enum Verdict {
     },
     /// A limit of the store is reached.
     Full,
+    /// The key has as many subkeys as the node holds for one key, or for the writer's address group.
+    KeyFull,
     /// The record is invalid or denied.
     Refused(RecordError),
     /// The store failed; a later attempt may succeed.
@@ -91,10 +114,19 @@ impl Verdict {
             )
     }
 
-    /// Whether the node holds no records under this key at all, so that it does not count as a
-    /// storing node.
+    /// Whether the node holds no such records at all, so that it does not count as a storing node
+    /// for this record.
     #[must_use]
     pub const fn declines_key(&self) -> bool {
-        matches!(self, Self::NotNear | Self::StoresNothing)
+        matches!(
+            self,
+            Self::NotNear | Self::StoresNothing | Self::Refused(RecordError::UnknownKind)
+        )
+    }
+
+    /// Whether the node has no space for the record.
+    #[must_use]
+    pub const fn is_full(&self) -> bool {
+        matches!(self, Self::Full | Self::KeyFull)
     }
 }

@@ -1,8 +1,22 @@
-//! Renewal of signed records, and the choice of their next version.
+//! The choice of the next version of a record, and the renewal of pinned records.
 
-use super::{Announcement, Kind, MAX_CLOCK_SKEW, MutableVersion, Record, Rules};
+use super::layout::SignedFields;
+use super::{
+    KeyValueVersion, Kind, MAX_CLOCK_SKEW, MIN_PINNED_LIFETIME, MutableVersion, RawRecord, Record,
+    RecordError, Rules, precedence,
+};
 use crate::raw::RENEWED_LIFETIME;
 use crate::{Duration, Keypair, UnixTime};
+
+/// The version that follows `previous`, which is 0 if no version is known: one more, or the `clock`
+/// in microseconds if that is greater. `clock` is the time since the Unix epoch.
+///
+/// So versions do not start again after a record has expired.
+#[must_use]
+pub fn next_seq(previous: u64, clock: Duration) -> u64 {
+    let micros = u64::try_from(clock.as_micros()).unwrap_or(u64::MAX);
+    previous.saturating_add(1).max(micros)
+}
 
 /// The version of a mutable record that follows `previous`; a `value` of `None` deletes it.
 ///
@@ -17,89 +31,141 @@ pub fn next_version<'a>(
     rules: &Rules,
     now: UnixTime,
 ) -> MutableVersion<'a> {
-    // The previous version may be dated ahead of this clock.
-    let issued = previous
-        .and_then(|previous| previous.issued())
-        .map_or(now, |issued| issued.max(now));
+    let issued = next_issued(previous, now);
     let expiry = match value {
         None => issued + rules.max_lifetime,
         Some(_) => previous
             .map_or(now, |previous| previous.expiry())
             .max(now + lifetime),
     };
-    let seq = previous
-        .map_or(0, |previous| previous.seq())
-        .saturating_add(1);
     MutableVersion {
         salt,
-        seq,
+        seq: next_seq(seq_of(previous), now.since_epoch()),
         issued,
         expiry,
         value,
     }
 }
 
-/// The next version of a record whose versions follow a clock, such as a peer record: the reading
-/// of the clock, or one more than `previous` if the clock has not passed that.
+/// The version of a key-value pair that follows `previous`, and ends after `lifetime`. A `value` of
+/// `None` deletes the pair.
 #[must_use]
-pub fn next_clock_version(previous: u64, clock: u64) -> u64 {
-    previous.saturating_add(1).max(clock)
+pub fn next_key_value<'a>(
+    previous: Option<&Record>,
+    key: &'a [u8],
+    value: Option<&'a [u8]>,
+    lifetime: Duration,
+    rules: &Rules,
+    now: UnixTime,
+) -> KeyValueVersion<'a> {
+    let outlived = previous.map_or(now, |previous| previous.expiry());
+    KeyValueVersion {
+        key,
+        seq: next_seq(seq_of(previous), now.since_epoch()),
+        issued: now,
+        expiry: outlived.max(now + rules.max_lifetime),
+        end: now + lifetime,
+        value,
+    }
 }
 
-/// The time of issue with which an announcement or withdrawal replaces the version that holders
-/// report. `None` if that is so far ahead that they would refuse the record.
-#[must_use]
-pub fn next_issued(reported: u64, now: UnixTime) -> Option<UnixTime> {
-    let issued = UnixTime::from_secs(next_clock_version(reported, now.as_secs()));
-    (issued <= now + MAX_CLOCK_SKEW).then_some(issued)
+fn seq_of(previous: Option<&Record>) -> u64 {
+    previous.map_or(0, |previous| previous.seq())
 }
 
-/// Signs a pinned record of `owner` again, for its original lifetime, even if it has expired.
+/// The previous version may be dated ahead of this clock, and its successor has to outlive it.
+fn next_issued(previous: Option<&Record>, now: UnixTime) -> UnixTime {
+    let issued = previous.and_then(|previous| previous.issued());
+    issued.map_or(now, |issued| issued.max(now))
+}
+
+/// Returns a fresh copy of a pinned record, even if the record has expired. A signed record is
+/// signed again by one of the `signers`, for its original lifetime. For a typed record, the
+/// [type](super::RecordType::renew) returns a value.
 ///
 /// Returns `None` for immutable values, tombstones and records of other keys, and for a record that
 /// still has its whole lifetime or [`RENEWED_LIFETIME`] left.
 #[must_use]
-pub fn renew(record: &Record, owner: &Keypair, rules: &Rules, now: UnixTime) -> Option<Record> {
-    if record.author() != Some(owner.public()) || record.is_tombstone() {
+pub fn renew(record: &Record, signers: &[Keypair], rules: &Rules, now: UnixTime) -> Option<Record> {
+    if let Kind::Application(id) = record.kind() {
+        if record.expiry() >= now + RENEWED_LIFETIME {
+            return None;
+        }
+        let record_type = rules.types.get(id).ok()?;
+        let value = record_type.renew(record.name(), record.as_raw().value(), now)?;
+        let renewed = Record::typed(id, record.name(), &value, rules, now).ok()?;
+        let is_newer = renewed.subkey() == record.subkey() && precedence(&renewed, record).is_gt();
+        return is_newer.then_some(renewed);
+    }
+    let author = record.author().filter(|_| !record.is_tombstone())?;
+    let signer = signers.iter().find(|signer| signer.public() == author)?;
+    // A record that is dated ahead, to follow its predecessor, may seem to have no lifetime.
+    let lifetime = Duration::from_secs(record.end().secs_since(record.issued()?));
+    let lifetime = lifetime.max(MIN_PINNED_LIFETIME).min(rules.max_lifetime);
+    if record.end() >= now + lifetime.min(RENEWED_LIFETIME) {
         return None;
     }
-    let lifetime = Duration::from_secs(record.expiry().secs_since(record.issued()?));
-    let issued = now;
-    let expiry = now + lifetime;
-    let value = record.value();
-    if record.expiry() >= expiry.min(now + RENEWED_LIFETIME) {
-        return None;
-    }
-    let renewed = match record.kind() {
-        Kind::Immutable => return None,
-        Kind::Mutable => {
-            let version = MutableVersion {
-                salt: record.salt(),
-                seq: record.seq(),
-                issued,
-                expiry,
-                value: Some(&value),
-            };
-            Record::mutable(owner, &version, rules, now)
-        }
-        Kind::Provider => {
-            let announcement = Announcement {
-                key: record.key(),
-                issued,
-                expiry,
-                payload: Some(&value),
-            };
-            Record::provider(owner, &announcement, rules, now)
-        }
-    };
     // The sizes and the lifetime are those of a verified record.
-    renewed.ok()
+    sign_again(record, signer, lifetime, rules, now).ok()
+}
+
+/// Whether [`renew`] can keep a record alive: it is an immutable value or a tombstone, one of the
+/// `signers` has signed it, or its type returns a fresh value.
+#[must_use]
+pub fn is_renewable(record: &Record, signers: &[Keypair], rules: &Rules, now: UnixTime) -> bool {
+    if let Kind::Application(id) = record.kind() {
+        let fresh = rules
+            .types
+            .get(id)
+            .map(|record_type| record_type.renew(record.name(), record.as_raw().value(), now));
+        return matches!(fresh, Ok(Some(_)));
+    }
+    let author = record.author().filter(|_| !record.is_tombstone());
+    author.is_none_or(|author| signers.iter().any(|signer| signer.public() == author))
+}
+
+/// Signs the name, version and value of a mutable record, a provider record or a key-value pair
+/// with this key and these rules, to last for `lifetime` from `now` on.
+///
+/// # Errors
+/// [`RecordError::UnknownKind`] for the other kinds, and the errors of [`Record::mutable`].
+pub fn sign_again(
+    record: &RawRecord,
+    signer: &Keypair,
+    lifetime: Duration,
+    rules: &Rules,
+    now: UnixTime,
+) -> Result<Record, RecordError> {
+    let end = now + lifetime;
+    let (key, expiry) = match record.kind() {
+        Kind::Mutable => (super::mutable_key(signer.node_id(), record.name()), end),
+        Kind::Provider => (record.derive_key(), end),
+        Kind::KeyValue => {
+            // The pair may be from a network with longer lifetimes.
+            let longest = now + rules.max_lifetime;
+            (
+                record.derive_key(),
+                record.expiry().clamp(longest, longest + MAX_CLOCK_SKEW),
+            )
+        }
+        Kind::Immutable | Kind::Application(_) => return Err(RecordError::UnknownKind),
+    };
+    let fields = SignedFields {
+        kind: record.kind(),
+        name: record.name(),
+        seq: record.seq(),
+        issued: now,
+        expiry,
+        end,
+        value: Some(record.value()),
+    };
+    Record::sign(signer, key, &fields, rules, now)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Key, NetworkId, Parameters};
+    use crate::{Announcement, Key, NetworkId, Parameters};
 
     const DAY: u64 = 24 * 3600;
 
@@ -112,13 +178,14 @@ mod tests {
         let made = UnixTime::from_secs(1_000_000);
         let announcement = Announcement {
             key: Key::default(),
+            seq: 1,
             issued: made,
             expiry: made + Duration::from_secs(lifetime),
             payload: Some(b"here"),
         };
         let record = Record::provider(&keypair, &announcement, &rules, made).unwrap();
         let now = made + Duration::from_secs(age);
-        let renewed = renew(&record, &Keypair::from_secret(&[secret; 32]), &rules, now);
+        let renewed = renew(&record, &[Keypair::from_secret(&[secret; 32])], &rules, now);
         renewed.unwrap_or(record).expiry().secs_since(now)
     }
 
@@ -132,19 +199,17 @@ mod tests {
     }
 
     #[test]
-    fn an_announcement_follows_the_reported_version_whatever_the_clock() {
-        let next =
-            |reported| next_issued(reported, UnixTime::from_secs(1000)).map(UnixTime::as_secs);
-        assert_eq!(
-            [0, 999, 1000, 1599].map(next),
-            [1000, 1000, 1001, 1600].map(Some)
-        );
-        assert_eq!([1600, u64::MAX].map(next), [None; 2]);
-    }
-
-    #[test]
     fn only_its_owner_renews_an_expired_record() {
         assert_eq!(renewed(DAY, 30 * DAY, 1), DAY);
         assert_eq!(renewed(DAY, 30 * DAY, 2), 0);
+    }
+
+    #[test]
+    fn a_version_is_the_clock_in_microseconds_unless_its_predecessor_is_ahead() {
+        let clock = Duration::from_millis(1500);
+        assert_eq!(next_seq(0, clock), 1_500_000);
+        assert_eq!(next_seq(1_499_999, clock), 1_500_000);
+        assert_eq!(next_seq(1_500_000, clock), 1_500_001);
+        assert_eq!(next_seq(u64::MAX, clock), u64::MAX);
     }
 }

@@ -13,7 +13,7 @@
 //! peer is dropped if it fails or sends invalid responses, and in an open network also if it
 //! transfers no record for a while. Nothing limits a peer that keeps sending records.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
 use core::mem;
@@ -22,7 +22,7 @@ use crate::lookup::Lookup;
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::outcome::Synchronized;
 use crate::raw::{
-    Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Request, Response, Segment,
+    Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Prefix, Request, Response, Segment,
     StoreEntry, StoreOp, StoreReply,
 };
 use crate::summary::{MAX_COMPARED, PARTS, find_record};
@@ -57,6 +57,12 @@ pub(crate) struct AntiEntropy<A> {
     is_thorough: bool,
     /// Further rounds, until a record was transferred.
     spare: VecDeque<VecDeque<Assignment<A>>>,
+    /// The peers that replace a peer which does not know the kind of a segment, by its prefix.
+    substitutes: BTreeMap<Prefix, Vec<Contact<A>>>,
+    /// Sessions with such peers, which come before those of the next round.
+    substitutions: VecDeque<Assignment<A>>,
+    /// The segments of optional kinds that were assigned to each peer.
+    assigned: BTreeSet<(NodeId, Segment)>,
     /// Records that were transferred before the latest round.
     transferred_before: u64,
     /// Whether a peer has the same records as this node in some part.
@@ -150,6 +156,9 @@ impl<A: Clone> AntiEntropy<A> {
             rounds: rounds.into_iter().map(VecDeque::from).collect(),
             is_thorough: thorough,
             spare: VecDeque::new(),
+            substitutes: BTreeMap::new(),
+            substitutions: VecDeque::new(),
+            assigned: BTreeSet::new(),
             transferred_before: 0,
             confirmed: false,
             sessions: Vec::new(),
@@ -171,10 +180,51 @@ impl<A: Clone> AntiEntropy<A> {
         Self { spare, ..self }
     }
 
+    /// Sets the peers that replace a peer which does not know the kind of a segment.
+    pub(crate) fn with_substitutes(self, substitutes: BTreeMap<Prefix, Vec<Contact<A>>>) -> Self {
+        Self {
+            substitutes,
+            ..self
+        }
+    }
+
+    /// Assigns a segment to the next peer, as a peer does not know its kind.
+    fn substitute(&mut self, segment: Segment) {
+        let mut candidates = self.substitutes.get(&segment.prefix).into_iter().flatten();
+        let Some(peer) = candidates.find(|peer| !self.assigned.contains(&(peer.id, segment)))
+        else {
+            return;
+        };
+        self.assigned.insert((peer.id, segment));
+        match self
+            .substitutions
+            .iter_mut()
+            .find(|(other, _)| other.id == peer.id)
+        {
+            Some((_, segments)) => segments.push(segment),
+            None => self.substitutions.push_back((peer.clone(), vec![segment])),
+        }
+    }
+
+    /// Starts a session. A peer has one session at a time, which takes further segments.
+    fn start_session(&mut self, (peer, segments): Assignment<A>) {
+        match self
+            .sessions
+            .iter_mut()
+            .find(|session| session.peer.id == peer.id)
+        {
+            Some(session) => {
+                let segments = segments.into_iter().map(|segment| (segment, None));
+                session.uncompared.extend(segments);
+            }
+            None => self.sessions.push(Session::new((peer, segments))),
+        }
+    }
+
     /// Drops the strangers that have transferred no record for [`IDLE_TIMEOUT`]. Call this every
     /// second.
     pub(crate) fn drop_idle(&mut self, now: Instant) {
-        if self.kind == NetworkKind::Own {
+        if self.kind.is_trusted() {
             return;
         }
         for session in &mut self.sessions {
@@ -224,12 +274,20 @@ impl<A: Clone> AntiEntropy<A> {
     /// The next peer. A round begins if the one before has transferred records, or if none of its
     /// peers was of use.
     fn next_assignment(&mut self) -> Option<Assignment<A>> {
+        if let Some(assignment) = self.substitutions.pop_front() {
+            return Some(assignment);
+        }
         loop {
             if self.rounds.is_empty() && self.transferred == 0 {
                 self.rounds.extend(self.spare.pop_front());
             }
-            if let Some(assignment) = self.rounds.front_mut()?.pop_front() {
-                return Some(assignment);
+            if let Some((peer, mut segments)) = self.rounds.front_mut()?.pop_front() {
+                // The peer may have been a substitute for some of these segments.
+                segments.retain(|&segment| {
+                    segment.replicas.optional_kind().is_none()
+                        || self.assigned.insert((peer.id, segment))
+                });
+                return Some((peer, segments));
             }
             let is_settled = self.confirmed || !self.sessions.is_empty();
             if !self.is_thorough && self.transferred == self.transferred_before && is_settled {
@@ -332,7 +390,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
             }
             let may_start = self.sessions.len() < MAX_SESSIONS;
             match may_start.then(|| self.next_assignment()).flatten() {
-                Some(assignment) => self.sessions.push(Session::new(assignment)),
+                Some(assignment) => self.start_session(assignment),
                 None => return QueryAction::finish_if(self.sessions.is_empty()),
             }
         }
@@ -343,6 +401,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
         from: &Contact<A>,
         response: Response<A>,
     ) -> Result<LookupUpdate<A>, InvalidResponse> {
+        let mut unknown = Vec::new();
         if let Some(session) = Session::awaiting(&mut self.sessions, from.id) {
             match (mem::replace(&mut session.state, State::Idle), response) {
                 (State::Comparing(parts), Response::Compared { differences }) => {
@@ -350,6 +409,11 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                         if let Some(surplus) = self.surplus.get_mut(segment) {
                             *surplus =
                                 (*surplus).max(count_of(difference).saturating_sub(own.count));
+                            if *difference == Difference::UnknownKind
+                                && segment.replicas.optional_kind().is_some()
+                            {
+                                unknown.push(*segment);
+                            }
                         }
                     }
                     self.confirmed |= differences.contains(&Difference::Same);
@@ -361,6 +425,9 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                 // The response is from an earlier session with the same peer.
                 _ => session.state = State::Failed,
             }
+        }
+        for segment in unknown {
+            self.substitute(segment);
         }
         Ok(Vec::new().into())
     }
@@ -463,7 +530,7 @@ impl<A: Clone> Session<A> {
     fn on_compared(&mut self, parts: Vec<(Segment, Fingerprint)>, differences: Vec<Difference>) {
         for ((segment, _), difference) in parts.into_iter().zip(differences) {
             match difference {
-                Difference::Same => {}
+                Difference::Same | Difference::UnknownKind => {}
                 Difference::Listed(marks) if marks.is_empty() => {}
                 Difference::Listed(marks) => self.listed.push((segment, marks)),
                 Difference::Parts(theirs) => {
@@ -551,7 +618,7 @@ impl<A: Clone> Session<A> {
 /// The number of records that a peer has in a part that differs.
 fn count_of(difference: &Difference) -> u32 {
     match difference {
-        Difference::Same => 0,
+        Difference::Same | Difference::UnknownKind => 0,
         Difference::Listed(marks) => marks.len() as u32,
         Difference::Parts(parts) => parts
             .iter()

@@ -64,6 +64,8 @@ pub(crate) struct CensusPolicy {
     pub(crate) kind: NetworkKind,
     /// This node's id, if this node stores for others.
     pub(crate) holder_id: Option<NodeId>,
+    /// The classes of the optional kinds that this node knows.
+    pub(crate) optional_classes: Vec<ReplicaClass>,
     /// Whether the copies of this node are about to be lost.
     pub(crate) is_leaving: bool,
     /// The length of the prefix of a region.
@@ -172,7 +174,7 @@ impl<A: Address> Census<A> {
         } else if let Some(prefix) = self.prefixes.pop()
             && !(pinned_only && self.regions == MAX_SAMPLED_REGIONS)
         {
-            let segments = segments_of(prefix);
+            let segments = self.segments_of(prefix);
             (State::Checking(prefix), StoreOp::Summarize { segments })
         } else {
             self.state = State::Done;
@@ -180,6 +182,15 @@ impl<A: Address> Census<A> {
         };
         self.state = state;
         QueryAction::Store(op)
+    }
+
+    /// The segments under a prefix, without the shared set.
+    fn segments_of(&self, prefix: Prefix) -> Vec<Segment> {
+        let optional = self.policy.optional_classes.iter().copied();
+        let classes = ReplicaClass::PLACED.into_iter().chain(optional);
+        classes
+            .map(|replicas| Segment { replicas, prefix })
+            .collect()
     }
 
     /// Replaces a prefix by its halves, if it is shorter than `bits`.
@@ -205,7 +216,7 @@ impl<A: Address> Census<A> {
         }
         self.regions += 1;
         self.peers = lookup.results().map(Peer::new).collect();
-        self.segments = segments_of(region);
+        self.segments = self.segments_of(region);
         State::Surveying
     }
 
@@ -217,7 +228,7 @@ impl<A: Address> Census<A> {
     /// The first k results precede all further nodes for each key of the region, if the k-th result
     /// and the last reliable result differ within the bits of the region.
     fn may_miss_holders(&self, region: Prefix, lookup: &Lookup<A>) -> bool {
-        if !self.policy.is_leaving || self.policy.kind != NetworkKind::Own {
+        if !self.policy.is_leaving || !self.policy.kind.is_trusted() {
             return false;
         }
         let k = self.policy.k;
@@ -285,7 +296,7 @@ impl<A: Address> Census<A> {
         // If one node comes before another at both ends of a prefix, it does so for all keys in
         // between.
         let [first, last] = [segment.prefix.first(), segment.prefix.last()].map(|key| {
-            let order = part::order(&self.peers, key, &self.policy);
+            let order = part::order(&self.peers, differences, key, &self.policy);
             let holds = |peer: usize| differences[peer] == Difference::Same;
             // A full peer with other records may hold older versions, which only a list shows.
             let accepts = |peer: usize| self.peers[peer].has_space || !is_empty(&differences[peer]);
@@ -462,12 +473,9 @@ impl<A: Address> QueryTask<A> for Census<A> {
 
 /// Whether a peer has no records in a segment.
 const fn is_empty(difference: &Difference) -> bool {
-    matches!(difference, Difference::Listed(marks) if marks.is_empty())
-}
-
-/// The segments under a prefix, without the shared set.
-fn segments_of(prefix: Prefix) -> Vec<Segment> {
-    ReplicaClass::PLACED
-        .map(|replicas| Segment { replicas, prefix })
-        .into()
+    match difference {
+        Difference::Listed(marks) => marks.is_empty(),
+        Difference::UnknownKind => true,
+        Difference::Same | Difference::Parts(_) => false,
+    }
 }

@@ -244,6 +244,7 @@ mod tests {
         task.on_store_reply(StoreReply::Put(vec![Verdict::Wanted]));
         assert!(matches!(task.next(None, true), QueryAction::Ask(..)));
         let response = Response::Values {
+            is_partial: false,
             found: vec![Found::Record(other)],
             next: None,
             closer: Vec::new(),

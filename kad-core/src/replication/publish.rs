@@ -26,7 +26,7 @@ use super::replicas::Payload;
 use crate::lookup::{Lookup, Step};
 use crate::message::MAX_RECORDS;
 use crate::raw::{
-    Due, DueRecord, Event, Pinned, Placement, Prefix, Response, Source, StoreOp, StoreReply,
+    Due, DueRecord, Event, Pinned, Placement, Prefix, Response, Slot, Source, StoreOp, StoreReply,
     UnreadValue,
 };
 use crate::task::{
@@ -107,8 +107,8 @@ pub(crate) struct Republish {
     /// Signed records that expire before they are due again and that only their owner can renew, at
     /// most [`MAX_EXPIRING`].
     pub(crate) expiring: Vec<Record>,
-    /// Mutable records of which most holders have a newer version, at most [`MAX_OUTDATED`].
-    pub(crate) outdated: Vec<Key>,
+    /// Records of which most holders have a newer version, at most [`MAX_OUTDATED`].
+    pub(crate) outdated: Vec<Slot>,
     /// Whether the local store failed to write due times, so that published records are still due.
     pub(crate) has_store_failed: bool,
     /// Records that were published and rescheduled.
@@ -122,8 +122,8 @@ impl Republish {
     /// renew it. One with a longer lifetime than others need not be signed each time.
     fn is_expiring(&self, record: &Record) -> bool {
         record.issued().is_some_and(|issued| {
-            let lifetime = Duration::from_secs(record.expiry().secs_since(issued));
-            record.expiry() < self.started + lifetime.min(crate::raw::RENEWED_LIFETIME)
+            let lifetime = Duration::from_secs(record.end().secs_since(issued));
+            record.end() < self.started + lifetime.min(crate::raw::RENEWED_LIFETIME)
         })
     }
 }
@@ -310,7 +310,7 @@ impl<A: Address> Publish<A> {
                     .iter()
                     .filter(|placed| placed.replicas.is_outdated());
                 due.outdated
-                    .extend(outdated.map(|placed| placed.payload.key()));
+                    .extend(outdated.map(|placed| placed.payload.slot()));
                 due.outdated.truncate(MAX_OUTDATED);
                 self.placement.clear();
                 self.state = if due.pages < MAX_PAGES {
@@ -366,7 +366,7 @@ impl<A: Address> Publish<A> {
     fn read(&mut self, value: UnreadValue) -> QueryAction<A> {
         self.reading = Some(value);
         let query = record_query(value.key, Kind::Immutable);
-        QueryAction::Store(StoreOp::Get { query })
+        QueryAction::Store(StoreOp::get(query))
     }
 
     /// The local store has read a value. A value that it has lost can still be renewed at its

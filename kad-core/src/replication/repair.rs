@@ -6,6 +6,9 @@
 //! once, from one peer and not from k. If nothing has changed, a repair costs a hundred bytes for
 //! each peer, whatever the number of records.
 //!
+//! The records of an optional kind are compared like those with k replicas. If a peer does not know
+//! the kind, the next holder of the segment takes its place.
+//!
 //! Among one's own machines a node compares with all of its neighbours, because a few machines may
 //! differ in any way, and `healthy` promises that nothing is left to fetch.
 
@@ -14,7 +17,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::anti_entropy::{AntiEntropy, Assignment};
-use crate::raw::{NetworkKind, ReplicaClass, Segment, sort_holders};
+use crate::raw::{NetworkKind, Prefix, ReplicaClass, Segment, sort_holders};
 use crate::rng::Rng;
 use crate::table::{ClosestScratch, RoutingTable};
 use crate::{Address, Contact, Key, NodeId, holders};
@@ -30,6 +33,7 @@ pub(crate) struct Planner<'a, A> {
     pub(crate) k: usize,
     pub(crate) chunk_replicas: usize,
     pub(crate) kind: NetworkKind,
+    pub(crate) optional_classes: &'a [ReplicaClass],
 }
 
 impl<A: Address> Planner<'_, A> {
@@ -54,8 +58,9 @@ impl<A: Address> Planner<'_, A> {
     pub(crate) fn repair(&mut self, thorough: bool) -> AntiEntropy<A> {
         let segments = self.responsibilities();
         let mut chosen = BTreeSet::new();
-        if self.kind == NetworkKind::Own {
+        if self.kind.is_trusted() {
             let neighbours = self.holders(self.table.local().to_key(), holders::reach(self.k));
+            let segments = self.with_optional_kinds(segments);
             let round = neighbours.into_iter().map(|peer| (peer, segments.clone()));
             return AntiEntropy::new(self.kind, vec![round.collect()], true);
         }
@@ -68,7 +73,30 @@ impl<A: Address> Planner<'_, A> {
             .map(|_| self.round(&segments, &mut chosen, is_wide))
             .collect();
         let spare = rounds.split_off(REPAIR_PEERS);
-        AntiEntropy::new(self.kind, rounds, thorough).or_else(spare)
+        AntiEntropy::new(self.kind, rounds, thorough)
+            .or_else(spare)
+            .with_substitutes(self.substitutes(&segments))
+    }
+
+    /// Adds a segment of each optional kind for each segment with k replicas, and sorts them.
+    fn with_optional_kinds(&self, mut segments: Vec<Segment>) -> Vec<Segment> {
+        for prefix in prefixes_with_k_replicas(&segments) {
+            let classes = self.optional_classes.iter();
+            segments.extend(classes.map(|&replicas| Segment { replicas, prefix }));
+        }
+        segments.sort_unstable();
+        segments
+    }
+
+    /// The peers that may hold records of optional kinds under each prefix, in the order of holders.
+    fn substitutes(&mut self, segments: &[Segment]) -> BTreeMap<Prefix, Vec<Contact<A>>> {
+        if self.optional_classes.is_empty() {
+            return BTreeMap::new();
+        }
+        let prefixes = prefixes_with_k_replicas(segments).into_iter();
+        prefixes
+            .map(|prefix| (prefix, self.holders(prefix.first(), holders::reach(self.k))))
+            .collect()
     }
 
     /// A few peers that together should hold all records of these segments (a greedy set cover),
@@ -120,9 +148,8 @@ impl<A: Address> Planner<'_, A> {
             let held = covered
                 .iter()
                 .filter(|(_, holders)| holders.contains(&peer));
-            let mut held: Vec<Segment> = held.map(|&(segment, _)| segment).collect();
-            held.sort_unstable();
-            assignments.push((peer, held));
+            let held = held.map(|&(segment, _)| segment).collect();
+            assignments.push((peer, self.with_optional_kinds(held)));
         }
     }
 
@@ -137,4 +164,11 @@ impl<A: Address> Planner<'_, A> {
         nodes.truncate(count);
         nodes
     }
+}
+
+fn prefixes_with_k_replicas(segments: &[Segment]) -> Vec<Prefix> {
+    let segments = segments
+        .iter()
+        .filter(|segment| segment.replicas == ReplicaClass::All);
+    segments.map(|segment| segment.prefix).collect()
 }

@@ -54,17 +54,8 @@ impl Payload {
     }
 
     pub(crate) fn slot(&self) -> Slot {
-        let key = self.key();
-        let kind = Kind::Immutable;
-        let provider = NodeId::default();
-        self.record().map_or(
-            Slot {
-                key,
-                kind,
-                provider,
-            },
-            Record::slot,
-        )
+        let value = Slot::new(self.key(), Kind::Immutable);
+        self.record().map_or(value, Record::slot)
     }
 
     pub(crate) const fn record(&self) -> Option<&Record> {
@@ -125,7 +116,6 @@ pub(crate) struct Replicas<A> {
     is_offered: bool,
     /// Whether this node can send the record to a node that wants it.
     has_bytes: bool,
-    is_mutable: bool,
     /// The number of replicas in a network with enough nodes.
     target: usize,
     replicas: Vec<Replica<A>>,
@@ -196,7 +186,6 @@ impl<A: Address> Replicas<A> {
         Self {
             is_offered: !has_bytes || kind == Kind::Immutable && payload.bytes() >= offer_threshold,
             has_bytes,
-            is_mutable: kind == Kind::Mutable,
             target: policy.replicas(payload.replicas()),
             replicas: Vec::new(),
             is_local_holder: false,
@@ -276,7 +265,7 @@ impl<A: Address> Replicas<A> {
     /// number that is known among one's own machines.
     pub(crate) fn count(&self, kind: NetworkKind, storing_nodes: usize) -> (usize, usize) {
         let is_storing = |verdict: Verdict| match kind {
-            NetworkKind::Own => !verdict.declines_key(),
+            NetworkKind::Own | NetworkKind::Private => !verdict.declines_key(),
             NetworkKind::Open => !verdict.needs_other_holder(),
         };
         // A node that has never answered may not exist.
@@ -286,8 +275,13 @@ impl<A: Address> Replicas<A> {
         let local = usize::from(self.is_local_holder && self.local_verdict.is_none_or(is_storing));
         let storing = holders::count(asked.map(|replica| &replica.node), kind) + local;
         let counted = holders::count(self.holders(), kind) + usize::from(self.has_local_replica());
+        let without_type = self
+            .verdicts()
+            .filter(|(_, verdict)| *verdict == Verdict::Refused(RecordError::UnknownKind));
         let storing = match kind {
-            NetworkKind::Own => storing.max(storing_nodes),
+            NetworkKind::Own | NetworkKind::Private => {
+                storing.max(storing_nodes.saturating_sub(without_type.count()))
+            }
             NetworkKind::Open => storing,
         };
         (counted, storing.clamp(1, self.target.max(1)))
@@ -320,7 +314,7 @@ impl<A: Address> Replicas<A> {
         let newer = self
             .verdicts()
             .filter(|(_, verdict)| matches!(verdict, Verdict::Stale { .. }));
-        self.is_mutable && newer.count() > self.holders().count()
+        newer.count() > self.holders().count()
     }
 
     /// The result for the application, which may have asked to `pin` the record, with that of
@@ -336,6 +330,7 @@ impl<A: Address> Replicas<A> {
         outcome::Stored {
             holders: self.holders().cloned().collect(),
             local: self.has_local_replica(),
+            local_refusal: self.local_refusal(),
             pinned: self.local_verdict.filter(|_| pin),
             refused: refused
                 .map(|(node, verdict)| (node.clone(), verdict))
@@ -345,9 +340,17 @@ impl<A: Address> Replicas<A> {
         }
     }
 
-    /// Whether this node holds a replica, or any other node has sent its verdict.
+    fn local_refusal(&self) -> Option<Verdict> {
+        self.local_verdict
+            .filter(|verdict| self.is_local_holder && !verdict.is_acknowledgement())
+    }
+
+    /// Whether this node holds a replica or a newer version, or any other node has sent its verdict.
     pub(crate) fn has_outcome(&self) -> bool {
-        self.has_local_replica() || self.verdicts().next().is_some()
+        let has_newer = self
+            .local_refusal()
+            .is_some_and(|verdict| !verdict.needs_other_holder());
+        self.has_local_replica() || has_newer || self.verdicts().next().is_some()
     }
 
     /// Whether each node has given its final answer or failed.
@@ -505,6 +508,8 @@ impl<A: Address> Replicas<A> {
 const fn is_temporary(verdict: Verdict) -> bool {
     matches!(
         verdict,
-        Verdict::Failed | Verdict::RateLimited | Verdict::Refused(RecordError::FromTheFuture)
+        Verdict::Failed
+            | Verdict::RateLimited
+            | Verdict::Refused(RecordError::FromTheFuture | RecordError::Postponed)
     )
 }

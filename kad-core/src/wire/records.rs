@@ -36,10 +36,10 @@ impl RecordWriter {
         if self.total > MAX_RECORD_BYTES {
             return Err(EncodeError::TooManyRecordBytes);
         }
-        // Signed records contain their expiry.
+        // The other kinds contain their expiry.
         body.value(&match record.kind() {
             Kind::Immutable => record.expiry().secs_since(self.now),
-            Kind::Mutable | Kind::Provider => 0,
+            _ => 0,
         })?;
         body.bytes(bytes)
     }
@@ -70,13 +70,24 @@ impl<'a> Context<'a> {
         &mut self,
         body: &mut BodyReader<'_>,
     ) -> Result<Result<Record, RecordError>, DecodeError> {
+        let raw = self.read_raw_record(body)?;
+        Ok(raw.and_then(|raw| Record::verify(raw, &self.codec.rules, self.now)))
+    }
+
+    /// Reads a record, and checks only its layout.
+    pub(super) fn read_raw_record(
+        &mut self,
+        body: &mut BodyReader<'_>,
+    ) -> Result<Result<RawRecord, RecordError>, DecodeError> {
         let remaining = Duration::from_secs(body.value()?);
         let bytes = body.bytes()?;
         self.record_bytes += bytes.len();
         if self.record_bytes > MAX_RECORD_BYTES {
             return Err(DecodeError::TooManyRecordBytes);
         }
-        let raw = RawRecord::parse(self.frame.slice_ref(bytes), self.now + remaining);
-        Ok(raw.and_then(|raw| Record::verify(raw, &self.codec.rules, self.now)))
+        Ok(RawRecord::parse(
+            self.frame.slice_ref(bytes),
+            self.now + remaining,
+        ))
     }
 }

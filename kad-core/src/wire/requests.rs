@@ -7,7 +7,7 @@ use crate::raw::{
     FindValue, ID_BYTES, MAX_OFFER_HOLDERS, MAX_RECORDS, Offered, Request, StoreEntry, Want,
 };
 use crate::summary::MAX_COMPARED;
-use crate::{Duration, Key, Kind, NodeId, UnixTime};
+use crate::{Duration, Key, Kind, NodeId, Subkey, UnixTime};
 
 const WANT_RECORD: u8 = 0;
 const WANT_DIGEST: u8 = 1;
@@ -73,9 +73,9 @@ pub(super) fn read(
         kind::STORE => {
             let count = body.count("records", MAX_RECORDS, MIN_RECORD_BYTES + 1)?;
             let entries = body.elements(count, |body| {
-                let record = cx.read_record(body)?;
+                let raw = cx.read_raw_record(body)?;
                 let expected = body.value()?;
-                Ok(StoreEntry { record, expected })
+                Ok(StoreEntry::verify(raw, expected, &cx.codec.rules, cx.now))
             })?;
             Request::Store { entries }
         }
@@ -107,10 +107,10 @@ fn write_find_value(body: &mut BodyWriter, find: &FindValue) -> Result<(), Encod
         Want::Digest => WANT_DIGEST,
         Want::Replica => WANT_REPLICA,
     };
-    let after = find.after.map(NodeId::to_bytes);
+    let after = find.after.map(Subkey::to_bytes);
     body.value(&(
         find.key.to_bytes(),
-        find.kind as u8,
+        find.kind.to_u8(),
         want,
         find.min_seq,
         after,
@@ -123,7 +123,7 @@ fn read_find_value(body: &mut BodyReader<'_>) -> Result<FindValue, DecodeError> 
         key: Key::from_bytes(key),
         kind: Kind::from_u8(kind).ok_or(DecodeError::UnknownValue("kind of record"))?,
         min_seq,
-        after: after.map(NodeId::from_bytes),
+        after: after.map(Subkey::from_bytes),
         want: match want {
             WANT_RECORD => Want::Record,
             WANT_DIGEST => Want::Digest,

@@ -8,7 +8,7 @@ use crate::raw::{
     Response, Space, Want,
 };
 use crate::summary::is_same_record;
-use crate::{Kind, NodeId, Record, RecordError, UnixTime, Verdict};
+use crate::{Kind, Record, RecordError, Subkey, UnixTime, Verdict};
 
 const FOUND_RECORD: u8 = 0;
 const FOUND_DIGEST: u8 = 1;
@@ -25,12 +25,14 @@ fn write_verdict(body: &mut BodyWriter, verdict: &Verdict) -> Result<(), EncodeE
         Verdict::Stale { current } => (2, current),
         Verdict::Conflict { current } => (3, current),
         Verdict::Full => (4, 0),
+        Verdict::Refused(RecordError::Invalid(_)) => (5, INVALID_FOR_ITS_TYPE),
         Verdict::Refused(error) => (5, to_number(&RECORD_ERRORS, &error).into()),
         Verdict::Failed => (6, 0),
         Verdict::NotNear => (7, 0),
         Verdict::RateLimited => (8, 0),
         Verdict::StoresNothing => (9, 0),
         Verdict::Wanted => (10, 0),
+        Verdict::KeyFull => (11, 0),
     })
 }
 
@@ -46,13 +48,14 @@ fn read_verdict(body: &mut BodyReader<'_>) -> Result<Verdict, DecodeError> {
         (8, _) => Verdict::RateLimited,
         (9, _) => Verdict::StoresNothing,
         (10, _) => Verdict::Wanted,
+        (11, _) => Verdict::KeyFull,
         // Also for the verdicts of later versions: it acknowledges nothing.
         _ => Verdict::Failed,
     })
 }
 
 /// Reasons of refused records by number. Unknown ones are encoded and decoded as the first.
-const RECORD_ERRORS: [RecordError; 10] = [
+const RECORD_ERRORS: [RecordError; 12] = [
     RecordError::Malformed,
     RecordError::UnknownVersion,
     RecordError::UnknownKind,
@@ -63,7 +66,12 @@ const RECORD_ERRORS: [RecordError; 10] = [
     RecordError::BadLifetime,
     RecordError::FromTheFuture,
     RecordError::Denied,
+    RecordError::Postponed,
+    RecordError::Invalid(""),
 ];
+
+/// The number of [`RecordError::Invalid`], whatever its reason.
+const INVALID_FOR_ITS_TYPE: u64 = 11;
 
 /// Rejections by number, with the same rule.
 const REJECTIONS: [Rejection; 5] = [
@@ -114,6 +122,7 @@ pub(super) fn write<A: EncodeAddress>(
             found,
             next,
             closer,
+            ..
         } => {
             let is_expired =
                 |found: &Found| matches!(found, Found::Record(record) if !is_live(record));
@@ -125,7 +134,7 @@ pub(super) fn write<A: EncodeAddress>(
                 }
                 Found::Digest { seq, digest } => body.value(&(FOUND_DIGEST, *seq, *digest)),
             })?;
-            body.value(&next.map(NodeId::to_bytes))?;
+            body.value(&next.map(Subkey::to_bytes))?;
             contacts::write(body, closer)
         }
         Response::Stored { verdicts, closer } => {
@@ -279,25 +288,25 @@ fn read_values<A: EncodeAddress>(
     body: &mut BodyReader<'_>,
     request: &FindValue,
 ) -> Result<Response<A>, DecodeError> {
-    let max = match request.kind {
-        Kind::Provider => MAX_RECORDS,
-        Kind::Immutable | Kind::Mutable => 1,
+    let max = if request.kind.has_subkeys() {
+        MAX_RECORDS
+    } else {
+        1
     };
     let count = body.count("records", max, 1 + MIN_RECORD_BYTES)?;
     let mut last = None;
     let found = body.elements(count, |body| match (body.value::<u8>()?, request.want) {
         (FOUND_RECORD, Want::Record | Want::Replica) => {
             let record = match cx.read_record(body)? {
-                // All holders may have the same bad provider, which must not hide the other
-                // providers.
-                Err(error) if counts_as_absent(error) || request.kind == Kind::Provider => {
+                // All holders may have the same bad record, which must not hide the other subkeys.
+                Err(error) if counts_as_absent(error) || request.kind.has_subkeys() => {
                     return Ok(None);
                 }
                 verified => verified.map_err(DecodeError::Record)?,
             };
             check_requested(&record, request)?;
-            if record.kind() == Kind::Provider {
-                let position = request.page_position(record.slot().provider);
+            if record.kind().has_subkeys() {
+                let position = request.page_position(record.subkey());
                 if last.replace(position).is_some_and(|last| position <= last) {
                     return Err(DecodeError::WrongPage);
                 }
@@ -317,7 +326,7 @@ fn read_values<A: EncodeAddress>(
     let found = found.into_iter().flatten().collect();
     let next = body
         .value::<Option<[u8; ID_BYTES]>>()?
-        .map(NodeId::from_bytes);
+        .map(Subkey::from_bytes);
     // The next page must not pass the point at which paging began.
     if let Some(next) = next
         && (request.after == Some(next)
@@ -329,6 +338,7 @@ fn read_values<A: EncodeAddress>(
     Ok(Response::Values {
         found,
         next,
+        is_partial: false, // A flag of the header.
         closer,
     })
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! segment      bits  length:1  replicas:1
 //! fingerprint  count  hash
-//! difference   0 | 1 fingerprint×16 | 2 count mark:12 …
+//! difference   0 | 1 fingerprint×16 | 2 count mark:12 … | 3
 //! ```
 //!
 //! Marks are big-endian. Prefix bits are encoded as a number, so segments with short prefixes take
@@ -22,6 +22,7 @@ use crate::summary::{MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS
 const SAME: u8 = 0;
 const IN_PARTS: u8 = 1;
 const LISTED: u8 = 2;
+const UNKNOWN_KIND: u8 = 3;
 
 /// Smallest size of an encoded part: three bytes of segment, and a fingerprint of no records.
 pub(super) const SMALLEST_PART: usize = 3 + 1;
@@ -29,7 +30,7 @@ pub(super) const SMALLEST_PART: usize = 3 + 1;
 pub(super) fn write_segment(body: &mut BodyWriter, segment: Segment) -> Result<(), EncodeError> {
     let Segment { replicas, prefix } = segment;
     let bits = prefix.bits().checked_shr(unused_bits(prefix.len()));
-    body.value(&(bits.unwrap_or_default(), prefix.len(), replicas as u8))
+    body.value(&(bits.unwrap_or_default(), prefix.len(), replicas.to_u8()))
 }
 
 const fn unused_bits(length: u8) -> u32 {
@@ -47,9 +48,9 @@ pub(super) fn read_segment(body: &mut BodyReader<'_>) -> Result<Segment, DecodeE
         return Err(DecodeError::BadPrefix);
     }
     let bits = bits.checked_shl(unused_bits(length)).unwrap_or_default();
-    let replicas = ReplicaClass::EACH.get(usize::from(replicas));
+    let replicas = ReplicaClass::from_u8(replicas);
     Ok(Segment {
-        replicas: *replicas.ok_or(DecodeError::UnknownValue("class of replicas"))?,
+        replicas: replicas.ok_or(DecodeError::UnknownValue("class of replicas"))?,
         prefix: Prefix::new(bits, length),
     })
 }
@@ -119,6 +120,7 @@ pub(super) fn write_differences(
     let mut remaining = MAX_MARKS;
     let write = |body: &mut BodyWriter, difference: &Difference| match difference {
         Difference::Same => body.value(&SAME),
+        Difference::UnknownKind => body.value(&UNKNOWN_KIND),
         Difference::Parts(parts) => {
             body.value(&IN_PARTS)?;
             parts
@@ -146,6 +148,7 @@ pub(super) fn read_differences(
     let mut remaining = MAX_MARKS;
     body.elements(parts, |body| match body.value::<u8>()? {
         SAME => Ok(Difference::Same),
+        UNKNOWN_KIND => Ok(Difference::UnknownKind),
         IN_PARTS => {
             let mut fingerprints = [Fingerprint::default(); PARTS];
             for fingerprint in &mut fingerprints {

@@ -256,6 +256,7 @@ impl Medium {
     pub(super) fn provider(&self, owner: u8, payload: &[u8]) -> Record {
         let issued = self.now().unix;
         let announcement = Announcement {
+            seq: issued.as_secs(),
             key: Key::default(),
             issued,
             expiry: issued + self.lifetime,

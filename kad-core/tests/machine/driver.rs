@@ -14,7 +14,8 @@ use kad_core::raw::{
 };
 use kad_core::{
     Announcement, Contact, Duration, Instant, Key, Keypair, Kind, MutableVersion, NetworkId,
-    NodeId, Now, Parameters, QueryId, Record, RecordError, Rules, UnixTime, Verdict,
+    NodeId, Now, Parameters, QueryId, Record, RecordError, RecordTypeId, Rules, Subkey, UnixTime,
+    Verdict,
 };
 
 const STEPS: usize = 120;
@@ -43,6 +44,7 @@ pub(crate) static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
     }
     let key = records[0].key();
     let announcement = Announcement {
+        seq: now.as_secs(),
         key,
         issued: now,
         expiry,
@@ -108,7 +110,18 @@ impl Choices<'_> {
     }
 
     fn kind(&mut self) -> Kind {
-        [Kind::Immutable, Kind::Mutable, Kind::Provider][self.below(3)]
+        let typed = Kind::Application(RecordTypeId::MIN);
+        [
+            Kind::Immutable,
+            Kind::Mutable,
+            Kind::Provider,
+            Kind::KeyValue,
+            typed,
+        ][self.below(5)]
+    }
+
+    fn class(&mut self) -> ReplicaClass {
+        ReplicaClass::from_u8([0, 1, 2, 3, 16][self.below(5)]).unwrap()
     }
 
     fn ask(&mut self) -> FindValue {
@@ -116,7 +129,7 @@ impl Choices<'_> {
             key: self.key(),
             kind: self.kind(),
             min_seq: self.below(3) as u64,
-            after: [None, Some(NodeId::default())][self.below(2)],
+            after: [None, Some(Subkey::NONE)][self.below(2)],
             want: [Want::Record, Want::Digest, Want::Replica][self.below(3)],
         }
     }
@@ -124,6 +137,7 @@ impl Choices<'_> {
     fn entries(&mut self) -> Vec<StoreEntry> {
         let many = [0, 1, 1, 2, 65][self.below(5)];
         let entry = |choices: &mut Self| StoreEntry {
+            refused_key: None,
             record: match choices.below(4) {
                 0 => Err(RecordError::BadSignature),
                 _ => Ok(choices.record()),
@@ -146,6 +160,7 @@ impl Choices<'_> {
     fn command(&mut self) -> Command<u32> {
         any_variant!(self, {
             Command::FindNode { .. } => Command::FindNode { target: self.key() },
+            Command::FindHolders { .. } => Command::FindHolders { key: self.key() },
             Command::Trace { .. } => Command::Trace { target: self.key() },
             Command::Locate { .. } => Command::Locate { id: self.id() },
             Command::FindValue { .. } => Command::FindValue {
@@ -177,7 +192,7 @@ impl Choices<'_> {
             },
             Command::Renew { .. } => Command::Renew {
                 keys: (0..[0, 1, 3, 300][self.below(4)]).map(|_| self.key()).collect(),
-                replicas: ReplicaClass::EACH[self.below(3)],
+                replicas: self.class(),
                 expiry: UnixTime::from_secs([0, 1_086_400, u64::MAX][self.below(3)]),
             },
             Command::QuerySpace { .. } => Command::QuerySpace { contact: self.contact() },
@@ -210,7 +225,7 @@ impl Choices<'_> {
     fn segment(&mut self) -> Segment {
         let [bits, ..] = self.key().to_limbs();
         Segment {
-            replicas: ReplicaClass::EACH[self.below(3)],
+            replicas: self.class(),
             prefix: Prefix::new(bits, [0, 1, 4, 60, 64][self.below(5)]),
         }
     }
@@ -239,6 +254,7 @@ impl Choices<'_> {
     fn difference(&mut self) -> Difference {
         any_variant!(self, {
             Difference::Same => Difference::Same,
+            Difference::UnknownKind => Difference::UnknownKind,
             Difference::Parts(_) => Difference::Parts(Box::new([(); 16].map(|()| self.fingerprint()))),
             Difference::Listed(_) => Difference::Listed((0..self.below(100) as u128).collect()),
         })
@@ -272,6 +288,9 @@ impl Choices<'_> {
             Verdict::Stale { current: 9 },
             Verdict::Conflict { current: 9 },
             Verdict::Full,
+            Verdict::KeyFull,
+            Verdict::Refused(RecordError::UnknownKind),
+            Verdict::Refused(RecordError::Postponed),
             Verdict::Wanted,
             Verdict::Failed,
             Verdict::Refused(RecordError::Expired),
@@ -315,8 +334,9 @@ impl Choices<'_> {
 
     fn values(&mut self) -> Response<u32> {
         Response::Values {
+            is_partial: self.below(4) == 0,
             found: self.found(),
-            next: [None, Some(self.id())][self.below(2)],
+            next: [None, Some(self.id().into())][self.below(2)],
             closer: self.contacts(),
         }
     }
@@ -390,9 +410,9 @@ impl Choices<'_> {
 
     fn store_reply(&mut self) -> StoreReply {
         any_variant!(self, {
-            StoreReply::Found { .. } => StoreReply::Found {
+            StoreReply::Found { .. } => StoreReply::Found { is_partial: self.below(4) == 0,
                 found: self.found(),
-                next: [None, Some(self.id())][self.below(2)],
+                next: [None, Some(self.id().into())][self.below(2)],
             },
             StoreReply::Put(_) => StoreReply::Put(self.verdicts()),
             StoreReply::Due(_) => StoreReply::Due((0..self.below(6)).map(|_| self.due_record()).collect()),

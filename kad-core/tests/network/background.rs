@@ -144,6 +144,7 @@ fn worker(seed: u64, lifetime: Duration) -> (Simulation, Record) {
     let now = world.unix();
     let owner = Keypair::from_secret(&[7; 32]);
     let announcement = Announcement {
+        seq: now.as_secs(),
         key: immutable(b"a service", now, DAY).key(),
         issued: now,
         expiry: now + lifetime,

@@ -108,6 +108,7 @@ impl World {
                 peer_record: None,
             },
             Request::FindValue(ask) => Response::Values {
+                is_partial: false,
                 found: holds
                     .then(|| Found::Record(record.clone()))
                     .into_iter()
@@ -159,6 +160,7 @@ impl World {
                     Output::Cancel { id } => coming.retain(|(_, other), _| *other != id),
                     Output::Store { id, .. } => {
                         let reply = StoreReply::Found {
+                            is_partial: false,
                             found: Vec::new(),
                             next: None,
                         };

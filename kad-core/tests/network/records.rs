@@ -38,6 +38,7 @@ pub(crate) fn version(number: u8, seq: u64, value: &[u8], now: UnixTime) -> Reco
 
 fn announcement(number: u8, of: &Record, now: UnixTime) -> Record {
     let announcement = Announcement {
+        seq: now.as_secs(),
         key: of.key(),
         issued: now,
         expiry: now + DAY,
@@ -221,7 +222,7 @@ fn of_many_providers_each_is_found_about_as_often() {
         let records = find(&mut world, reading % 30, &any, Read::Providers(10));
         assert!(records.len() < 200, "a page or two are enough");
         for record in records {
-            *found.entry(record.slot().provider).or_insert(0) += 1;
+            *found.entry(record.slot().subkey).or_insert(0) += 1;
         }
     }
     assert_eq!(found.len(), 200);
@@ -267,6 +268,7 @@ fn a_read_repairs_holders_of_an_older_version() {
     let near: Vec<u32> = world.closest(key).into_iter().take(20).collect();
     // Only the closest has the second version.
     let entry = kad_core::raw::StoreEntry {
+        refused_key: None,
         record: Ok(second.clone()),
         expected: None,
     };
@@ -531,6 +533,7 @@ fn a_withdrawn_provider_is_not_returned_and_ends_no_search() {
     let live = announcement(1, &file, now);
     put(&mut world, 5, &live, false);
     let withdrawal = Announcement {
+        seq: now.as_secs(),
         key: file.key(),
         issued: now,
         expiry: now + rules().max_lifetime,

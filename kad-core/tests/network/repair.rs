@@ -43,6 +43,7 @@ fn holders(world: &Simulation, record: &Record) -> usize {
 /// Puts a record directly into one store, bypassing the protocol.
 pub(crate) fn insert_directly(world: &mut Simulation, node: u32, record: &Record) {
     let entry = StoreEntry {
+        refused_key: None,
         record: Ok(record.clone()),
         expected: None,
     };

@@ -114,7 +114,9 @@ impl TestStore {
             DiskBudget::UNLIMITED
         });
         let mut reply = match &self.owner {
-            Some(owner) => self.store.execute(op, owner, &rules(), now),
+            Some(owner) => self
+                .store
+                .execute(op, std::slice::from_ref(owner), &rules(), now),
             None => answer::execute(&mut self.store, op, &rules(), now).unwrap(),
         };
         if let StoreReply::Compared(differences) = &mut reply {

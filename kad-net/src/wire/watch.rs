@@ -1,7 +1,7 @@
 //! WATCH and CHANGES: a read that a holder answers when it has stored something new
 //! (`docs/protocol.md`, section 7).
 //!
-//! A holder numbers the signed records that it stores. A watcher names its keys and the number up
+//! A holder numbers the records with versions that it stores. A watcher names its keys and the number up
 //! to which it is informed, as in the blocking queries of Consul and the watches of etcd. So a
 //! holder remembers nothing about a watcher between two requests, and one request serves all
 //! watches of a node.
@@ -18,12 +18,21 @@ use super::{DecodeError, EncodeError};
 const WATCH: u8 = 0x10;
 const CHANGES: u8 = 0x90;
 
+/// The flag of [`Changes::is_partial`].
+const FLAG_PARTIAL: u8 = 2;
+
 /// The time after which a holder answers without records. The answer and the next request keep a
 /// NAT mapping alive, which some routers drop after 20 s.
 pub const MAX_WAIT: Duration = Duration::from_secs(19);
 
 /// Most filters in a request: 36 KiB.
 pub const MAX_FILTERS: usize = 4096;
+
+/// Most kinds in an answer.
+const MAX_KINDS: usize = 256;
+
+/// Bytes of an encoded filter.
+const FILTER_BYTES: usize = 9;
 
 /// Selects the records of one kind whose keys begin with the same 8 bytes. Each request repeats all
 /// filters, so they are shorter than keys.
@@ -56,8 +65,12 @@ pub struct Changes {
     /// The leading bits that the holder's id shares with its k/2 closest contacts. If it grows, new
     /// nodes may have taken over the holder's keys.
     pub depth: u8,
-    /// The bytes of at most [`MAX_RECORDS`] signed records. They are not verified.
+    /// The bytes of at most [`MAX_RECORDS`] records. They are not verified.
     pub records: Vec<Bytes>,
+    /// Whether the holder has no space for further subkeys of a key that has changed.
+    pub is_partial: bool,
+    /// The optional kinds that the holder stores, in the answer to a request without a cursor.
+    pub kinds: Vec<Kind>,
 }
 
 impl Watch {
@@ -75,11 +88,11 @@ impl Watch {
         if self.filters.len() > MAX_FILTERS {
             return Err(EncodeError::TooManyElements("filters"));
         }
-        let mut body = BodyWriter::new(WATCH, 0, size_of_val(&self.filters[..]));
+        let mut body = BodyWriter::new(WATCH, 0, self.filters.len() * FILTER_BYTES);
         body.value(&self.cursor)?;
         body.count(self.filters.len())?;
         for &Filter(kind, prefix) in &self.filters {
-            body.value(&(kind as u8, prefix))?;
+            body.value(&(kind.to_u8(), prefix))?;
         }
         body.finish()
     }
@@ -89,10 +102,10 @@ impl Watch {
     /// # Errors
     /// If the frame is not a valid WATCH; answer with [`DecodeError::rejection`].
     pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
-        let mut body = open(frame, WATCH)?;
+        let (_, mut body) = open(frame, WATCH)?;
         let cursor = body.value()?;
         let mut filters = Vec::new();
-        for _ in 0..body.count("filters", MAX_FILTERS, size_of::<Filter>())? {
+        for _ in 0..body.count("filters", MAX_FILTERS, FILTER_BYTES)? {
             let (kind, prefix) = body.value()?;
             filters.extend(Kind::from_u8(kind).map(|kind| Filter(kind, prefix)));
         }
@@ -109,12 +122,19 @@ impl Changes {
         if self.records.len() > MAX_RECORDS {
             return Err(EncodeError::TooManyElements("records"));
         }
-        let mut body = BodyWriter::new(CHANGES, 0, 0);
+        if self.kinds.len() > MAX_KINDS {
+            return Err(EncodeError::TooManyElements("kinds"));
+        }
+        let mut body = BodyWriter::new(CHANGES, u8::from(self.is_partial) * FLAG_PARTIAL, 0);
         body.value(&(self.cursor, self.depth))?;
         body.count(self.records.len())?;
         self.records
             .iter()
             .try_for_each(|record| body.bytes(record))?;
+        body.count(self.kinds.len())?;
+        self.kinds
+            .iter()
+            .try_for_each(|kind| body.value(&kind.to_u8()))?;
         body.finish()
     }
 
@@ -123,22 +143,29 @@ impl Changes {
     /// # Errors
     /// If the frame is not a valid CHANGES, for instance REJECTED.
     pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
-        let mut body = open(frame, CHANGES)?;
+        let (flags, mut body) = open(frame, CHANGES)?;
         let (cursor, depth) = body.value()?;
         let records = (0..body.count("records", MAX_RECORDS, 1)?)
             .map(|_| body.bytes().map(Bytes::copy_from_slice));
         let records = records.collect::<Result<_, _>>()?;
+        let mut kinds = Vec::new();
+        for _ in 0..body.count("kinds", MAX_KINDS, 1)? {
+            kinds.extend(Kind::from_u8(body.value()?));
+        }
         body.finish().map(|()| Self {
             cursor,
             depth,
             records,
+            kinds,
+            is_partial: flags & FLAG_PARTIAL != 0,
         })
     }
 }
 
-fn open(frame: &Bytes, kind: u8) -> Result<BodyReader<'_>, DecodeError> {
+/// The flags and the body of a frame of this kind.
+fn open(frame: &Bytes, kind: u8) -> Result<(u8, BodyReader<'_>), DecodeError> {
     match body::open(frame)? {
-        (header, body) if header.kind == kind => Ok(body),
+        (header, body) if header.kind == kind => Ok((header.flags, body)),
         (header, _) => Err(DecodeError::UnknownKind(header.kind)),
     }
 }

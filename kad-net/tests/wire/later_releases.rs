@@ -46,7 +46,7 @@ fn contacts() -> (Bytes, Vec<Contact<SocketAddr>>) {
 #[test]
 fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
     // An unknown version, kind and content.
-    for record in [[2, 0, 0], [1, 99, 0], [1, 0, 99]] {
+    for record in [[2, 0, 0], [1, 9, 0], [1, 0, 99]] {
         let key = Key::default();
         let (bytes, closer) = contacts();
         for kind in [Kind::Immutable, Kind::Mutable, Kind::Provider] {
@@ -64,6 +64,7 @@ fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
             assert_eq!(
                 codec().decode_response(NOW, frame, &asked),
                 Ok(Response::Values {
+                    is_partial: false,
                     found,
                     next,
                     closer
@@ -132,8 +133,7 @@ fn unknown_sockets_are_skipped_in_peer_records_announcements_and_nat_messages() 
 
 #[test]
 fn a_filter_of_an_unknown_kind_does_not_end_the_other_watches() {
-    let watch =
-        Watch::decode(&join(&[&[1, 0x10, 0, 0, 2], &[99; 9], &[1], &[0; 8], &[0]])).unwrap();
+    let watch = Watch::decode(&join(&[&[1, 0x10, 0, 0, 2], &[9; 9], &[1], &[0; 8], &[0]])).unwrap();
     assert_eq!(watch.filters, [Filter::new(Kind::Mutable, Key::default())]);
 }
 

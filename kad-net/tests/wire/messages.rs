@@ -10,15 +10,15 @@ use kad_core::raw::{
 use kad_core::record::MARK_MASK;
 use kad_core::summary::{MAX_COMPARED, MAX_MARKS};
 use kad_core::{
-    Announcement, Contact, Duration, Key, Keypair, Kind, MutableVersion, NodeId, Record,
-    RecordError, UnixTime, Verdict,
+    Announcement, Contact, Duration, Key, KeyValueVersion, Keypair, Kind, MutableVersion, NodeId,
+    Record, RecordError, RecordType as _, Subkey, UnixTime, Verdict,
 };
 use proptest::array;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
-pub(crate) use super::network::{NOW, Sockets, codec, rules};
+pub(crate) use super::network::{NOW, Sockets, Tags, codec, rules};
 use super::variants::any_variant;
 
 /// The longest life of a record in the default network.
@@ -38,6 +38,10 @@ pub(crate) enum Family {
 
 pub(crate) fn id() -> impl Strategy<Value = NodeId> {
     any::<[u8; 32]>().prop_map(NodeId::from_bytes)
+}
+
+fn subkey() -> impl Strategy<Value = Subkey> {
+    any::<[u8; 32]>().prop_map(Subkey::from_bytes)
 }
 
 pub(crate) fn key() -> impl Strategy<Value = Key> {
@@ -107,12 +111,27 @@ pub(crate) fn record(kind: Kind) -> BoxedStrategy<Record> {
                 }
                 Kind::Provider => {
                     let announcement = Announcement {
+                        seq,
                         key,
                         issued,
                         expiry,
                         payload: value,
                     };
                     Record::provider(&keypair(owner), &announcement, &rules(), NOW)
+                }
+                Kind::KeyValue => {
+                    let version = KeyValueVersion {
+                        key: &[b"key/", &salt[..]].concat(),
+                        seq: seq % (NOW.as_secs() * 1_000_000),
+                        issued,
+                        expiry: NOW + LONGEST,
+                        end: NOW + life,
+                        value,
+                    };
+                    Record::key_value(&keypair(owner), &version, &rules(), NOW)
+                }
+                Kind::Application(id) => {
+                    Record::typed(id, &key.to_bytes(), &payload, &rules(), NOW)
                 }
             };
             made.expect("a record within the rules")
@@ -124,7 +143,9 @@ fn kind() -> impl Strategy<Value = Kind> {
     prop_oneof![
         Just(Kind::Immutable),
         Just(Kind::Mutable),
-        Just(Kind::Provider)
+        Just(Kind::Provider),
+        Just(Kind::KeyValue),
+        Just(Kind::Application(Tags::ID)),
     ]
 }
 
@@ -136,6 +157,7 @@ fn entries() -> impl Strategy<Value = Vec<StoreEntry>> {
     let entry =
         (kind().prop_flat_map(record), option::of(any::<u64>())).prop_map(|(record, expected)| {
             StoreEntry {
+                refused_key: None,
                 record: Ok(record),
                 expected,
             }
@@ -145,7 +167,7 @@ fn entries() -> impl Strategy<Value = Vec<StoreEntry>> {
 }
 
 fn find_value() -> impl Strategy<Value = FindValue> {
-    (key(), kind(), want(), any::<u64>(), option::of(id())).prop_map(
+    (key(), kind(), want(), any::<u64>(), option::of(subkey())).prop_map(
         |(key, kind, want, min_seq, after)| FindValue {
             key,
             kind,
@@ -157,9 +179,11 @@ fn find_value() -> impl Strategy<Value = FindValue> {
 }
 
 fn segment() -> impl Strategy<Value = Segment> {
-    (any::<u64>(), 0..=64u8, 0..2usize).prop_map(|(bits, length, class)| Segment {
-        replicas: ReplicaClass::EACH[class],
-        prefix: Prefix::new(bits, length),
+    (any::<u64>(), 0..=64u8, prop_oneof![0..4u8, 16..240u8]).prop_map(|(bits, length, class)| {
+        Segment {
+            replicas: ReplicaClass::from_u8(class).expect("the number of a class"),
+            prefix: Prefix::new(bits, length),
+        }
     })
 }
 
@@ -182,6 +206,7 @@ fn mark() -> impl Strategy<Value = u128> {
 fn difference() -> impl Strategy<Value = Difference> {
     prop_oneof![
         Just(Difference::Same),
+        Just(Difference::UnknownKind),
         array::uniform16(fingerprint()).prop_map(|parts| Difference::Parts(Box::new(parts))),
         vec(mark(), 0..=MAX_MARKS / MAX_COMPARED).prop_map(Difference::Listed),
     ]
@@ -230,6 +255,8 @@ fn record_error() -> impl Strategy<Value = RecordError> {
         Just(RecordError::BadLifetime),
         Just(RecordError::FromTheFuture),
         Just(RecordError::Denied),
+        Just(RecordError::Postponed),
+        Just(RecordError::Invalid("")),
     ]
 }
 
@@ -240,6 +267,7 @@ fn verdict() -> impl Strategy<Value = Verdict> {
         any::<u64>().prop_map(|current| Verdict::Stale { current }),
         any::<u64>().prop_map(|current| Verdict::Conflict { current }),
         Just(Verdict::Full),
+        Just(Verdict::KeyFull),
         Just(Verdict::Wanted),
         record_error().prop_map(Verdict::Refused),
         Just(Verdict::Failed),
@@ -254,6 +282,7 @@ fn providers(key: Key) -> impl Strategy<Value = Vec<Found>> {
     vec((1..=255u8, payload(), seconds()), 0..20).prop_map(move |announced| {
         let record = |(seed, payload, life): (u8, Vec<u8>, Duration)| {
             let announcement = Announcement {
+                seq: NOW.as_secs(),
                 key,
                 issued: NOW,
                 expiry: NOW + life,
@@ -279,15 +308,11 @@ fn found(kind: Kind) -> BoxedStrategy<(FindValue, Vec<Found>)> {
     };
     let digest =
         (any::<u64>(), any::<[u8; 32]>()).prop_map(|(seq, digest)| Found::Digest { seq, digest });
-    let most = if kind == Kind::Provider {
-        MAX_RECORDS
-    } else {
-        1
-    };
+    let most = if kind.has_subkeys() { MAX_RECORDS } else { 1 };
     let digests = (key(), vec(digest, 0..=most))
         .prop_map(move |(key, found)| (asked(key, Want::Digest, 0), found));
     let records = match kind {
-        Kind::Provider => (key(), option::of(id()))
+        Kind::Provider => (key(), option::of(subkey()))
             .prop_flat_map(|(key, after)| (Just(key), Just(after), providers(key)))
             .prop_map(move |(key, after, mut found)| {
                 let asked = FindValue {
@@ -300,7 +325,7 @@ fn found(kind: Kind) -> BoxedStrategy<(FindValue, Vec<Found>)> {
                 (asked, found)
             })
             .boxed(),
-        Kind::Immutable | Kind::Mutable => record(kind)
+        Kind::Immutable | Kind::Mutable | Kind::KeyValue | Kind::Application(_) => record(kind)
             .prop_map(move |record| {
                 (
                     asked(record.key(), Want::Record, record.seq()),
@@ -313,9 +338,9 @@ fn found(kind: Kind) -> BoxedStrategy<(FindValue, Vec<Found>)> {
 }
 
 /// Where a record comes in a page.
-fn page_key(asked: &FindValue, found: &Found) -> Option<(bool, NodeId)> {
+fn page_key(asked: &FindValue, found: &Found) -> Option<(bool, Subkey)> {
     match found {
-        Found::Record(record) => Some(asked.page_position(record.slot().provider)),
+        Found::Record(record) => Some(asked.page_position(record.slot().subkey)),
         Found::Digest { .. } => None,
     }
 }
@@ -353,10 +378,11 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
     });
     let values = (
         kind().prop_flat_map(found),
-        option::of(id()),
+        option::of(subkey()),
         contacts(family),
+        any::<bool>(),
     )
-        .prop_map(|((asked, found), next, closer)| {
+        .prop_map(|((asked, found), next, closer, is_partial)| {
             // The next page comes after this one.
             let last = found.last().and_then(|found| page_key(&asked, found));
             let next = next.filter(|&next| {
@@ -365,6 +391,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
             (
                 Request::FindValue(asked),
                 Response::Values {
+                    is_partial: is_partial && asked.kind.has_subkeys(),
                     found,
                     next,
                     closer,
@@ -376,6 +403,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
         (vec(verdict(), 0..=MAX_RECORDS), contacts(family)).prop_map(|(verdicts, closer)| {
             let record = Record::immutable(b"", NOW + LONGEST, &rules(), NOW);
             let entry = StoreEntry {
+                refused_key: None,
                 record,
                 expected: None,
             };

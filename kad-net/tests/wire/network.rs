@@ -3,7 +3,10 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use kad_core::{Address, NetworkId, Parameters, Rules, UnixTime};
+use kad_core::{
+    Address, Checked, Duration, NetworkId, Parameters, RecordType, RecordTypeId, Rules, Subkey,
+    UnixTime,
+};
 use kad_net::WireAddress;
 use kad_net::wire::body::{BodyReader, BodyWriter};
 use kad_net::wire::{
@@ -48,7 +51,20 @@ impl WireAddress for Sockets {
 
 pub(crate) fn rules() -> Rules {
     let parameters = Parameters::default();
-    Rules::new(NetworkId::new("nautilus", &parameters), &parameters)
+    let mut rules = Rules::new(NetworkId::new("nautilus", &parameters), &parameters);
+    assert!(rules.types.insert(Tags));
+    rules
+}
+
+/// The type of the test vectors: any value is its own subkey, and lasts for a day.
+pub(crate) struct Tags;
+
+impl RecordType for Tags {
+    const ID: RecordTypeId = RecordTypeId::new(16);
+
+    fn check(&self, _: &[u8], value: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
+        Ok(Checked::until(now + Duration::from_secs(86_400)).subkey(Subkey::of(value)))
+    }
 }
 
 pub(crate) fn codec() -> Codec {

@@ -75,7 +75,7 @@ fn v6(socket: &std::net::SocketAddr) -> V6 {
 fn record(record: &Record) -> WireRecord {
     let remaining = match record.kind() {
         Kind::Immutable => record.expiry().as_secs() - NOW.as_secs(),
-        Kind::Mutable | Kind::Provider => 0,
+        Kind::Mutable | Kind::Provider | Kind::KeyValue | Kind::Application(_) => 0,
     };
     (remaining, record.as_bytes().to_vec())
 }
@@ -88,16 +88,16 @@ fn find_value(find: &FindValue) -> FindValueBody {
     };
     (
         find.key.to_bytes(),
-        find.kind as u8,
+        find.kind.to_u8(),
         want,
         find.min_seq,
-        find.after.map(kad_core::NodeId::to_bytes),
+        find.after.map(kad_core::Subkey::to_bytes),
     )
 }
 
 fn segment(Segment { prefix, replicas }: Segment) -> WireSegment {
     let bits = u128::from(prefix.bits()) >> (64 - prefix.len());
-    (bits as u64, prefix.len(), replicas as u8)
+    (bits as u64, prefix.len(), replicas.to_u8())
 }
 
 /// Its hash has no fixed length.
@@ -134,10 +134,13 @@ fn verdict(verdict: &Verdict) -> (u8, u64) {
         Verdict::Refused(RecordError::BadLifetime) => (5, 7),
         Verdict::Refused(RecordError::FromTheFuture) => (5, 8),
         Verdict::Refused(RecordError::Denied) => (5, 9),
+        Verdict::Refused(RecordError::Postponed) => (5, 10),
+        Verdict::Refused(RecordError::Invalid(_)) => (5, 11),
         Verdict::NotNear => (7, 0),
         Verdict::RateLimited => (8, 0),
         Verdict::StoresNothing => (9, 0),
         Verdict::Wanted => (10, 0),
+        Verdict::KeyFull => (11, 0),
         _ => (6, 0),
     }
 }
@@ -218,8 +221,9 @@ proptest! {
                 let extensions = peer_record.iter().map(|peer_record| (1, peer_record.as_bytes().to_vec())).collect();
                 oracle!(&frame, (Contacts<V4>, Extensions), (contacts(closer, v4), extensions));
             }
-            Response::Values { found, next, closer } => {
-                let next = next.map(kad_core::NodeId::to_bytes);
+            Response::Values { found, next, closer, is_partial } => {
+                prop_assert_eq!(frame[2], u8::from(*is_partial) * 2);
+                let next = next.map(kad_core::Subkey::to_bytes);
                 let closer = contacts(closer, v4);
                 // Records or digests, never both.
                 if found.iter().all(|found| matches!(found, Found::Record(_))) {
@@ -250,6 +254,7 @@ proptest! {
                 for difference in differences {
                     bytes.extend(match difference {
                         Difference::Same => vec![0],
+                        Difference::UnknownKind => vec![3],
                         Difference::Parts(parts) => [vec![1], parts.map(fingerprint).concat()].concat(),
                         Difference::Listed(marks) => written!(&(2u8, big_endian(marks))),
                     });

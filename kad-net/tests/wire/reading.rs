@@ -51,7 +51,7 @@ pub(crate) fn try_answer(frame: &Bytes, asked: &Request) -> Option<Response<Sock
         Response::Compared { differences } => {
             let marks = differences.iter().map(|difference| match difference {
                 Difference::Listed(marks) => marks.capacity() * size_of::<u128>(),
-                Difference::Same | Difference::Parts(_) => 0,
+                Difference::Same | Difference::UnknownKind | Difference::Parts(_) => 0,
             });
             marks.sum::<usize>()
         }

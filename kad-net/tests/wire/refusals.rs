@@ -8,7 +8,7 @@ mod values;
 
 use bytes::Bytes;
 use kad_core::raw::{FindValue, Found, Request, Response, Want};
-use kad_core::{Announcement, Key, MutableVersion, NodeId, Record, Rules, UnixTime};
+use kad_core::{Announcement, Key, MutableVersion, Record, Rules, UnixTime};
 use kad_net::wire::{Codec, DecodeError};
 
 use super::messages::{LONGEST, NOW, Sockets, codec, keypair, rules};
@@ -32,9 +32,10 @@ fn find(record: &Record) -> FindValue {
     }
 }
 
-fn values(found: Vec<Found>, next: Option<NodeId>) -> Response<Sockets> {
+fn values(found: Vec<Found>, next: Option<kad_core::Subkey>) -> Response<Sockets> {
     let closer = Vec::new();
     Response::Values {
+        is_partial: false,
         found,
         next,
         closer,
@@ -64,6 +65,7 @@ fn mutable_at(issued: UnixTime, expiry: UnixTime, rules: &Rules) -> Record {
 
 fn provider(seed: u8) -> Record {
     let announcement = Announcement {
+        seq: NOW.as_secs(),
         key: Key::default(),
         issued: NOW,
         expiry: NOW + LONGEST,

@@ -1,5 +1,6 @@
 //! What is encoded is decoded again, and stays within a frame.
 
+use kad_core::Subkey;
 use kad_core::raw::{
     Found, MAX_CLOSER, MAX_RECORD, MAX_RECORDS, MAX_VALUE, Request, Response, StoreEntry,
 };
@@ -53,8 +54,9 @@ fn the_largest_messages_fit_into_a_frame() {
         want: kad_core::raw::Want::Record,
     });
     let values = Response::Values {
+        is_partial: false,
         found: vec![Found::Record(record.clone())],
-        next: Some(NodeId::from_bytes([0xff; 32])),
+        next: Some(Subkey::from_bytes([0xff; 32])),
         closer: widest_contacts(MAX_CLOSER),
     };
     let frame = codec().encode_response(NOW, &values).unwrap();
@@ -62,6 +64,7 @@ fn the_largest_messages_fit_into_a_frame() {
 
     let store = Request::Store {
         entries: vec![StoreEntry {
+            refused_key: None,
             record: Ok(record),
             expected: Some(u64::MAX),
         }],
@@ -99,6 +102,7 @@ fn what_is_beyond_the_bounds_of_the_core_is_not_encoded() {
 
     let store = |entries| codec().encode_request(NOW, false, &Request::Store { entries });
     let entry = StoreEntry {
+        refused_key: None,
         record: Ok(largest_record()),
         expected: None,
     };
@@ -108,6 +112,7 @@ fn what_is_beyond_the_bounds_of_the_core_is_not_encoded() {
     );
     let error = kad_core::RecordError::Expired;
     let entry = StoreEntry {
+        refused_key: None,
         record: Err(error),
         expected: None,
     };
@@ -118,6 +123,7 @@ fn what_is_beyond_the_bounds_of_the_core_is_not_encoded() {
 fn records_share_the_memory_of_their_frame() {
     let store = Request::Store {
         entries: vec![StoreEntry {
+            refused_key: None,
             record: Ok(largest_record()),
             expected: None,
         }],
@@ -136,6 +142,7 @@ fn an_immutable_record_loses_the_time_that_passes() {
     let record = Record::immutable(b"value", NOW + LONGEST, &rules(), NOW).unwrap();
     let store = Request::Store {
         entries: vec![StoreEntry {
+            refused_key: None,
             record: Ok(record),
             expected: None,
         }],
@@ -167,6 +174,7 @@ fn a_record_that_has_just_ended_is_left_out_of_an_answer() {
         want: kad_core::raw::Want::Record,
     });
     let values = Response::<Sockets>::Values {
+        is_partial: false,
         found: vec![Found::Record(record)],
         next: None,
         closer: Vec::new(),

@@ -7,19 +7,19 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use kad_core::raw::{
     Difference, FindValue, Fingerprint, Found, Offered, Prefix, Rejection, Request, Response,
-    Space, StoreEntry, Want,
+    Segment, Space, StoreEntry, Want,
 };
 use kad_core::record::{Content, immutable_key, mutable_key};
 use kad_core::{
-    Announcement, Contact, Duration, Key, Kind, MutableVersion, NetworkId, NodeId, Parameters,
-    Record, RecordError, UnixTime, Verdict,
+    Announcement, Contact, Duration, Key, KeyValueVersion, Kind, MutableVersion, NetworkId, NodeId,
+    Parameters, Record, RecordError, RecordType as _, Subkey, UnixTime, Verdict,
 };
 
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::nat::observation::NatMapping;
 use kad_net::peer_record::PeerRecord;
 
-use super::messages::{LONGEST, NOW, Sockets, codec, keypair, rules};
+use super::messages::{LONGEST, NOW, Sockets, Tags, codec, keypair, rules};
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
@@ -60,6 +60,9 @@ pub(crate) fn printed(mark: &str) -> BTreeMap<String, String> {
     assert_eq!(vectors.len(), count, "a name is there twice");
     vectors
 }
+
+/// The version that the clock gives at [`NOW`].
+const MICROS: u64 = NOW.as_secs() * 1_000_000;
 
 fn peer_record() -> Record {
     mutable(b"", 3, Some(b"card"))
@@ -114,12 +117,29 @@ fn file_index() -> Record {
 
 fn provider(payload: Option<&[u8]>) -> Record {
     let announcement = Announcement {
+        seq: MICROS,
         key: immutable_key(Content::PLAIN, b"hello"),
         issued: NOW,
         expiry: NOW + LONGEST,
         payload,
     };
     Record::provider(&keypair(2), &announcement, &rules(), NOW).unwrap()
+}
+
+fn key_value(seq: u64, value: Option<&[u8]>) -> Record {
+    let version = KeyValueVersion {
+        key: b"city",
+        seq,
+        issued: NOW,
+        expiry: NOW + LONGEST,
+        end: NOW + Duration::from_secs(3600),
+        value,
+    };
+    Record::key_value(&keypair(1), &version, &rules(), NOW).unwrap()
+}
+
+fn typed() -> Record {
+    Record::typed(Tags::ID, b"report", b"draft", &rules(), NOW).unwrap()
 }
 
 fn contact(seed: u8, sockets: &[&str]) -> Contact<Sockets> {
@@ -146,6 +166,7 @@ fn find(record: &Record) -> FindValue {
 
 fn entry(record: Record, expected: Option<u64>) -> StoreEntry {
     StoreEntry {
+        refused_key: None,
         record: Ok(record),
         expected,
     }
@@ -188,7 +209,7 @@ fn fetch() -> Request {
 /// Each request of the document.
 fn requests() -> Vec<(&'static str, bool, Request)> {
     let page = FindValue {
-        after: Some(keypair(1).node_id()),
+        after: Some(Subkey::from(keypair(1).node_id())),
         ..find(&provider(Some(b"here")))
     };
     let newer = FindValue {
@@ -268,6 +289,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         version: version.map(Into::into),
     };
     let values = |found, next, closer| Response::Values {
+        is_partial: false,
         found,
         next,
         closer,
@@ -289,6 +311,8 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         Verdict::StoresNothing,
         Verdict::Refused(RecordError::Denied),
         Verdict::Wanted,
+        Verdict::KeyFull,
+        Verdict::Refused(RecordError::Postponed),
     ];
     let blog = mutable(b"blog", 7, Some(b"post"));
     let digest = Found::Digest {
@@ -300,7 +324,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         ..find(&blog)
     };
     let here = provider(Some(b"here"));
-    let next = Some(here.slot().provider);
+    let next = Some(here.slot().subkey);
     vec![
         (
             "pong, IPv4",
@@ -350,13 +374,23 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
             values(vec![Found::Record(here)], next, Vec::new()),
         ),
         (
+            "values, partial",
+            Request::FindValue(find(&typed())),
+            Response::Values {
+                found: vec![Found::Record(typed())],
+                next: None,
+                is_partial: true,
+                closer: Vec::new(),
+            },
+        ),
+        (
             "values, none",
             Request::FindValue(find(&blog)),
             values(Vec::new(), None, closer()),
         ),
         (
             "stored",
-            store(12),
+            store(14),
             Response::Stored {
                 verdicts,
                 closer: closer(),
@@ -383,6 +417,21 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
                     parts[9] = fingerprint(&[immutable()]);
                     Box::new(parts)
                 })],
+            },
+        ),
+        (
+            "compared, unknown kind",
+            Request::Compare {
+                parts: vec![(
+                    Segment {
+                        replicas: typed().replicas(),
+                        prefix: Prefix::ALL,
+                    },
+                    Fingerprint::default(),
+                )],
+            },
+            Response::Compared {
+                differences: vec![Difference::UnknownKind],
             },
         ),
         (
@@ -448,6 +497,11 @@ fn names() -> Vec<(String, String)> {
             "key of node id 1 and salt blog",
             mutable_key(keypair(1).node_id(), b"blog"),
         ),
+        key("key of the chosen key city", key_value(MICROS, None).key()),
+        (
+            "subkey of draft".to_owned(),
+            hex(&Subkey::of(b"draft").to_bytes()),
+        ),
         (
             "value of a peer record".to_owned(),
             hex(&peer_record_value()),
@@ -469,6 +523,9 @@ fn records() -> Vec<(&'static str, Record)> {
         ("record, peer record", peer_record()),
         ("record, provider", provider(Some(b"here"))),
         ("record, provider withdrawal", provider(None)),
+        ("record, key-value pair", key_value(MICROS, Some(b"Paris"))),
+        ("record, key-value tombstone", key_value(MICROS + 1, None)),
+        ("record, typed", typed()),
     ]
 }
 
@@ -556,6 +613,15 @@ fn the_limits_of_the_document_are_those_of_the_code() {
             ),
         ),
         (
+            "chosen key; value of a pair; typed value",
+            format!(
+                "{}; {}; {} bytes",
+                kad_core::record::MAX_KEY,
+                kad_core::record::MAX_MUTABLE_VALUE,
+                kad_core::record::MAX_TYPED_VALUE
+            ),
+        ),
+        (
             "extensions; their bytes",
             format!(
                 "{}; {}",
@@ -575,6 +641,12 @@ fn the_limits_of_the_document_are_those_of_the_code() {
 
 #[test]
 fn the_kinds_of_records_are_those_of_the_document() {
-    let kinds = [Kind::Immutable, Kind::Mutable, Kind::Provider].map(|kind| kind as u8);
-    assert_eq!(kinds, [0, 1, 2]);
+    let kinds = [
+        Kind::Immutable,
+        Kind::Mutable,
+        Kind::Provider,
+        Kind::KeyValue,
+        typed().kind(),
+    ];
+    assert_eq!(kinds.map(Kind::to_u8), [0, 1, 2, 3, 16]);
 }

@@ -1,8 +1,8 @@
-"""A Kademlia DHT with signed records, files and services.
+"""A Kademlia DHT with key-value pairs, signed records, files and services.
 
     async with Node.start() as node:
-        stored = await node.put(b"hello")
-        assert await node.get(stored.key) == b"hello"
+        await node.kv_put("city", "Paris")
+        assert (await node.kv_get("city")).value == b"Paris"
 
 `Node` starts the program `kad-node`, or attaches to a running node. `nautilus_kad.sync.Node` blocks instead.
 """
@@ -22,7 +22,7 @@ from ._errors import (
 )
 from ._node import Node, Opening
 from ._process import program
-from ._types import Entry, Member, NameVersion, Pin, Provider, Record, Service, Status, StoredFile, Written
+from ._types import Entry, Member, NameVersion, Pin, Provider, Providers, Record, Service, Status, StoredFile, Written
 
 __all__ = [
     "Conflict",
@@ -40,6 +40,7 @@ __all__ = [
     "Opening",
     "Pin",
     "Provider",
+    "Providers",
     "Record",
     "Service",
     "StartFailed",

@@ -8,6 +8,8 @@ class KadError(Exception):
 
     copies: int | None = None
     """The copies that a failed write has made."""
+    may_spread: bool = False
+    """Whether a failed write of a pair, a record or an announcement was sent, so that readers may still get it."""
     reference: str | None = None
     """The reference of a stored file, if only the write of its name has failed."""
 
@@ -82,6 +84,7 @@ def from_problem(problem: dict[str, Any]) -> KadError:
     """The exception for a problem document. Other codes, also those of later versions, give a plain `KadError`."""
     error = _CLASSES.get(problem["code"], KadError)(problem["code"], problem["detail"], problem.get("hint"))
     error.copies = (problem.get("copies") or {}).get("copies")
+    error.may_spread = problem.get("may_spread", False)
     error.reference = problem.get("reference")
     return error
 

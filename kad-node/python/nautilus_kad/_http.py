@@ -31,7 +31,7 @@ MAX_CALLS = 128
 log = logging.getLogger("nautilus_kad")
 
 
-def segment(text: str) -> str:
+def segment(text: str | bytes) -> str:
     """Escapes a name for the path of a route."""
     if not text:
         raise invalid("a key, a name or a topic cannot be empty")

@@ -11,6 +11,7 @@ from ._endpoint import DataDirectory, Url
 from ._errors import NotRunning, Unavailable, invalid
 from ._files import Files
 from ._http import Client, Fields
+from ._pairs import Pairs
 from ._process import Daemon, flags
 from ._services import Services
 from ._types import Member, Status, StrPath, parse
@@ -47,7 +48,7 @@ def _any_port() -> list[str]:
     return ["0.0.0.0:0", "[::]:0"]
 
 
-class Node(Files, Services):
+class Node(Pairs, Files, Services):
     """The client of a node, from `Node.start` or `Node.attach`.
 
     Calls raise subclasses of `KadError`, and `OSError` for local files. Any call may be cancelled, for example by

@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from ._http import Client, segment
-from ._types import Lifetime, Provider, Record, Written, parse, parse_time
+from ._types import Lifetime, Providers, Record, Written, parse, read_record
 
 
 def _condition(version: int | None) -> dict[str, str]:
@@ -39,7 +39,7 @@ class Records:
 
         Raises:
             Conflict: If the record has another version than `if_version`.
-            Unavailable: If too few nodes have answered, or the record is rewritten too often.
+            Unavailable: If too few nodes have answered, or the record is rewritten too often; see `may_spread`.
         """
         route, query = f"/v1/records/{segment(name)}", dict(ttl=ttl, renew=renew, min_copies=min_copies)
         return parse(Written, await self._client.json("PUT", route, query, value, _condition(if_version)))
@@ -47,8 +47,7 @@ class Records:
     async def get_record(self, record: str) -> Record:
         """Reads a record by its key, by `NAME@OWNER`, or by `NAME` on its own node. Raises `NotFound` or `Deleted`."""
         async with self._client.call("GET", f"/v1/records/{segment(record)}") as exchange:
-            key, expires = exchange.headers["kad-key"], parse_time(exchange.headers["kad-expires"])
-            return Record(key, exchange.version, await exchange.read(), deleted=False, expires=expires)
+            return read_record(exchange.headers, exchange.version, await exchange.read())
 
     async def delete_record(self, name: str, *, if_version: int | None = None) -> Written:
         """Deletes a record of this node. Raises `Conflict` if it has another version than `if_version`."""
@@ -56,7 +55,7 @@ class Records:
         return parse(Written, await self._client.json("DELETE", route, headers=_condition(if_version)))
 
     async def watch(self, record: str, *, after: int = 0) -> AsyncGenerator[Record, None]:
-        """Yields the current version of a record or a name if it is above `after`, and then each change.
+        """Yields the current version of a record or a name if it is above `after`, and then each change and expiry.
 
         The record need not exist yet. Versions that follow each other quickly may be skipped. A watch logs failures
         of the network and continues; it raises `NotRunning` when the node stops.
@@ -86,14 +85,13 @@ class Records:
         """Withdraws the announcement of this node."""
         return parse(Written, await self._client.json("DELETE", f"/v1/providers/{segment(topic)}"))
 
-    async def providers(self, topic: str, *, limit: int = 100) -> list[Provider]:
+    async def providers(self, topic: str, *, limit: int = 100) -> Providers:
         """Lists the providers of a topic or a service; of more than `limit` (up to 1,000), a random choice."""
-        found = await self._client.json("GET", f"/v1/providers/{segment(topic)}", {"limit": limit})
-        return [parse(Provider, provider) for provider in found["providers"]]
+        return Providers(await self._client.json("GET", f"/v1/providers/{segment(topic)}", {"limit": limit}))
 
-    async def watch_providers(self, topic: str, *, limit: int = 100) -> AsyncGenerator[list[Provider], None]:
+    async def watch_providers(self, topic: str, *, limit: int = 100) -> AsyncGenerator[Providers, None]:
         """Yields the list of `providers` now and after each change. Raises `NotRunning` when the node stops."""
         route = f"/v1/providers/{segment(topic)}/watch"
         async with aclosing(self._client.events("GET", route, {"limit": limit})) as events:
             async for event in events:
-                yield [parse(Provider, provider) for provider in event["providers"]]
+                yield Providers(event)

@@ -51,7 +51,7 @@ class Pin:
 
     key: str
     kind: str
-    """One of "file", "version", "record" and "announcement"."""
+    """One of "file", "version", "pair", "record", "announcement" and "typed"."""
     label: str
     version: int | None
     since: datetime
@@ -72,12 +72,16 @@ class NameVersion:
 
 @dataclass(frozen=True)
 class Written:
-    """A signed record, an announcement, or the deletion of either, that has its copies."""
+    """A key-value pair, a signed record, an announcement or a deletion that has its copies."""
 
     key: str
     name: str | None
-    """The name of a record, as other nodes write it."""
+    """The key of a pair, or the name of a record as other nodes write it."""
     version: int
+    previous: int | None
+    """The version of the value that a pair or a record had before."""
+    superseded: bool
+    """Whether a concurrent write of the pair has replaced this version already."""
     copies: int
     wanted: int
     warning: str | None
@@ -87,12 +91,15 @@ class Written:
 
 @dataclass(frozen=True)
 class Record:
-    """A version of a signed record. Only a watch yields deletions, whose value is empty."""
+    """A version of a pair or a signed record. Only a watch yields deletions and expiries, whose value is empty."""
 
     key: str
     version: int
     value: bytes
     deleted: bool
+    expired: bool
+    writer: str | None
+    """The id of the node that has written the value of a pair."""
     expires: datetime | None
 
 
@@ -105,6 +112,14 @@ class Provider:
     addresses: tuple[str, ...]
     value: bytes
     expires: datetime
+
+
+class Providers(list[Provider]):
+    """The providers of a topic. `complete` is False if there may be more than these."""
+
+    def __init__(self, body: dict[str, Any]) -> None:
+        super().__init__(parse(Provider, provider) for provider in body["providers"])
+        self.complete: bool = body["complete"]
 
 
 @dataclass(frozen=True)
@@ -146,6 +161,12 @@ class Status:
 def parse_time(text: str) -> datetime:
     # Python 3.10 does not accept the suffix Z.
     return datetime.fromisoformat(text.replace("Z", "+00:00"))
+
+
+def read_record(headers: dict[str, str], version: int, value: bytes) -> Record:
+    """Builds a record from the response to a read."""
+    writer, expires = headers.get("kad-writer"), parse_time(headers["kad-expires"])
+    return Record(headers["kad-key"], version, value, deleted=False, expired=False, writer=writer, expires=expires)
 
 
 def parse(kind: type[T], body: dict[str, Any]) -> T:

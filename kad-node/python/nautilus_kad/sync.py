@@ -100,6 +100,9 @@ class Node:
     status = _blocking(AsyncNode.status)
     members = _blocking(AsyncNode.members)
     request = _blocking(AsyncNode.request)
+    kv_put = _blocking(AsyncNode.kv_put)
+    kv_get = _blocking(AsyncNode.kv_get)
+    kv_delete = _blocking(AsyncNode.kv_delete)
     put = _blocking(AsyncNode.put)
     put_path = _blocking(AsyncNode.put_path)
     get = _blocking(AsyncNode.get)
@@ -123,6 +126,7 @@ class Node:
     remove_service = _blocking(AsyncNode.remove_service)
     services = _blocking(AsyncNode.services)
 
+    kv_watch = _iterating(AsyncNode.kv_watch)
     stream = _iterating(AsyncNode.stream)
     watch = _iterating(AsyncNode.watch)
     watch_providers = _iterating(AsyncNode.watch_providers)

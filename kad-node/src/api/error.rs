@@ -36,6 +36,7 @@ impl Problem {
             hint: None,
             copies: None,
             reference: None,
+            may_spread: false,
         }
     }
 
@@ -57,6 +58,21 @@ impl Problem {
         Self {
             detail,
             ..cause.into()
+        }
+    }
+
+    /// The problem of a write that has failed after its record was sent.
+    fn unconfirmed(reason: &NodeError, detail: String) -> Self {
+        let problem = match reason {
+            // The status 429 tells a client that nothing was written.
+            NodeError::RateLimited => {
+                Self::new(Code::TooFewCopies, detail).with_hint("write the record less often")
+            }
+            _ => Self::caused_by(reason.clone(), detail),
+        };
+        Self {
+            may_spread: true,
+            ..problem
         }
     }
 }
@@ -113,11 +129,13 @@ impl From<NodeError> for Problem {
             NodeError::Query(QueryError::NoContacts) => {
                 problem(Code::NoPeers).with_hint("'kad-node status' says how to get peers")
             }
-            NodeError::Query(QueryError::TooMany) | NodeError::NotPinned | NodeError::Stopped => {
-                problem(Code::Unavailable)
-            }
+            NodeError::Query(QueryError::TooMany)
+            | NodeError::NotPinned
+            | NodeError::Undecided
+            | NodeError::Stopped => problem(Code::Unavailable),
             NodeError::Query(_) | NodeError::Peer(_) => problem(Code::NoAnswer)
                 .with_hint("check this machine's connection, and that other nodes are running"),
+            NodeError::Record(RecordError::BadKeyLength) => problem(Code::InvalidRequest),
             NodeError::Record(RecordError::TooLarge) => problem(Code::TooLarge),
             NodeError::Record(RecordError::BadLifetime) => {
                 problem(Code::NetworkLimit).with_hint(LIFETIME_REMEDY)
@@ -147,7 +165,11 @@ impl From<NodeError> for Problem {
             }
             NodeError::StoreFull => problem(Code::NoSpace).with_hint(LOCAL_SPACE_REMEDY),
             NodeError::Conflict { .. } => problem(Code::VersionConflict),
-            NodeError::RateLimited { .. } => problem(Code::RateLimited),
+            NodeError::RateLimited => problem(Code::RateLimited),
+            NodeError::Unconfirmed(ref reason) => Self::unconfirmed(reason, error.to_string()),
+            NodeError::NotRenewable => {
+                problem(Code::NotOwner).with_hint("give a lifetime with --ttl")
+            }
             NodeError::Panicked(_) => problem(Code::Internal),
             NodeError::Store(_) => problem(Code::StoreFailed).with_hint(STORE_REMEDY),
         }
@@ -310,6 +332,7 @@ impl From<CopyCount> for Copies {
             wanted,
             subnets,
             full,
+            key_full,
             failing,
             refusing,
             unreachable,
@@ -317,6 +340,7 @@ impl From<CopyCount> for Copies {
         } = count;
         let missing = (!count.is_complete()).then_some(MissingCopies {
             full,
+            key_full,
             failing,
             refusing,
             unreachable,
@@ -356,7 +380,11 @@ fn remedy(count: &CopyCount) -> String {
         .into_iter()
         .zip(remedies)
         .filter(|(nodes, _)| *nodes > 0);
-    let fitting: Vec<&str> = fitting.map(|(_, remedy)| remedy).collect();
+    let mut fitting: Vec<&str> = fitting.map(|(_, remedy)| remedy).collect();
+    if count.key_full > 0 {
+        fitting
+            .push("spread the entries over several keys, or try again when entries have expired");
+    }
     if fitting.is_empty() {
         "add nodes".to_owned()
     } else {

@@ -104,6 +104,12 @@ fn operations() -> Vec<Operation> {
             .query::<FollowQuery>().json::<NameVersion>(200).json::<NameVersion>(202),
         op("delete /v1/names/{name}", "removeName", "Unpin all versions of a name, and delete a name of this node")
             .json::<Unpinned>(200),
+        op("get /v1/kv/{pair}", "getPair", "Read the value of a key; its ETag is its version, and Kad-Writer names its writer")
+            .bytes(200).cached(),
+        op("put /v1/kv/{pair}", "putPair", "Store the body, of up to 64 KiB, under a key; any node may, and the last write wins")
+            .query::<WriteQuery>().body().json::<Written>(200),
+        op("delete /v1/kv/{pair}", "deletePair", "Delete the value of a key").json::<Written>(200),
+        op("get /v1/watch/kv/{pair}", "watchPair", "Events: record (Record), problem (Problem)").resumable(),
         op("post /v1/records", "postSignedRecord", "Store a record that the client has signed; it is not renewed")
             .body().json::<Written>(200),
         op("get /v1/records/{record}", "getRecord", "Read the value of a signed record; its ETag is its version")
@@ -111,8 +117,7 @@ fn operations() -> Vec<Operation> {
         op("put /v1/records/{record}", "putRecord", "Sign and store the body, of up to 64 KiB, as the next version")
             .query::<WriteQuery>().conditional().body().json::<Written>(200),
         op("delete /v1/records/{record}", "deleteRecord", "Delete a signed record").conditional().json::<Written>(200),
-        op("get /v1/records/{record}/watch", "watchRecord", "Events: record (Record), problem (Problem)")
-            .parameter("header", "Last-Event-ID", "Reports only later versions.", Some("^[0-9]+$")).events(),
+        op("get /v1/records/{record}/watch", "watchRecord", "Events: record (Record), problem (Problem)").resumable(),
         op("get /v1/providers/{topic}", "listProviders", "List providers").query::<ProvidersQuery>().json::<Providers>(200),
         op("put /v1/providers/{topic}", "provide", "Announce this node, with the body as a payload of up to 1 KiB")
             .query::<WriteQuery>().body().json::<Written>(200),
@@ -182,7 +187,7 @@ impl Operation {
                     ("member", "post") => ("The name of the new member.", Some(MEMBER)),
                     ("id" | "member", _) => ("A node id, or the name of a member.", Some(NODE)),
                     ("key", _) if id == "lookup" => {
-                        ("A key, a node id, or the name of a member.", Some(NODE))
+                        ("A key, a node id, a member, the name of a record, a topic, or the key of a pair.", None)
                     }
                     ("record", "get") => (
                         "A key, `NAME`, `NAME@MEMBER` or `NAME@OWNER_ID`.",
@@ -202,6 +207,7 @@ impl Operation {
                     ),
                     ("listener", _) => ("The name of a member, or a node id.", None),
                     ("number", _) => ("The `Kad-Tunnel` header of an upgrade.", Some("^[0-9]+$")),
+                    ("pair", _) => ("Any 1 to 1,024 bytes. Slashes need not be encoded.", None),
                     ("topic", _) => ("A key, or any other text as a topic.", None),
                     _ => panic!("{name} has no description"),
                 };
@@ -275,6 +281,12 @@ impl Operation {
     fn events(mut self) -> Self {
         self.fields["tags"] = json!(["events"]);
         self.content(200, "text/event-stream", json!({}))
+    }
+
+    fn resumable(self) -> Self {
+        let description = "Reports only later versions, or that this version has expired.";
+        self.parameter("header", "Last-Event-ID", description, Some("^[0-9]+$"))
+            .events()
     }
 
     /// The tag lets tools skip routes that leave HTTP.

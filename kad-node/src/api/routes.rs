@@ -3,6 +3,7 @@
 mod browsers;
 mod events;
 mod files;
+mod key_value;
 mod lookups;
 mod members;
 mod node;
@@ -66,6 +67,8 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/links/{*path}", post(browsers::create_link))
         .route("/v1/page", post(browsers::open_page))
         .route("/v1/pins/{key}/copies", get(pins::copies))
+        .route("/v1/kv/{*key}", get(key_value::get).put(key_value::put).delete(key_value::delete))
+        .route("/v1/watch/kv/{*key}", get(key_value::watch))
         .route("/v1/records", post(records::put_signed))
         .route("/v1/records/{record}", get(records::get).put(records::put).delete(records::delete))
         .route("/v1/records/{record}/watch", get(records::watch))
@@ -116,6 +119,17 @@ impl Api {
         }
     }
 
+    /// Waits until the node knows how many copies a write should have.
+    async fn prepare_write(&self) -> Result<(), Problem> {
+        // A node that is still joining would count too few storing nodes. If joining fails, the
+        // write decides.
+        let _ = self.node.joined().await;
+        if !self.node.is_storing() {
+            self.node.count_storing_nodes().await?;
+        }
+        Ok(())
+    }
+
     /// The options of a write, which is pinned unless it has a lifetime. `renewed_ttl` is the
     /// default lifetime of a pinned write.
     async fn write_options(
@@ -127,12 +141,7 @@ impl Api {
         if query.renew {
             self.check_lasting()?;
         }
-        // A node that is still joining would count too few storing nodes. If joining fails, the
-        // write decides.
-        let _ = self.node.joined().await;
-        if !self.node.is_storing() {
-            self.node.count_storing_nodes().await?;
-        }
+        self.prepare_write().await?;
         // The response counts the copies, so all holders are awaited.
         let options = PutOptions::default()
             .wait_for_all(true)
@@ -149,8 +158,10 @@ impl Api {
             owner: owner.to_string(),
             name: None,
             version: stored.seq,
+            previous: stored.previous,
+            superseded: stored.is_superseded,
             copies: stored.copies.into(),
-            renewed: is_pinned && owner == self.node.id(),
+            renewed: is_pinned && !stored.is_superseded,
             expires: Timestamp(stored.expires),
         }
     }

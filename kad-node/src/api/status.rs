@@ -60,6 +60,7 @@ impl Api {
             mode_reason: options.mode_reason(node),
             network_kind: match node.network_kind() {
                 crate::NetworkKind::Own => NetworkKind::Own,
+                crate::NetworkKind::Private => NetworkKind::Private,
                 crate::NetworkKind::Open => NetworkKind::Open,
             },
             standalone: node.is_standalone(),

@@ -34,8 +34,11 @@ pub const SIZE_HEADER: &str = "kad-size";
 /// The response header with the key of the file or record that a request has named.
 pub const KEY_HEADER: &str = "kad-key";
 
-/// The response header with the time at which a signed record expires, as in RFC 3339.
+/// The response header with the time at which a pair or a signed record expires, as in RFC 3339.
 pub const EXPIRES_HEADER: &str = "kad-expires";
+
+/// The response header with the id of the node that has written a key-value pair.
+pub const WRITER_HEADER: &str = "kad-writer";
 
 /// The response header with which a member says that it reaches no other member, on routes for
 /// pins, names and services.

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::raw::{Config, NetworkKind};
+use kad_core::record::{RecordType, RecordTypeId, RecordTypes};
 use kad_core::{Keypair, NetworkId, Parameters};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{
@@ -40,11 +41,12 @@ use crate::dht::connectivity::mode::Reachability;
 use crate::dht::connectivity::saved_contacts;
 use crate::dht::environment::Environment;
 use crate::dht::node::Applications;
+use crate::dht::node::CatchPanics;
 use crate::dht::storage::data_directory::DataDirectory;
-use crate::dht::storage::policy::OptionalValidator;
 use crate::dht::storage::saved_state::{Document, SavedState};
+use crate::dht::storage::validator::{GuardedValidator, Validator};
 
-use crate::{DenyList, ModePolicy, Node, Peer, SpawnError, Validator, identity};
+use crate::{DenyList, ModePolicy, Node, Peer, SpawnError, identity};
 
 /// The name of the default network.
 pub const DEFAULT_NETWORK: &str = "nautilus";
@@ -93,10 +95,14 @@ pub struct Builder {
     nat: bool,
     relay: bool,
     stores: bool,
-    validator: OptionalValidator,
+    types: RecordTypes,
+    /// The id of a type that was added twice.
+    duplicate_type: Option<RecordTypeId>,
+    signers: Vec<Keypair>,
+    validator: Option<Arc<GuardedValidator>>,
     deny_list: Option<DenyList>,
     scope: Option<Scope>,
-    max_providers_per_key: u32,
+    max_subkeys: u32,
     max_storage: Option<u64>,
     store: Opaque<Arc<dyn Backend>>,
     reassign_store: bool,
@@ -137,10 +143,13 @@ impl Default for Builder {
             nat: true,
             relay: true,
             stores: true,
-            validator: OptionalValidator::default(),
+            types: RecordTypes::default(),
+            duplicate_type: None,
+            signers: Vec::new(),
+            validator: None,
             deny_list: None,
             scope: None,
-            max_providers_per_key: Limits::default().max_providers_per_key,
+            max_subkeys: Limits::default().max_subkeys,
             max_storage: None,
             store: Opaque(None),
             reassign_store: false,
@@ -182,11 +191,11 @@ impl Builder {
         self
     }
 
-    /// Whether the peers are one's own machines, which may use the whole store, or strangers, which
-    /// get shares. A data directory records the kind at the first start, and only this setting
+    /// Whether the peers are trusted with the whole store or get shares, and whether an absent node
+    /// counts against a write. A data directory records the kind at the first start, and only this setting
     /// changes it.
     ///
-    /// Default: [`NetworkKind::Own`] with a membership, or if the network has a
+    /// Default: [`NetworkKind::Own`] with a membership. [`NetworkKind::Private`] if the network has a
     /// name, a bootstrap node or a listening address, and all its addresses are private. A wildcard
     /// address counts as the addresses of the machine. Otherwise, and with
     /// [`spawn_with`](Self::spawn_with), [`NetworkKind::Open`].
@@ -328,10 +337,37 @@ impl Builder {
         self
     }
 
-    /// Decides which records this node accepts from others and publishes. Default: all valid ones.
+    /// Adds a type of record, which this node then holds, repairs, and reads and writes with
+    /// [`Node::records`]. Nodes of one network need not have the same types. A panic of the type
+    /// fails only its record.
+    #[must_use]
+    pub fn record_type<T: RecordType>(mut self, record_type: T) -> Self {
+        if !self.types.insert(CatchPanics(record_type)) {
+            self.duplicate_type = Some(T::ID);
+        }
+        self
+    }
+
+    /// Whether the node has the [key-value store](Node::kv), which any peer may write. Default true.
+    /// Otherwise it holds no pairs, and still routes their lookups.
+    #[must_use]
+    pub fn key_value(mut self, is_enabled: bool) -> Self {
+        self.types.set_key_value(is_enabled);
+        self
+    }
+
+    /// Adds a key with which the node renews [pinned](crate::PutOptions::pin) records, besides its
+    /// own key. Add it at each start, as the node does not save it.
+    #[must_use]
+    pub fn signer(mut self, keypair: Keypair) -> Self {
+        self.signers.push(keypair);
+        self
+    }
+
+    /// Decides which records this node stores, writes and reads. Default: all valid ones.
     #[must_use]
     pub fn validator(mut self, validator: impl Validator) -> Self {
-        self.validator = OptionalValidator(Some(Arc::new(validator)));
+        self.validator = Some(GuardedValidator::new(validator));
         self
     }
 
@@ -352,10 +388,10 @@ impl Builder {
         self
     }
 
-    /// The providers that the store accepts for one key. Default 256.
+    /// The providers that the store accepts for one key, and the subkeys of each type. Default 256.
     #[must_use]
-    pub fn max_providers_per_key(mut self, providers: u32) -> Self {
-        self.max_providers_per_key = providers;
+    pub fn max_subkeys(mut self, subkeys: u32) -> Self {
+        self.max_subkeys = subkeys;
         self
     }
 

@@ -6,5 +6,6 @@ pub(crate) mod claims;
 pub(crate) mod driver;
 pub(crate) mod handle;
 pub(crate) mod join_state;
-pub(crate) mod rpc;
+pub(super) mod postponed;
+pub(super) mod rpc;
 pub(crate) mod watchers;

@@ -6,7 +6,7 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kad_core::{NodeId, QueryError, RecordError};
+use kad_core::{NodeId, QueryError, RecordError, RecordTypeId};
 use kad_net::quic::BindError;
 use kad_store::StoreError;
 
@@ -73,9 +73,15 @@ pub enum SpawnError {
     /// The parameters of the network are invalid.
     #[error("invalid network parameters: {0}")]
     Parameters(&'static str),
+    /// [`Builder::record_type`](crate::Builder::record_type) was called twice with this id.
+    #[error("two record types have the id {}; give each type its own", .0.to_u8())]
+    DuplicateType(RecordTypeId),
 }
 
 /// Why an operation of a [`Node`](crate::Node) failed.
+///
+/// A write of a record with versions, which is any record but an immutable value, has changed nothing
+/// unless its error is [`Unconfirmed`](Self::Unconfirmed).
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
@@ -116,18 +122,24 @@ pub enum NodeError {
         /// The newest version that a holder reported; 0 if there is none.
         current: u64,
     },
-    /// At least as many nodes refused the version as stored it, because the record changes too
-    /// fast.
+    /// The record changes too fast. A node writes 14 versions of a record at once, and then one
+    /// version a second.
+    #[error("the record is rewritten too often; wait a second before the next write")]
+    RateLimited,
+    /// A write has failed for this reason after the record was sent. Some nodes may have stored the
+    /// new version, which may still spread to the other holders and reach readers. This node renews
+    /// the record only if it has renewed an earlier version.
+    #[error("{0} (the write is not confirmed, but its value may still spread)")]
+    Unconfirmed(#[source] Box<Self>),
+    /// This node could not renew a record that is to be pinned.
     #[error(
-        "{refused} nodes refused it and {acknowledged} stored it, because the record is rewritten \
-         too often; wait some seconds and write it again"
+        "this node cannot renew the record, as it lacks the signing key or the type returns no \
+         fresh value; write the record without a pin"
     )]
-    RateLimited {
-        /// Number of acknowledgements.
-        acknowledged: usize,
-        /// Number of refusals.
-        refused: usize,
-    },
+    NotRenewable,
+    /// The validator of this node has postponed the record, has panicked, or has missed its deadline.
+    #[error("the validator of this node has not decided about the record; try again later")]
+    Undecided,
     /// The deny list or the validator of this node refuses the record or its key. No request was
     /// sent.
     #[error("this node refuses it: {0}")]
@@ -145,6 +157,25 @@ pub enum NodeError {
     /// The node continues.
     #[error("the operation has panicked: {0}")]
     Panicked(String),
+}
+
+impl NodeError {
+    /// The reason of an [`Unconfirmed`](Self::Unconfirmed) write, or else this error.
+    #[must_use]
+    pub fn reason(&self) -> &Self {
+        match self {
+            Self::Unconfirmed(cause) => cause,
+            other => other,
+        }
+    }
+
+    /// Marks the error of a write whose record was sent.
+    pub(crate) fn unconfirmed(self) -> Self {
+        match self {
+            Self::Unconfirmed(_) => self,
+            cause => Self::Unconfirmed(Box::new(cause)),
+        }
+    }
 }
 
 impl From<PeerError> for NodeError {

@@ -9,7 +9,9 @@ mod copies;
 mod dyn_transport;
 mod external_address;
 mod health;
+mod key_value;
 mod leave;
+mod local;
 mod locate;
 mod many;
 mod mutable;
@@ -17,6 +19,7 @@ mod records;
 mod renew;
 mod results;
 mod survey;
+mod typed;
 mod version_cache;
 mod watch;
 mod write;
@@ -27,7 +30,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kad_core::raw::{Command, Config, Event, Kademlia, NetworkKind, QueryStats, Stats};
+use kad_core::raw::{
+    Command, Config, Event, Kademlia, NetworkKind, QueryStats, Stats, WriteLimits,
+};
 use kad_core::{Contact, Key, Keypair, NetworkId, NodeId, Parameters, Rules, UnixTime, outcome};
 use parking_lot::Mutex;
 
@@ -39,6 +44,7 @@ use kad_net::{BoxFuture, TransportStats};
 use kad_store::{Reader, StoreError};
 use tokio::sync::broadcast;
 use tokio::sync::watch::Receiver;
+use tokio::time::Instant;
 
 pub(super) use self::application::Applications;
 pub(crate) use self::connect::PeerConnector;
@@ -46,21 +52,25 @@ pub use self::connect::{ConnectError, Destination};
 pub use self::copies::CopyCount;
 use self::dyn_transport::DynTransport;
 pub use self::health::{ApplicationProblem, Health, HealthState, Problem};
+pub use self::key_value::{KeyValueStore, KvOptions, Pair};
 pub use self::leave::{ForgetError, LeaveError, LeaveProgress};
+pub use self::local::{LocalRecord, Revalidated};
 pub use self::locate::NodeAddresses;
 pub use self::many::{BatchReport, KeyOutcome};
 pub use self::mutable::MutableOptions;
-pub(super) use self::mutable::RecordLocks;
 pub use self::records::topic_key;
 #[cfg(feature = "files")]
 pub(crate) use self::renew::Renewed;
 pub use self::results::{
     Closest, MutableValue, PeerContacts, PeerInfo, Pong, Provider, Stored, Value,
 };
+pub(super) use self::typed::CatchPanics;
+pub use self::typed::Records;
 pub(crate) use self::version_cache::VersionCache;
 pub(crate) use self::watch::Subscriptions;
 pub use self::watch::{Change, Watch, WatchOptions};
 pub use self::write::PutOptions;
+pub(super) use self::write::RecordLocks;
 use crate::dht::connectivity::duplicate::Conflict;
 use crate::dht::connectivity::mode::Reachability;
 use crate::dht::connectivity::peer_record::PublisherHandle;
@@ -112,10 +122,16 @@ pub(super) struct Inner<A> {
     pub(super) reachability: Option<Receiver<Reachability<A>>>,
     /// `None` if the node publishes no peer record.
     pub(super) publisher: Option<PublisherHandle>,
-    /// The newest versions of mutable records that this node has read or written.
+    /// The newest versions of mutable records and key-value pairs that this node has read or written.
     pub(super) version_cache: Mutex<VersionCache>,
     pub(super) subscriptions: Subscriptions,
+    /// The keys that sign renewals of pinned records.
+    pub(super) signers: Arc<[Keypair]>,
     pub(super) record_locks: RecordLocks,
+    /// The rates at which this node has written its records.
+    pub(super) write_limits: Mutex<WriteLimits>,
+    /// The origin of the clock of `write_limits`.
+    pub(super) started: Instant,
     pub(super) policy: Arc<Policy>,
     pub(super) addresses: Arc<AddressFilter>,
     /// The external address that the user has given.
@@ -186,7 +202,7 @@ pub struct NodeStats {
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// Starts the tasks of the applications.
+    /// Starts the tasks that need a handle: those of the applications, and the update of announcements.
     pub(super) fn new(inner: Inner<A>) -> Self {
         let mut node = Self {
             inner: Arc::new(inner),
@@ -204,7 +220,9 @@ impl<A: kad_net::WireAddress> Node<A> {
             };
             TaskGuard::spawn(node.inner.tasks.lasting(application.name(), task))
         });
-        node.application_tasks = Some(tasks.collect());
+        let announcing = node.clone().keep_announcements_current();
+        let announcing = TaskGuard::spawn(node.inner.tasks.finite("announcements", announcing));
+        node.application_tasks = Some(tasks.chain([announcing]).collect());
         node
     }
 
@@ -297,7 +315,7 @@ impl<A: kad_net::WireAddress> Node<A> {
                 reader,
                 policy.denied(),
                 store_hooks,
-                *rules,
+                rules,
                 environment,
             )
             .await

@@ -13,6 +13,7 @@ pub(super) mod hooks;
 pub(super) mod policy;
 mod purge;
 pub(super) mod saved_state;
+pub(super) mod validator;
 mod writer;
 
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kad_core::raw::{Origin, Slot, Source, StoreEntry, StoreReply};
-use kad_core::{Key, Kind, NodeId, Record, RecordError, UnixTime};
+use kad_core::{Key, Record, RecordError, UnixTime};
 use kad_store::{CallMonitor, Meta, Prefetch, Store, StoreError};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -68,7 +69,7 @@ pub(crate) struct Storage {
     health: Arc<Health>,
     /// Set to true to let the writer finish. Closed once it has released the store.
     is_closing: watch::Sender<bool>,
-    /// The signed records that readers see since the latest flushes.
+    /// The records with versions that readers see since the latest flushes.
     pub(super) change_log: watch::Receiver<ChangeLog>,
 }
 
@@ -253,6 +254,16 @@ impl Storage {
         self.submit(Write::Removal, change).await.await
     }
 
+    /// Removes the records in these slots if they still have these marks, and are neither pinned nor
+    /// retained. Returns their number once that is durable.
+    pub(super) async fn remove_unpinned(
+        &self,
+        records: Vec<(Slot, u128)>,
+    ) -> Result<u64, NodeError> {
+        let change = Box::new(move |writer: &mut Writer| writer.remove_unpinned(&records));
+        self.submit(Write::Removal, change).await.await
+    }
+
     /// Ends the pins of the records in these slots, and returns the number of pins that have ended.
     pub(super) async fn unpin(&self, slots: Vec<Slot>) -> Result<usize, NodeError> {
         let change = move |writer: &mut Writer| {
@@ -363,16 +374,6 @@ impl Storage {
             self.health.count(|stats| stats.failures += 1);
         }
         is_sent
-    }
-}
-
-/// The slot of an immutable or a mutable record.
-pub(crate) fn slot(key: Key, kind: Kind) -> Slot {
-    let provider = NodeId::default();
-    Slot {
-        key,
-        kind,
-        provider,
     }
 }
 

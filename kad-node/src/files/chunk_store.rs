@@ -12,8 +12,8 @@ use tracing::Instrument as _;
 use super::CHUNK_ATTEMPTS;
 use crate::dht::Renewed;
 use crate::dht::environment::Environment;
-use crate::dht::slot;
 use crate::{Node, NodeError, PutOptions, Stored, Value};
+use kad_core::raw::Slot;
 
 /// A store of immutable values.
 pub(super) trait ChunkStore: Sync {
@@ -154,12 +154,12 @@ impl<A: WireAddress> ChunkStore for Node<A> {
             return Ok(false);
         }
         // A small network has no other nodes that could hold it.
-        let closest = self.closest(key).await?.contacts.len();
+        let closest = self.closest_holders(key).await?.len();
         Ok(held < closest + usize::from(self.is_storing()))
     }
 
     async fn is_pinned(&self, key: Key) -> bool {
-        let entry = self.read_store(move |reader| reader.entry(&slot(key, Kind::Immutable)));
+        let entry = self.read_store(move |reader| reader.entry(&Slot::new(key, Kind::Immutable)));
         match entry.await {
             Ok(entry) => entry.is_some_and(|entry| entry.own.is_some()),
             Err(error) => {
@@ -237,13 +237,14 @@ async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
 /// Whether the same operation may succeed a moment later.
 pub(super) fn is_transient(error: &NodeError) -> bool {
     match error {
-        NodeError::TooFewCopies { .. } | NodeError::NotPinned | NodeError::RateLimited { .. } => {
-            true
-        }
+        NodeError::TooFewCopies { .. } | NodeError::NotPinned | NodeError::RateLimited => true,
+        NodeError::Undecided => true,
+        NodeError::Unconfirmed(reason) => is_transient(reason),
         NodeError::Query(query) => !matches!(query, QueryError::NoContacts),
         NodeError::Record(_)
         | NodeError::Denied(_)
         | NodeError::StoreFull
+        | NodeError::NotRenewable
         | NodeError::LifetimeTooShort { .. }
         | NodeError::Conflict { .. }
         | NodeError::Store(_)

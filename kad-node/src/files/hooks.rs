@@ -10,7 +10,7 @@ use super::pins::pinner;
 use super::purge;
 use super::state::State;
 use super::tables::names::{FORMER_IDS, NAMES};
-use super::tables::{self, Reason, UNRETAINED, additions, leases};
+use super::tables::{self, UNRETAINED, additions, leases};
 use crate::dht::hooks::{Application, HookFuture, StoreHooks};
 use crate::members::PinList;
 use crate::{ApplicationProblem, DenyList, Node};
@@ -107,12 +107,9 @@ impl PinList for State {
         tables::on_pinned(meta, record)
     }
 
-    fn remove_signed(&self, store: &mut Store, slot: &Slot, salt: &[u8]) -> Result<(), StoreError> {
-        let reason = match slot.kind {
-            Kind::Provider => Reason::Announcement(slot.provider),
-            _ => Reason::Record(String::from_utf8_lossy(salt).into()),
-        };
-        tables::remove_signed(store, slot.key, &reason)
+    fn remove_signed(&self, store: &mut Store, slot: &Slot) -> Result<(), StoreError> {
+        store.unpin(slot, true)?;
+        store.update_meta(|meta| tables::remove_pins_of_signed(meta, slot).map(drop))
     }
 
     fn add_former_id(&self, meta: &mut Meta<'_>, id: NodeId) {
@@ -156,7 +153,7 @@ mod tests {
             let (_, members) = members::State::new(builder, files.clone().map(|files| files as _));
             let mut member = Self {
                 store,
-                rules,
+                rules: rules.clone(),
                 members,
                 files,
             };

@@ -27,8 +27,8 @@
 //! # }
 //! ```
 //!
-//! Values, mutable records and announcements that were written with
-//! [`PutOptions::pin`](crate::PutOptions::pin) are pins too.
+//! Records that were written with [`PutOptions::pin`](crate::PutOptions::pin) are pins too, and so
+//! are the key-value pairs that the node renews.
 
 mod error;
 mod health;

@@ -9,7 +9,6 @@ use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::tree::{self, SizeLimits};
 use crate::DenyList;
-use crate::dht::slot;
 
 /// The records below denied index nodes that no other stored file has. Blocks, and takes about 50
 /// bytes of memory for each index node and each returned record.
@@ -23,7 +22,7 @@ pub(super) fn parts_of_denied(
     // Visits the keys below `roots`, and descends where `visit` returns true.
     let descend = |mut roots: Vec<Key>, visit: &mut dyn FnMut(Key) -> bool| {
         while let Some(index) = roots.pop() {
-            let stored = match reader.get(&slot(index, Kind::Immutable)) {
+            let stored = match reader.get(&Slot::new(index, Kind::Immutable)) {
                 Err(StoreError::Corrupt { .. }) => None,
                 stored => stored?,
             };
@@ -48,7 +47,9 @@ pub(super) fn parts_of_denied(
         others.retain(|key| !unwanted.contains(key));
         descend(others, &mut |key| unwanted.remove(&key))?;
     }
-    let slots = unwanted.into_iter().map(|key| slot(key, Kind::Immutable));
+    let slots = unwanted
+        .into_iter()
+        .map(|key| Slot::new(key, Kind::Immutable));
     Ok(slots.collect())
 }
 

@@ -19,7 +19,7 @@ pub(crate) mod leases;
 pub(crate) mod names;
 
 use kad_core::raw::Slot;
-use kad_core::{Key, Kind, NodeId, Record, UnixTime};
+use kad_core::{Key, Kind, NodeId, Record, RecordTypeId, Subkey, UnixTime};
 use kad_store::{Meta, Store, StoreError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -68,7 +68,7 @@ pub(crate) struct PinRow {
     pub(crate) reason: Reason,
     /// Unix time in seconds.
     pub(crate) since: u64,
-    /// The sequence number of a version of a name, or of a mutable record.
+    /// The sequence number of a version of a name, of a mutable record or of a key-value pair.
     pub(crate) seq: Option<u64>,
 }
 
@@ -85,6 +85,15 @@ pub(crate) enum Reason {
     Record(String),
     /// An announcement of this provider is renewed.
     Announcement(#[serde(with = "as_text")] NodeId),
+    /// A key-value pair with this key is renewed.
+    Pair(String),
+    /// A record of an application's type is renewed.
+    Typed {
+        /// The key that the writer has chosen.
+        name: String,
+        id: RecordTypeId,
+        subkey: Subkey,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,6 +134,8 @@ impl Reason {
             Self::Name(name) => (1, name.to_string()),
             Self::Record(salt) => (2, salt.clone()),
             Self::Announcement(provider) => (3, provider.to_string()),
+            Self::Pair(name) => (4, name.clone()),
+            Self::Typed { name, id, subkey } => (id.to_u8(), format!("{name}\0{subkey}")),
         };
         let mut tag = *blake3::keyed_hash(&[kind; 32], text.as_bytes()).as_bytes();
         let mut sorted = text.bytes();
@@ -134,16 +145,14 @@ impl Reason {
 
     /// The slot of the signed record that is pinned for this reason; `None` for a file.
     pub(crate) fn signed_slot(&self, key: Key) -> Option<Slot> {
-        let (kind, provider) = match *self {
+        let (kind, subkey) = match *self {
             Self::Label(_) | Self::Name(_) => return None,
-            Self::Record(_) => (Kind::Mutable, NodeId::default()),
-            Self::Announcement(provider) => (Kind::Provider, provider),
+            Self::Record(_) => (Kind::Mutable, Subkey::NONE),
+            Self::Announcement(provider) => (Kind::Provider, provider.into()),
+            Self::Pair(_) => (Kind::KeyValue, Subkey::NONE),
+            Self::Typed { id, subkey, .. } => (Kind::Application(id), subkey),
         };
-        Some(Slot {
-            key,
-            kind,
-            provider,
-        })
+        Some(Slot { key, kind, subkey })
     }
 
     /// A topic has the key of the file that contains its text, so one key can have announcements
@@ -151,7 +160,9 @@ impl Reason {
     fn index(&self) -> Table<2> {
         match self {
             Self::Label(_) | Self::Name(_) => PINS_BY_KEY,
-            Self::Record(_) | Self::Announcement(_) => SIGNED_BY_KEY,
+            Self::Record(_) | Self::Announcement(_) | Self::Pair(_) | Self::Typed { .. } => {
+                SIGNED_BY_KEY
+            }
         }
     }
 }
@@ -365,6 +376,8 @@ pub(crate) fn count_incomplete(meta: &Meta<'_>) -> Result<(u64, Option<String>),
 /// pinned record can be found and removed, however it was written.
 pub(crate) fn on_pinned(meta: &mut Meta<'_>, record: &Record) -> Result<(), StoreError> {
     let key = record.key();
+    let name = || String::from_utf8_lossy(record.name()).into_owned();
+    let subkey = record.subkey();
     let (reason, seq) = match record.kind() {
         Kind::Immutable if leases::BY_RECORD.has_any(meta, key)? => return Ok(()),
         Kind::Immutable => {
@@ -375,11 +388,20 @@ pub(crate) fn on_pinned(meta: &mut Meta<'_>, record: &Record) -> Result<(), Stor
         }
         // The node maintains its peer record by itself.
         Kind::Mutable if record.salt().is_empty() || NAMES.has_any(meta, key)? => return Ok(()),
-        Kind::Mutable => (
-            Reason::Record(String::from_utf8_lossy(record.salt()).into()),
-            Some(record.seq()),
+        Kind::Mutable => (Reason::Record(name()), Some(record.seq())),
+        Kind::Provider => (
+            Reason::Announcement(NodeId::from_bytes(subkey.to_bytes())),
+            None,
         ),
-        Kind::Provider => (Reason::Announcement(record.slot().provider), None),
+        Kind::KeyValue => (Reason::Pair(name()), Some(record.seq())),
+        Kind::Application(id) => (
+            Reason::Typed {
+                name: name(),
+                id,
+                subkey,
+            },
+            None,
+        ),
     };
     if record.is_tombstone() {
         remove(meta, key, &reason).map(drop)
@@ -443,7 +465,7 @@ pub(crate) fn on_unpin(
 }
 
 /// Removes the rows of a signed record, and returns whether it had a pin.
-fn remove_pins_of_signed(meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
+pub(crate) fn remove_pins_of_signed(meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
     let mut was_pinned = false;
     for ([key, tag], ()) in SIGNED_BY_KEY.list(meta, &[slot.key], None, PAGE_SIZE)? {
         if let Some(pin) = PINS.get(meta, [tag, key])?

@@ -1,13 +1,13 @@
 //! Takes the store of a node into a network of members.
 //!
-//! Chunks and pins are valid in any network. Signatures cover the network, so the node's pinned
+//! Chunks, typed records and pins are valid in any network. Signatures cover the network, so the node's pinned
 //! records are signed again, and all other signed records are removed. The new identity is recorded
 //! last: a start after a crash continues the work.
 
 use std::time::Duration;
 
 use kad_core::raw::Slot;
-use kad_core::record::{Announcement, MutableVersion, RawRecord};
+use kad_core::record::{RawRecord, sign_again};
 use kad_core::{Kind, NodeId, Record, Rules};
 use kad_store::{Backend, Identity, Put, Scan, Store, StoreError, Table};
 
@@ -94,10 +94,8 @@ impl Adoption<'_> {
         let mut scan = Some(Scan::all(PAGE_SIZE));
         while let Some(page) = scan {
             let (entries, next) = reader.entries(&page)?;
-            for (slot, _) in entries
-                .iter()
-                .filter(|(slot, _)| slot.kind != Kind::Immutable)
-            {
+            let is_signed = |kind| matches!(kind, Kind::Mutable | Kind::Provider | Kind::KeyValue);
+            for (slot, _) in entries.iter().filter(|(slot, _)| is_signed(slot.kind)) {
                 self.convert(store, slot, old_id)?;
             }
             store.flush()?;
@@ -143,7 +141,7 @@ impl Adoption<'_> {
         }
         let mut is_name = false;
         if let Some(pins) = self.pins {
-            pins.remove_signed(store, slot, raw.salt())?;
+            pins.remove_signed(store, slot)?;
             is_name = slot.kind == Kind::Mutable
                 && store
                     .reader()
@@ -156,7 +154,7 @@ impl Adoption<'_> {
         else {
             return Ok(());
         };
-        if let Some(record) = self.sign_again(slot, &raw, lifetime) {
+        if let Some(record) = self.sign_again(&raw, lifetime) {
             let verdict = store.put(Put::pinned(&record, self.environment.now()))?;
             if verdict.is_acknowledgement() {
                 return match self.pins {
@@ -171,28 +169,15 @@ impl Adoption<'_> {
         Ok(())
     }
 
-    fn sign_again(&self, slot: &Slot, old: &RawRecord, lifetime: Duration) -> Option<Record> {
-        let keypair = self.file.keypair();
-        let rules = self.rules;
-        let issued = self.environment.now();
-        let expiry = issued + lifetime.min(rules.max_lifetime);
-        let value = Some(old.value());
-        if slot.kind == Kind::Provider {
-            let announcement = Announcement {
-                key: slot.key,
-                issued,
-                expiry,
-                payload: value,
-            };
-            return Record::provider(keypair, &announcement, rules, issued).ok();
-        }
-        let version = MutableVersion {
-            salt: old.salt(),
-            seq: old.seq(),
-            issued,
-            expiry,
-            value,
-        };
-        Record::mutable(keypair, &version, rules, issued).ok()
+    fn sign_again(&self, old: &RawRecord, lifetime: Duration) -> Option<Record> {
+        let lifetime = lifetime.min(self.rules.max_lifetime);
+        sign_again(
+            old,
+            self.file.keypair(),
+            lifetime,
+            self.rules,
+            self.environment.now(),
+        )
+        .ok()
     }
 }

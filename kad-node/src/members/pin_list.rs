@@ -17,7 +17,7 @@ pub(crate) trait PinList: Send + Sync {
     fn add_signed(&self, meta: &mut Meta<'_>, record: &Record) -> Result<(), StoreError>;
 
     /// Ends the pin of a signed record that is invalid in the network of a new member.
-    fn remove_signed(&self, store: &mut Store, slot: &Slot, salt: &[u8]) -> Result<(), StoreError>;
+    fn remove_signed(&self, store: &mut Store, slot: &Slot) -> Result<(), StoreError>;
 
     /// Records an id with which the node has published names before it became a member.
     fn add_former_id(&self, meta: &mut Meta<'_>, id: NodeId);

@@ -1,7 +1,7 @@
 //! Decides whether a store has space for a record. An admitted record stays until it expires.
 
-use kad_core::Kind;
 use kad_core::raw::{MAX_RECORD, ReplicaClass, Shares, Slot, Source};
+use kad_core::{Kind, Subkey, Verdict};
 
 use super::Store;
 use crate::{Entry, MIN_COUNTED_BYTES, Scan, StoreError};
@@ -15,7 +15,16 @@ pub(super) enum Full {
     Key,
 }
 
-/// Records that are deleted for an admitted provider: expired records of its key, and at most one
+impl Full {
+    pub(super) const fn verdict(self) -> Verdict {
+        match self {
+            Self::Store | Self::Disk | Self::Share => Verdict::Full,
+            Self::Key => Verdict::KeyFull,
+        }
+    }
+}
+
+/// Records that are deleted for an admitted subkey: expired records of its key, and at most one
 /// withdrawal.
 pub(super) type Obsolete = Vec<(Slot, Entry)>;
 
@@ -84,8 +93,8 @@ impl Store {
         };
         self.totals.replace(None, old);
         match admitted {
-            Ok(()) if slot.kind == Kind::Provider && new.own.is_none() => {
-                self.admit_provider(slot, old, new)
+            Ok(()) if slot.subkey != Subkey::NONE && new.own.is_none() => {
+                self.admit_subkey(slot, old, new)
             }
             admitted => Ok(admitted.map(|()| Vec::new())),
         }
@@ -121,17 +130,17 @@ impl Store {
         }
     }
 
-    /// Address groups share the providers of a key like the bytes of the store. Withdrawals do not
+    /// Address groups share the subkeys of a key like the bytes of the store. Withdrawals do not
     /// count against an announcement: at a full key, the withdrawal that expires first is deleted
     /// for it.
-    fn admit_provider(
+    fn admit_subkey(
         &self,
         slot: &Slot,
         old: Option<Entry>,
         new: &Entry,
     ) -> Result<Result<Obsolete, Full>, StoreError> {
         let source = self.share_of(new.source);
-        let max = self.limits.max_providers_per_key;
+        let max = self.limits.max_subkeys;
         let renewed = old.filter(|old| old.is_tombstone == new.is_tombstone);
         if renewed.is_some() && source.is_unknown() {
             return Ok(Ok(Vec::new()));
@@ -164,7 +173,7 @@ impl Store {
         if !is_admitted {
             return Ok(Err(Full::Key));
         }
-        // Expired providers wait for `Store::expire`, unless they would make this scan ever longer.
+        // Expired records wait for `Store::expire`, unless they would make this scan ever longer.
         let mut obsolete = if expired.len() > max as usize {
             expired
         } else {

@@ -45,6 +45,15 @@ impl Store {
         self.meta_updates
     }
 
+    /// Whether this node has pinned the record in a slot, with the changes since the last flush. A
+    /// pinned tombstone does not count.
+    ///
+    /// # Errors
+    /// Errors of the backend.
+    pub fn is_pinned(&mut self, slot: &Slot) -> Result<bool, StoreError> {
+        Ok(self.entry_of(slot)?.is_some_and(|entry| entry.is_pinned()))
+    }
+
     /// Ends the pin of a record, and returns the counted bytes that this has freed.
     ///
     /// The record stays until its expiry if `keep` is set, or if it

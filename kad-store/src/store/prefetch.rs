@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kad_core::raw::{Origin, RawRecord, Slot, StoreEntry};
-use kad_core::{Key, Kind, NodeId};
+use kad_core::{Key, Kind};
 
 use super::{MAX_BATCH_BYTES, MAX_BATCH_SLOTS, Store};
 use crate::{Entry, StoreError};
@@ -42,15 +42,9 @@ impl Prefetch {
     /// which read no body.
     #[must_use]
     pub fn for_values(keys: impl IntoIterator<Item = Key>) -> Self {
-        let kind = Kind::Immutable;
-        let provider = NodeId::default();
         let entries = keys
             .into_iter()
-            .map(|key| Slot {
-                key,
-                kind,
-                provider,
-            })
+            .map(|key| Slot::new(key, Kind::Immutable))
             .collect();
         Self {
             entries,

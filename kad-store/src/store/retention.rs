@@ -2,7 +2,7 @@
 //! network's pins.
 
 use kad_core::raw::{ReplicaClass, Slot};
-use kad_core::{Key, Kind, NodeId, UnixTime};
+use kad_core::{Key, Kind, UnixTime};
 
 use super::Store;
 use crate::{Entry, StoreError};
@@ -70,11 +70,7 @@ impl Store {
         key: Key,
         update: impl FnOnce(Entry) -> Entry,
     ) -> Result<bool, StoreError> {
-        let slot = Slot {
-            key,
-            kind: Kind::Immutable,
-            provider: NodeId::default(),
-        };
+        let slot = Slot::new(key, Kind::Immutable);
         let Some(old) = self.entry_of(&slot)? else {
             return Ok(false);
         };

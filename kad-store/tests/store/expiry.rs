@@ -33,7 +33,7 @@ impl View<'_> {
         answer::read(
             &self.store.0.reader(),
             op,
-            self.owner,
+            self.owner.map_or(&[], std::slice::from_ref),
             self.samples.rules(),
             self.now,
             damaged,
@@ -81,7 +81,10 @@ impl View<'_> {
             after: None,
             want: Want::Record,
         };
-        match self.read(&StoreOp::Get { query }) {
+        match self.read(&StoreOp::Get {
+            for_application: false,
+            query,
+        }) {
             StoreReply::Found { found, .. } => match found.first()? {
                 Found::Record(record) => Some(record.expiry()),
                 Found::Digest { .. } => None,

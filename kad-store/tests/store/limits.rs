@@ -136,7 +136,7 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn providers(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(Limits {
-        max_providers_per_key: 3,
+        max_subkeys: 3,
         ..unlimited()
     }));
     let says = |number, issued| samples.provider(number, key(5), issued, Some(b"here"));
@@ -146,13 +146,13 @@ pub(super) fn providers(samples: &Samples, open: Open<'_>) {
     store.keep(&says(3, 0));
     same(
         &store.put(&says(4, 0)),
-        &Verdict::Full,
+        &Verdict::KeyFull,
         "a provider too many is refused, counting what is not flushed",
     );
     store.flush();
     same(
         &store.put(&says(4, 0)),
-        &Verdict::Full,
+        &Verdict::KeyFull,
         "a provider too many is refused after the flush",
     );
     same(
@@ -176,7 +176,11 @@ pub(super) fn providers(samples: &Samples, open: Open<'_>) {
         &Verdict::Stored,
         "a removal frees capacity at once",
     );
-    same(&store.put(&says(5, 0)), &Verdict::Full, "and for one only");
+    same(
+        &store.put(&says(5, 0)),
+        &Verdict::KeyFull,
+        "and for one only",
+    );
     store.flush();
     let scan = Scan::slots_of(key(5), kad_core::Kind::Provider, None, 10);
     same(
@@ -197,7 +201,7 @@ pub(super) fn lowered(samples: &Samples, open: Open<'_>) {
     drop(store);
     let mut store = Tested(open(Limits {
         max_bytes: 100,
-        max_providers_per_key: 1,
+        max_subkeys: 1,
         ..unlimited()
     }));
     same(
@@ -309,7 +313,7 @@ pub(super) fn reserve(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn withdrawals(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(Limits {
-        max_providers_per_key: 2,
+        max_subkeys: 2,
         ..unlimited()
     }));
     let announced = |number| samples.provider(number, key(5), 0, Some(b"here"));
@@ -319,13 +323,13 @@ pub(super) fn withdrawals(samples: &Samples, open: Open<'_>) {
     store.keep(&withdrawn(2));
     same(
         &store.put(&withdrawn(4)),
-        &Verdict::Full,
+        &Verdict::KeyFull,
         "a withdrawal displaces nothing",
     );
     store.keep(&announced(3));
     same(
         &store.put(&announced(4)),
-        &Verdict::Full,
+        &Verdict::KeyFull,
         "an announcement is never displaced",
     );
     store.flush();

@@ -1,5 +1,6 @@
 //! Scans: ranges, pages, and pages beside a writer.
 
+use kad_core::Subkey;
 use std::collections::BTreeSet;
 
 use kad_core::raw::{MAX_VALUE, Slot};
@@ -68,7 +69,7 @@ pub(super) fn ranges(samples: &Samples, open: Open<'_>) {
     let last = Slot {
         key: HIGHEST,
         kind: Kind::Provider,
-        provider: NodeId::from_limbs([u64::MAX; 4]),
+        subkey: Subkey::from(NodeId::from_limbs([u64::MAX; 4])),
     };
     rule(
         store.scan(Scan::all(10).after(last)).is_empty(),
@@ -77,7 +78,7 @@ pub(super) fn ranges(samples: &Samples, open: Open<'_>) {
     let before = Slot {
         key: LOWEST,
         kind: Kind::Immutable,
-        provider: NodeId::default(),
+        subkey: Subkey::NONE,
     };
     let range = Scan::keys(key(2), HIGHEST, 10).after(before);
     same(
@@ -102,7 +103,7 @@ pub(super) fn slots_of(samples: &Samples, open: Open<'_>) {
     for number in 1..=9 {
         let record = samples.provider(number, meeting, 0, Some(b"here"));
         store.keep(&record);
-        providers.insert(record.slot().provider);
+        providers.insert(record.slot().subkey);
     }
     for key in neighbours {
         store.keep(&samples.provider(1, key, 0, Some(b"there")));
@@ -123,9 +124,9 @@ pub(super) fn slots_of(samples: &Samples, open: Open<'_>) {
         let ids: Vec<_> = page
             .records
             .iter()
-            .map(|record| record.slot.provider)
+            .map(|record| record.slot.subkey)
             .collect();
-        (ids, page.next.map(|slot| slot.provider))
+        (ids, page.next.map(|slot| slot.subkey))
     };
     let providers: Vec<_> = providers.into_iter().collect();
     same(
@@ -146,7 +147,7 @@ pub(super) fn slots_of(samples: &Samples, open: Open<'_>) {
     );
     same(
         &found(Kind::Mutable, None, 20),
-        &(vec![NodeId::default()], None),
+        &(vec![Subkey::NONE], None),
         "the mutable record of a key",
     );
     same(

@@ -91,6 +91,7 @@ impl Samples {
     ) -> Record {
         let issued = at(issued);
         let announcement = Announcement {
+            seq: issued.as_secs(),
             key,
             issued,
             expiry: issued + self.longest(),

@@ -185,7 +185,7 @@ pub(super) fn renewal(samples: &Samples, open: Open<'_>) {
         let reply = answer::read(
             &store.0.reader(),
             &StoreOp::Due(ask),
-            None,
+            &[],
             samples.rules(),
             now,
             |_, _| {},

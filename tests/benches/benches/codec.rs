@@ -56,6 +56,7 @@ fn store(criterion: &mut Criterion) {
     let mutable = Record::mutable(&Keypair::from_secret(&[1; 32]), &version, &rules(), NOW);
     for (name, record) in [("immutable", immutable), ("mutable", mutable)] {
         let entries = vec![StoreEntry {
+            refused_key: None,
             record,
             expected: None,
         }];

@@ -6,6 +6,7 @@
 //! files do: set `TMPDIR` to measure another disk.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
+use kad_core::Subkey;
 use std::path::Path;
 use std::time::Instant;
 
@@ -122,7 +123,15 @@ fn main() {
                 after: None,
                 want: Want::Record,
             };
-            let reply = answer::execute(store, StoreOp::Get { query }, &rules, NOW);
+            let reply = answer::execute(
+                store,
+                StoreOp::Get {
+                    for_application: false,
+                    query,
+                },
+                &rules,
+                NOW,
+            );
             assert!(matches!(reply, Ok(StoreReply::Found { found, .. }) if found.len() == 1));
         }
     });
@@ -139,7 +148,7 @@ fn main() {
                             .remove(&Slot {
                                 key,
                                 kind,
-                                provider
+                                subkey: Subkey::from(provider)
                             })
                             .unwrap()
                     );

@@ -246,16 +246,17 @@ fn a_mutable_record_is_written_read_and_deleted_if_the_version_matches() {
     };
 
     let first = put(&[], b"one").json();
-    assert_eq!(
-        (first["version"].as_u64(), first["copies"].as_u64()),
-        (Some(1), Some(2))
-    );
+    assert_eq!(first["copies"], 2);
     let name = format!("status@{id}");
     assert_eq!(first["owner"], id);
     assert_eq!(first["name"], name);
-    assert_eq!(put(&["--expected", "1"], b"two").json()["version"], 2);
-    let sentence = put(&["--expected", "1"], b"rival").failure(1);
-    assert!(sentence.contains("version 2"), "{sentence}");
+    let expected = format!("--expected={}", first["version"]);
+    let second = put(&[&expected], b"two").json()["version"].clone();
+    let sentence = put(&[&expected], b"rival").failure(1);
+    assert!(
+        sentence.contains(&format!("version {second}")),
+        "{sentence}"
+    );
     assert_eq!(
         put(&["--expected", "0"], b"late").problem(1),
         "precondition_failed"
@@ -266,12 +267,12 @@ fn a_mutable_record_is_written_read_and_deleted_if_the_version_matches() {
     let sentence = run(&["record", "get", &format!("status@{public_key}"), &at]).failure(1);
     assert!(sentence.contains("not its public key"), "{sentence}");
     let got = run(&[read.as_slice(), &["--json"]].concat()).json();
-    assert_eq!((&got["version"], &got["value"]), (&json!(2), &json!("two")));
+    assert_eq!((&got["version"], &got["value"]), (&second, &json!("two")));
 
     let deleted = run(&[&["record", "rm"], sign.as_slice()].concat()).json();
-    assert_eq!(deleted["version"], 3);
+    assert_eq!(deleted["previous"], second);
     assert!(run(&read).failure(1).contains("was deleted"));
-    assert_eq!(put(&[], b"again").json()["version"], 4);
+    assert!(put(&[], b"again").json()["version"].as_u64() > deleted["version"].as_u64());
     assert_eq!(run(&read).text(), "again");
     let mistyped = run(&["record", "rm", "--sign-with", path(&key_file), "staus", &at]);
     assert!(mistyped.stderr.contains("no such record"), "{mistyped:?}");
@@ -290,9 +291,10 @@ fn watch_prints_each_version_up_to_the_given_count() {
             &[&["record", "put"], sign.as_slice(), &["-"]].concat(),
             value,
         )
-        .json();
+        .json()["version"]
+            .clone()
     };
-    put(b"one\x1b[31m");
+    let version = put(b"one\x1b[31m");
     let mut watch = kad_node()
         .args(["record", "watch", &name, "--count", "3", "--json", &at])
         .spawn()
@@ -302,29 +304,38 @@ fn watch_prints_each_version_up_to_the_given_count() {
     let first = next();
     assert_eq!(
         (&first["version"], &first["value"]),
-        (&json!(1), &json!("one\x1b[31m"))
+        (&version, &json!("one\x1b[31m"))
     );
-    put(b"\xff\x00");
+    let version = put(b"\xff\x00");
     let second = next();
     assert_eq!(
         (&second["version"], &second["value_base64"]),
-        (&json!(2), &json!("/wA="))
+        (&version, &json!("/wA="))
     );
-    run(&[&["record", "rm"], sign.as_slice()].concat()).json();
+    let deleted = run(&[&["record", "rm"], sign.as_slice()].concat()).json();
     let third = next();
     assert_eq!(
         (&third["version"], &third["deleted"]),
-        (&json!(3), &json!(true))
+        (&deleted["version"], &json!(true))
     );
     assert_eq!(watch.wait().unwrap().code(), Some(0));
 
-    put(b"four\x1b[31m");
+    let version = put(b"four\x1b[31m");
     let words = run(&[
-        "record", "watch", &name, "--after", "3", "--count", "1", &at,
+        "record",
+        "watch",
+        &name,
+        "--after",
+        &deleted["version"].to_string(),
+        "--count",
+        "1",
+        &at,
     ])
     .text();
     assert!(
-        words.starts_with("version 4 \"four\\x1b[31m\", 9 bytes, expires 2"),
+        words.starts_with(&format!(
+            "version {version} \"four\\x1b[31m\", 9 bytes, expires 2"
+        )),
         "{words:?}"
     );
     assert_eq!(words.lines().count(), 1);

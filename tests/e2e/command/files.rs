@@ -1,5 +1,6 @@
 //! Encrypted and erasure-coded files, repairs, and interrupted transfers.
 
+use kad_core::Subkey;
 use std::fs;
 use std::path::Path;
 use std::sync::mpsc::{TryRecvError, sync_channel};
@@ -8,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use kad_core::raw::Slot;
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, Kind, NodeId};
+use kad_core::{Key, Kind};
 use kad_store::{Limits, RedbBackend, RedbConfig, Store};
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -132,7 +133,7 @@ fn lose(data: &Path, keys: &[Key]) {
         let slot = Slot {
             kind: Kind::Immutable,
             key: *key,
-            provider: NodeId::default(),
+            subkey: Subkey::NONE,
         };
         assert!(store.remove(&slot).unwrap(), "{key} was there");
     }

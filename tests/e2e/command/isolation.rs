@@ -90,6 +90,7 @@ async fn an_endless_file_is_refused_before_anything_is_written() {
         let key = record.key();
         let store = Request::Store {
             entries: vec![StoreEntry {
+                refused_key: None,
                 record: Ok(record),
                 expected: None,
             }],

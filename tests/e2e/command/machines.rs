@@ -104,7 +104,7 @@ impl Machines {
             all: Vec::new(),
             acknowledged: Vec::new(),
             directory: tempfile::tempdir().unwrap(),
-            options: Vec::new(),
+            options: vec!["--network-kind=own".to_owned()],
             parameters: Parameters::default(),
             bootstrap_nodes: usize::MAX,
             subnet: None,

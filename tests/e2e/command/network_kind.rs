@@ -32,8 +32,8 @@ fn the_kind_of_network_is_recorded_and_only_the_setting_changes_it() {
         let _daemon = Daemon::start(&[&["--data", path(&data)], options].concat());
         text(&status(&data)["network_kind"])
     };
-    assert_eq!(kind(&[]), "own", "it has a private listening address");
-    assert_eq!(kind(&["--bootstrap", "192.0.2.7:4000"]), "own");
+    assert_eq!(kind(&[]), "private", "it has a private listening address");
+    assert_eq!(kind(&["--bootstrap", "192.0.2.7:4000"]), "private");
     assert_eq!(kind(&["--network-kind", "open"]), "open");
     assert_eq!(kind(&[]), "open");
     assert_eq!(kind(&["--config", path(&config)]), "own");
@@ -88,7 +88,7 @@ fn a_node_without_a_network_serves_only_its_own_commands_until_it_gets_one() {
     let mut member = Daemon::with_data(dir.path(), None);
     let second = Daemon::start(&["--bootstrap", &member.address]);
     member.wait_for_contact(&second.id);
-    assert_eq!(status(dir.path())["network_kind"], "own");
+    assert_eq!(status(dir.path())["network_kind"], "private");
     assert_eq!(
         run(&["get", &key, "--bootstrap", &second.address]).stdout,
         b"hello"

@@ -86,7 +86,7 @@ fn invalid_arguments() {
         &["needs a data directory"],
     );
     refused(&["put", "a", "b"], &["unexpected argument"]);
-    refused(&["lookup", "no"], &["64 hexadecimal digits"]);
+    refused(&["lookup", ""], &["cannot be empty"]);
     refused(&["record", "get", "a@no"], &["64 hexadecimal digits"]);
     refused(&["get", KEY, "--bootstrap", "host"], &["port is missing"]);
     refused(&["ping", "::1:9"], &["brackets"]);

@@ -53,6 +53,8 @@ pub(crate) enum Action {
     },
     /// The version read; `None` for a deletion or no record.
     Read { found: Option<Version> },
+    /// A version has expired, which counts as its deletion.
+    Expiry { deletion: Version },
 }
 
 /// One operation of a client, from before its call until after its result. A client runs one at a
@@ -90,6 +92,15 @@ impl History {
         self.operations.lock().unwrap().push(operation);
     }
 
+    /// Records that a version expires between now and the end of `period`.
+    #[allow(dead_code, reason = "the target `command` has no expiries")]
+    pub(crate) async fn expiring(&self, seq: u64, period: impl Future<Output = ()>) {
+        let began = self.now();
+        period.await;
+        let deletion = Version::deletion(seq);
+        self.ended(usize::MAX, began, Action::Expiry { deletion });
+    }
+
     /// All operations, ordered by their start.
     pub(crate) fn operations(&self) -> Vec<Operation> {
         let mut operations = self.operations.lock().unwrap().clone();
@@ -120,6 +131,8 @@ pub(crate) enum Violation {
         acknowledged: Version,
         then: Operation,
     },
+    /// A write succeeded with an older version than had been acknowledged before it began.
+    StartedAgain(Operation),
     /// Two writers that expected the same version both succeeded.
     TwoWinners(Operation, Operation),
     /// A conflict was reported without a conflicting write.
@@ -139,6 +152,7 @@ pub(crate) fn check(
     let mut violations = Vec::new();
     for (index, operation) in operations.iter().enumerate() {
         match &operation.action {
+            Action::Expiry { .. } => {}
             Action::Read { found } => {
                 violations.extend(check_read(operations, operation, found.as_ref(), guarantee));
             }
@@ -157,6 +171,16 @@ pub(crate) fn check(
                     let two =
                         |other: &Operation| Violation::TwoWinners(operation.clone(), other.clone());
                     violations.extend(rivals.map(two));
+                }
+                let is_newer = |other: &Operation| {
+                    other.ended < operation.began
+                        && acknowledges(other).is_some_and(|theirs| theirs.seq > version.seq)
+                };
+                if guarantee == Guarantee::Unchanged
+                    && *result == WriteResult::Acknowledged
+                    && operations.iter().any(is_newer)
+                {
+                    violations.push(Violation::StartedAgain(operation.clone()));
                 }
                 let is_cause = |other: &Operation| {
                     is_conflicting(other, operation, version, *expected)
@@ -236,7 +260,7 @@ fn check_convergence(operations: &[Operation], quiescent_from: u64) -> Vec<Viola
     let last: Vec<Option<Version>> = last
         .filter_map(|operation| match &operation.action {
             Action::Read { found } => Some(found.clone()),
-            Action::Write { .. } => None,
+            Action::Write { .. } | Action::Expiry { .. } => None,
         })
         .collect();
     let Some(one) = last.first() else {
@@ -262,7 +286,7 @@ fn check_convergence(operations: &[Operation], quiescent_from: u64) -> Vec<Viola
 
 fn writes(operation: &Operation) -> Option<&Version> {
     match &operation.action {
-        Action::Write { version, .. } => Some(version),
+        Action::Write { version, .. } | Action::Expiry { deletion: version } => Some(version),
         Action::Read { .. } => None,
     }
 }
@@ -272,6 +296,7 @@ fn acknowledges(operation: &Operation) -> Option<&Version> {
         Action::Write {
             version, result, ..
         } if *result == WriteResult::Acknowledged => Some(version),
+        Action::Expiry { deletion } => Some(deletion),
         _ => None,
     }
 }
@@ -281,6 +306,7 @@ fn observes(operation: &Operation) -> Option<&Version> {
     match &operation.action {
         Action::Read { found } => found.as_ref(),
         Action::Write { .. } => acknowledges(operation),
+        Action::Expiry { .. } => None,
     }
 }
 
@@ -315,6 +341,7 @@ pub(crate) fn tally(operations: &[Operation]) -> BTreeMap<&'static str, usize> {
     for operation in operations {
         let what = match &operation.action {
             Action::Read { .. } => "read",
+            Action::Expiry { .. } => "expiry",
             Action::Write {
                 result: WriteResult::Acknowledged,
                 ..
@@ -398,7 +425,35 @@ mod tests {
     #[test]
     fn each_fault_is_called_by_its_name() {
         type Done = Vec<(usize, Action)>;
-        let faults: [(&str, Done, u64); 10] = [
+        let faults: [(&str, Done, u64); 12] = [
+            (
+                "StartedAgain",
+                vec![
+                    (0, wrote(2, "a", WriteResult::Acknowledged)),
+                    (
+                        0,
+                        Action::Expiry {
+                            deletion: Version::deletion(2),
+                        },
+                    ),
+                    (0, wrote(1, "b", WriteResult::Acknowledged)),
+                ],
+                u64::MAX,
+            ),
+            (
+                "Stale",
+                vec![
+                    (0, wrote(1, "a", WriteResult::Acknowledged)),
+                    (
+                        0,
+                        Action::Expiry {
+                            deletion: Version::deletion(1),
+                        },
+                    ),
+                    (1, read(1, "a")),
+                ],
+                u64::MAX,
+            ),
             (
                 "NeverWritten",
                 vec![

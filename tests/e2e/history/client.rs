@@ -90,7 +90,7 @@ impl<A: WireAddress> Client<A> {
         expected: Option<u64>,
         outcome: &Result<Stored<A>, NodeError>,
     ) -> WriteResult {
-        let result = match outcome {
+        let result = match outcome.as_ref().map_err(NodeError::reason) {
             Ok(_) => WriteResult::Acknowledged,
             Err(NodeError::Conflict { .. }) => WriteResult::Conflict,
             Err(_) => WriteResult::Unknown,

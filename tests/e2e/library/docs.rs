@@ -12,7 +12,7 @@ use kad_core::raw::Config;
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{NatConfig, QuicLimits};
 use kad_node::files::{GetFileOptions, PutFileOptions};
-use kad_node::{CrawlOptions, MutableOptions, Node, PutOptions};
+use kad_node::{CrawlOptions, KvOptions, MutableOptions, Node, PutOptions};
 use kad_store::{Limits, RedbConfig};
 
 #[test]
@@ -36,6 +36,7 @@ fn every_default_has_the_value_that_the_table_says() {
     // Tests and applications of the crate set these.
     for internal in [
         "put_rule",
+        "duplicate_type",
         "environment",
         "closed_network",
         "application_settings",
@@ -48,6 +49,7 @@ fn every_default_has_the_value_that_the_table_says() {
     }
     flatten(&mut settings, &PutOptions::default(), &[]);
     flatten(&mut settings, &MutableOptions::default(), &["put"]);
+    flatten(&mut settings, &KvOptions::default(), &[]);
     flatten(&mut settings, &PutFileOptions::default(), &["put"]);
     flatten(&mut settings, &GetFileOptions::default(), &[]);
     flatten(&mut settings, &CrawlOptions::default(), &[]);
@@ -243,6 +245,8 @@ fn flatten(settings: &mut BTreeMap<String, String>, value: &impl Debug, elsewher
     let mut path: Vec<String> = Vec::new();
     // The field whose value is in `Some(`, on lines of its own.
     let mut optional = None;
+    // The field whose value is a list, on lines of its own.
+    let mut list = None;
     for line in format!("{value:#?}").lines() {
         let line = line.trim().trim_end_matches(',');
         if line == "}" {
@@ -250,6 +254,10 @@ fn flatten(settings: &mut BTreeMap<String, String>, value: &impl Debug, elsewher
         } else if let Some(opened) = line.strip_suffix(" {") {
             let name = opened.split_once(": ").map_or(opened, |(field, _)| field);
             path.push(optional.take().unwrap_or_else(|| name.to_owned()));
+        } else if let Some(field) = line.strip_suffix(": [") {
+            list = Some(format!("{}.{field}", path.join(".")));
+        } else if let Some(setting) = list.take() {
+            settings.insert(setting, line.to_owned());
         } else if let Some(field) = line.strip_suffix(": Some(") {
             optional = Some(field.to_owned());
         } else if let Some((field, value)) = line.split_once(": ") {

@@ -10,7 +10,9 @@ use kad_core::raw::Content;
 use kad_core::record::immutable_key;
 use kad_net::WireAddress;
 use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions};
-use kad_node::{Builder, ModePolicy, NetworkKind, PutOptions, Record, Refusal, Validator, testing};
+use kad_node::{
+    Builder, Decision, Entry, ModePolicy, NetworkKind, PutOptions, RecordOrigin, Validator, testing,
+};
 
 use super::support::{eventually, noise, with_k};
 
@@ -18,11 +20,11 @@ use super::support::{eventually, noise, with_k};
 struct Refuser(Arc<AtomicBool>);
 
 impl Validator for Refuser {
-    fn admit(&self, _: &Record) -> Result<(), Refusal> {
+    async fn validate(&self, _: &Entry, _: RecordOrigin) -> Decision {
         if self.0.load(Ordering::Relaxed) {
-            Err(Refusal::new("not now"))
+            Decision::refuse("not now")
         } else {
-            Ok(())
+            Decision::Accept
         }
     }
 }

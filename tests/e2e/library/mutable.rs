@@ -69,18 +69,20 @@ fn one_lying_holder_blocks_no_writes() {
     testing::run(1, async |network| {
         let nodes = nodes(&network, 9, 1).await;
         let owner = Keypair::from_secret(&[99; 32]);
-        for version in 0..4 {
+        let mut version = 0;
+        for _ in 0..4 {
             let stored = nodes[2]
                 .put_mutable(&owner, b"a", "a value", expecting(version))
                 .await
                 .unwrap();
-            assert_eq!((stored.seq, stored.refused), (version + 1, 1), "{stored:?}");
+            assert!(stored.seq > version && stored.refused == 1, "{stored:?}");
+            version = stored.seq;
         }
         let stored = nodes[3]
             .put_mutable(&owner, b"a", "another", settled())
             .await
             .unwrap();
-        assert_eq!((stored.seq, stored.refused), (5, 1), "{stored:?}");
+        assert!(stored.seq > version && stored.refused == 1, "{stored:?}");
     });
 }
 
@@ -93,7 +95,7 @@ fn with_a_third_of_the_holders_lying_a_conditional_write_fails_and_a_plain_one_s
             .put_mutable(&owner, b"a", "a value", expecting(0))
             .await;
         assert!(
-            matches!(result, Err(NodeError::Conflict { current: u64::MAX })),
+            matches!(&result, Err(NodeError::Unconfirmed(reason)) if matches!(**reason, NodeError::Conflict { current: u64::MAX })),
             "{result:?}"
         );
         let stored = nodes[2]
@@ -116,14 +118,14 @@ fn holders_that_have_missed_a_version_cause_no_conflict() {
             );
         let nodes = nodes_with(&network, 9, 4, &misses_the_second).await;
         let owner = Keypair::from_secret(&[92; 32]);
-        for value in ["first", "second"] {
+        for (seq, value) in [(1, "first"), (2, "second")] {
             nodes[1]
-                .put_mutable(&owner, b"a", value, settled())
+                .put_mutable(&owner, b"a", value, settled().seq(seq))
                 .await
                 .unwrap();
         }
         let third = nodes[2]
-            .put_mutable(&owner, b"a", "third", expecting(2))
+            .put_mutable(&owner, b"a", "third", expecting(2).seq(3))
             .await;
         let third = third.unwrap();
         assert_eq!((third.seq, third.refused), (3, 0), "{third:?}");
@@ -143,7 +145,7 @@ fn a_write_that_expects_a_version_that_was_never_written_is_a_conflict() {
                 matches!(early, Err(NodeError::Conflict { current }) if current == version);
             assert!(is_conflict, "{early:?}");
             let next = nodes[2]
-                .put_mutable(&owner, b"a", "next", expecting(version))
+                .put_mutable(&owner, b"a", "next", expecting(version).seq(version + 1))
                 .await;
             assert_eq!(next.unwrap().seq, version + 1);
         }
@@ -172,21 +174,23 @@ fn a_write_that_expects_an_expired_version_is_a_conflict() {
             matches!(late, Err(NodeError::Conflict { current: 0 })),
             "{late:?}"
         );
-        // A node that has never seen version 5 begins again, although no holder has deleted that
-        // version yet.
+        // A node that has never seen version 5 takes its clock.
         let again = nodes[2]
             .put_mutable(&owner, b"a", "again", MutableOptions::default())
             .await;
-        assert_eq!(again.unwrap().seq, 1);
+        assert_eq!(again.unwrap().seq / 1_000_000, network.now().as_secs());
     });
 }
 
 #[test]
-fn a_node_without_contacts_does_not_claim_that_a_record_is_missing() {
+fn a_node_that_has_not_joined_does_not_claim_that_a_record_is_missing() {
     testing::run(1, async |network| {
-        let nodes = nodes(&network, 1, 0).await;
+        let absent = std::net::SocketAddr::from(([11, 99, 0, 1], 4000));
+        let node = network.start(with_k(8).bootstrap(absent)).await.unwrap();
         let owner = Keypair::from_secret(&[89; 32]);
-        let alone = nodes[0]
+        let read = node.get_mutable(&owner.public(), b"a").await;
+        assert!(matches!(read, Err(NodeError::Query(_))), "{read:?}");
+        let alone = node
             .put_mutable(&owner, b"a", "a value", expecting(3))
             .await;
         assert!(matches!(alone, Err(NodeError::Query(_))), "{alone:?}");
@@ -225,7 +229,7 @@ fn a_version_lives_at_least_as_long_as_the_one_that_it_replaces() {
             .put_mutable(&owner, b"a", "anew", with_ttl(hours(1)))
             .await
             .unwrap();
-        assert_eq!(rewritten.seq, 5, "a deletion is a version");
+        assert!(rewritten.seq > deleted.seq, "a deletion is a version");
         assert!(
             rewritten.expires >= deleted.expires,
             "or what was deleted would come back after it"
@@ -240,7 +244,7 @@ fn the_first_node_of_a_network_writes_and_reads_versions_alone() {
         let owner = Keypair::from_secret(&[94; 32]);
         for version in 0..3 {
             let stored = nodes[0]
-                .put_mutable(&owner, b"a", "a value", expecting(version))
+                .put_mutable(&owner, b"a", "a value", expecting(version).seq(version + 1))
                 .await
                 .unwrap();
             assert_eq!((stored.seq, stored.replicas()), (version + 1, 1));
@@ -275,7 +279,7 @@ fn a_publisher_that_is_denied_is_not_read_from_memory_either() {
             .await
             .unwrap();
         let mut watch = nodes[2].watch(key, WatchOptions::default());
-        assert_eq!(written(watch.next().await).0, 1);
+        assert_eq!(written(watch.next().await).1, b"a value");
         let list = format!("publisher {}", owner.public()).parse().unwrap();
         nodes[2].set_deny_list(list).await.unwrap();
         let denied = nodes[2].get_mutable(&owner.public(), b"a").await;
@@ -293,28 +297,28 @@ fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
         let owner = Keypair::from_secret(&[96; 32]);
         let key = mutable_key(owner.node_id(), b"a");
         let mut watch = nodes[7].watch(key, WatchOptions::default());
-        let put = |value: &'static str| {
-            nodes[1].put_mutable(&owner, b"a", value, MutableOptions::default())
+        let put = |seq, value: &'static str| {
+            nodes[1].put_mutable(&owner, b"a", value, MutableOptions::default().seq(seq))
         };
-        put("one").await.unwrap();
+        put(1, "one").await.unwrap();
         assert_eq!(written(watch.next().await), (1, b"one".to_vec()));
-        put("two").await.unwrap();
+        put(2, "two").await.unwrap();
         assert_eq!(written(watch.next().await), (2, b"two".to_vec()));
         nodes[2]
-            .delete_mutable(&owner, b"a", MutableOptions::default())
+            .delete_mutable(&owner, b"a", MutableOptions::default().seq(3))
             .await
             .unwrap();
         assert_eq!(
             watch.next().await.unwrap().unwrap(),
             Change::Deleted { seq: 3 }
         );
-        put("four").await.unwrap();
+        put(4, "four").await.unwrap();
         assert_eq!(written(watch.next().await), (4, b"four".to_vec()));
 
         let mut late = nodes[5].watch(key, WatchOptions::default().after(4));
         let mut slow = nodes[6].watch(key, WatchOptions::default());
-        put("five").await.unwrap();
-        put("six").await.unwrap();
+        put(5, "five").await.unwrap();
+        put(6, "six").await.unwrap();
         let (seq, _) = written(late.next().await);
         assert!(seq > 4, "versions that the caller has are not reported");
         assert_eq!(
@@ -325,5 +329,36 @@ fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
 
         nodes[7].shutdown().await.unwrap();
         assert!(watch.next().await.is_none(), "the node has stopped");
+    });
+}
+
+#[test]
+fn a_worker_that_returns_after_its_record_has_expired_is_seen_by_readers_and_watches() {
+    testing::run(1, async |network| {
+        let nodes = nodes(&network, 9, 0).await;
+        let key = mutable_key(nodes[1].id(), b"a");
+        let mut watch = nodes[7].watch(key, WatchOptions::default());
+        let mut next = async || {
+            tokio::time::timeout(2 * MINUTE, watch.next())
+                .await
+                .unwrap()
+        };
+        let mut worker = nodes[1].clone();
+        // A caller's own number may be lower than that of the expired version.
+        for seq in [None, None, Some(1)] {
+            let options = with_ttl(MINUTE).seq(seq);
+            let seq = worker
+                .put_mutable(worker.keypair(), b"a", "up", options)
+                .await
+                .unwrap()
+                .seq;
+            assert_eq!(written(next().await).0, seq);
+            let read = nodes[2].get_mutable(&worker.keypair().public(), b"a").await;
+            assert_eq!(read.unwrap().unwrap().seq, seq);
+
+            network.crash(&worker).await;
+            assert_eq!(next().await.unwrap().unwrap(), Change::Expired { seq });
+            worker = network.restart(&worker).await.unwrap();
+        }
     });
 }

@@ -118,7 +118,7 @@ fn a_follower_skips_a_version_that_it_cannot_complete_and_outlasts_the_publisher
                 publisher.keypair(),
                 b"docs",
                 absent,
-                MutableOptions::default(),
+                MutableOptions::default().seq(2),
             )
             .await
             .unwrap();

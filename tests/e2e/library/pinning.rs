@@ -23,11 +23,12 @@ async fn pair(network: &Network, own: u64) -> (TestNode, TestNode) {
 fn a_put_fails_if_its_pin_exceeds_the_limit_even_though_others_stored_it() {
     testing::run(1, async |network| {
         let (node, other) = pair(&network, 1).await;
-        let owner = Keypair::from_secret(&[9; 32]);
+        let owner = node.keypair().clone();
         let first = node.put("first", PIN()).await.unwrap();
         node.put("first", PIN()).await.unwrap();
         let full = |outcome: Result<Key, NodeError>| {
-            assert!(matches!(outcome, Err(NodeError::StoreFull)), "{outcome:?}");
+            let reason = outcome.as_ref().map_err(NodeError::reason);
+            assert!(matches!(reason, Err(NodeError::StoreFull)), "{outcome:?}");
         };
         full(node.put("second", PIN()).await.map(|stored| stored.key));
         let mut version = MutableOptions::default();
@@ -68,7 +69,10 @@ fn a_bulk_put_reports_the_records_that_did_not_fit_the_local_store() {
         let mut failed = 0;
         let owner = Keypair::from_secret(&[9; 32]);
         let result = node.stop_providing_many(&owner, keys, |one| {
-            failed += u32::from(matches!(one.outcome, Err(NodeError::StoreFull)));
+            failed += u32::from(matches!(
+                one.outcome.unwrap_err().reason(),
+                NodeError::StoreFull
+            ));
         });
         result.await.unwrap();
         assert_eq!(failed, 5, "withdrawals are pinned too");

@@ -1,12 +1,14 @@
 //! Tests of providers and their addresses.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
 
 use kad_core::{Key, Keypair};
 use kad_net::WireAddress as _;
 use kad_net::wire::Scope;
 use kad_node::testing::{self, Network, TestNode};
-use kad_node::{Node, PutOptions};
+use kad_node::{Node, NodeError, PutOptions};
 
 const KEY: Key = Key::from_limbs([1, 2, 3, 4]);
 
@@ -49,7 +51,7 @@ fn a_node_that_provides_says_where_it_can_be_reached_and_other_signers_do_not() 
                 .await
                 .unwrap();
         }
-        let mut found = nodes[0].providers(KEY, 10).await.unwrap();
+        let mut found = nodes[0].providers(KEY, 10).await.unwrap().items;
         found.sort_by_key(|provider| {
             announced
                 .iter()
@@ -112,7 +114,7 @@ fn many_announcements_are_made_and_withdrawn_like_single_ones() {
             assert_eq!(result.await.unwrap().failed, 0);
             through.stop_providing(&provider, KEY).await.unwrap();
             for key in keys.iter().copied().chain([KEY]) {
-                assert_eq!(nodes[0].providers(key, 10).await.unwrap(), []);
+                assert_eq!(nodes[0].providers(key, 10).await.unwrap().items, []);
             }
         }
     });
@@ -221,4 +223,66 @@ async fn over_quic_a_node_announces_the_address_at_which_others_see_it() {
     );
     nodes[2].ping(contact).await.unwrap();
     assert_eq!(found[0].payload[..], *b"here");
+}
+
+#[test]
+fn a_provider_that_updates_ten_times_a_second_is_gone_within_its_lifetime_after_a_crash() {
+    testing::run(1, async |network| {
+        let lifetime = Duration::from_secs(10);
+        let nodes = network.start_many(5, Node::builder()).await.unwrap();
+        let provider = &nodes[4];
+        let options = PutOptions::default().ttl(lifetime).pin(true);
+        let mut last = String::new();
+        for update in 0..600 {
+            let payload = update.to_string();
+            match provider
+                .provide(provider.keypair(), KEY, payload.as_bytes(), options)
+                .await
+            {
+                Ok(_) => last = payload,
+                Err(error) => assert!(matches!(error, NodeError::RateLimited), "{error:?}"),
+            }
+            network.sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(nodes[0].providers(KEY, 10).await.unwrap()[0].payload, last);
+        network.crash(provider).await;
+        network.sleep(lifetime).await;
+        assert_eq!(nodes[0].providers(KEY, 10).await.unwrap().items, []);
+    });
+}
+
+#[test]
+fn a_pinned_announcement_gets_the_present_address_of_its_node() {
+    testing::run(1, async |network| {
+        let nodes = network.start_many(4, Node::builder()).await.unwrap();
+        let backend = Arc::new(kad_store::MemoryBackend::default());
+        let builder = Node::builder()
+            .keypair(keypair(70))
+            .store(backend)
+            .bootstrap(nodes[0].local().address);
+        let first = network
+            .spawn_at(([11, 70, 0, 1], 4000).into(), builder.clone())
+            .await
+            .unwrap();
+        first.joined().await.unwrap();
+        first
+            .provide(
+                first.keypair(),
+                KEY,
+                b"here",
+                PutOptions::default().pin(true),
+            )
+            .await
+            .unwrap();
+        first.shutdown().await.unwrap();
+
+        let moved = network
+            .spawn_at(([11, 71, 0, 1], 4000).into(), builder)
+            .await
+            .unwrap();
+        network.sleep(Duration::from_secs(60)).await;
+        let found = nodes[1].providers(KEY, 10).await.unwrap();
+        assert_eq!(found[0].address, Some(moved.local().address));
+        assert_eq!(found[0].payload, "here");
+    });
 }

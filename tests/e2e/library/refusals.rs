@@ -2,27 +2,23 @@
 
 use std::time::Duration;
 
-use kad_core::{Key, Kind, Record};
+use kad_core::{Key, Keypair, Kind};
 use kad_node::{
-    Builder, DenyList, ModePolicy, MutableOptions, Node, NodeError, PutOptions, Refusal, Validator,
-    testing,
+    Builder, Decision, DenyList, Entry, ModePolicy, MutableOptions, Node, NodeError, PutOptions,
+    RecordOrigin, Validator, testing,
 };
 
 use super::support::eventually;
 
-/// Rejects "bad", and never replaces "final".
+/// Rejects "bad".
 struct Strict;
 
 impl Validator for Strict {
-    fn admit(&self, record: &Record) -> Result<(), Refusal> {
-        match &record.value()[..] {
-            b"bad" => Err(Refusal::new("it is a bad word")),
-            _ => Ok(()),
+    async fn validate(&self, entry: &Entry, _: RecordOrigin) -> Decision {
+        match &entry.value[..] {
+            b"bad" => Decision::refuse("it is a bad word"),
+            _ => Decision::Accept,
         }
-    }
-
-    fn may_replace(&self, held: &Record, _: &Record) -> bool {
-        held.value() != "final"
     }
 }
 
@@ -91,9 +87,9 @@ fn a_version_that_the_validator_refuses_does_not_replace_the_stored_one() {
                 .await
                 .unwrap();
         }
-        let newer = client.put_mutable(owner, b"", "more", options).await;
+        let newer = client.put_mutable(owner, b"", "bad", options).await;
         assert!(
-            matches!(newer, Err(NodeError::TooFewCopies { copies, .. }) if copies.copies == 0),
+            matches!(newer.as_ref().map_err(NodeError::reason), Err(NodeError::TooFewCopies { copies, .. }) if copies.copies == 0),
             "{newer:?}"
         );
         let read = client
@@ -101,7 +97,7 @@ fn a_version_that_the_validator_refuses_does_not_replace_the_stored_one() {
             .await
             .unwrap()
             .unwrap();
-        assert_eq!((read.seq, &read.value[..]), (2, &b"final"[..]));
+        assert_eq!(read.value, "final");
         strict.shutdown().await.unwrap();
     });
 }
@@ -176,7 +172,7 @@ fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
 }
 
 #[test]
-fn repair_fetches_once_what_the_application_does_not_choose() {
+fn repair_fetches_once_a_newer_version_that_the_validator_refuses() {
     testing::run(5, async |network| {
         let permissive = network.start(Node::builder()).await.unwrap();
         let strict = network
@@ -184,7 +180,7 @@ fn repair_fetches_once_what_the_application_does_not_choose() {
             .await
             .unwrap();
         let owner = permissive.keypair();
-        for value in ["final", "more"] {
+        for value in ["final", "bad"] {
             permissive
                 .put_mutable(owner, b"", value, MutableOptions::default())
                 .await
@@ -213,65 +209,58 @@ fn repair_fetches_once_what_the_application_does_not_choose() {
 }
 
 #[test]
-fn a_writer_that_exceeds_the_rate_limit_of_its_holders_is_notified() {
+fn a_writer_that_exceeds_its_rate_writes_nothing() {
     testing::run(4, async |network| {
         let holders = network.start_many(3, Node::builder()).await.unwrap();
         let client = network
             .start(Node::builder().mode(ModePolicy::Client))
             .await
             .unwrap();
-        let version = |seq| {
-            let mut options = MutableOptions::default();
-            options.put = options.put.wait_for_all(true);
-            options.seq = Some(seq);
-            options
-        };
-        let write = async |seq: u64| {
-            client
-                .put_mutable(client.keypair(), b"", seq.to_string(), version(seq))
-                .await
-        };
-        for seq in 1..=16 {
-            assert_eq!(write(seq).await.unwrap().replicas(), 3, "version {seq}");
-        }
-        let rate_limited = write(17).await.unwrap_err();
-        assert!(
-            matches!(
-                rate_limited,
-                NodeError::RateLimited {
-                    acknowledged: 0,
-                    refused: 3
+        let options = MutableOptions::default().put(PutOptions::default().wait_for_all(true));
+        for writer in [&client, &holders[0]] {
+            let owner = writer.keypair();
+            let mut last = 0;
+            let error = loop {
+                match writer.put_mutable(owner, b"state", "x", options).await {
+                    Ok(stored) => last = stored.seq,
+                    Err(error) => break error,
                 }
-            ),
-            "{rate_limited:?}"
-        );
-        assert!(rate_limited.to_string().contains("write it again"));
-        let read = client
-            .get_mutable(&client.keypair().public(), b"")
+            };
+            assert!(matches!(error, NodeError::RateLimited), "{error:?}");
+            let read = holders[1].get_mutable(&owner.public(), b"state").await;
+            assert_eq!(read.unwrap().unwrap().seq, last);
+        }
+        for holder in &holders {
+            assert_eq!(holder.stats().await.unwrap().core.refused.rate_limited, 0);
+        }
+    });
+}
+
+#[test]
+fn a_write_that_exceeds_the_rate_limit_of_its_holders_may_still_spread() {
+    testing::run(4, async |network| {
+        let holders = network.start_many(3, Node::builder()).await.unwrap();
+        let writers = network
+            .start_many(2, Node::builder().mode(ModePolicy::Client))
             .await
-            .unwrap()
             .unwrap();
-        assert_eq!(read.seq, 16);
+        let owner = Keypair::from_secret(&[7; 32]);
+        let options = MutableOptions::default().put(PutOptions::default().wait_for_all(true));
+        // Each writer stays within its own rate.
+        let mut turns = writers.iter().cycle().take(28);
+        let error = loop {
+            let writer = turns.next().expect("the holders refuse a write");
+            if let Err(error) = writer.put_mutable(&owner, b"state", "x", options).await {
+                break error;
+            }
+        };
+        assert!(
+            matches!(error.reason(), NodeError::RateLimited),
+            "{error:?}"
+        );
+        assert!(error.to_string().contains("may still spread"), "{error}");
         for holder in &holders {
             assert_eq!(holder.stats().await.unwrap().core.refused.rate_limited, 1);
         }
-        // The rate limit does not apply to the writer's own store.
-        let own = &holders[0];
-        for seq in 1..=16 {
-            own.put_mutable(own.keypair(), b"", "x", version(seq))
-                .await
-                .unwrap();
-        }
-        let rate_limited = own.put_mutable(own.keypair(), b"", "x", version(17)).await;
-        assert!(
-            matches!(
-                rate_limited,
-                Err(NodeError::RateLimited {
-                    acknowledged: 1,
-                    refused: 2
-                })
-            ),
-            "{rate_limited:?}"
-        );
     });
 }

@@ -45,6 +45,7 @@ async fn client_of(server: &Node, builder: Builder) -> Node {
 async fn pair(database: &Remote) -> (Node, Node) {
     let peer = on_loopback().peer_record(false).spawn().await.unwrap();
     let node = on(database)
+        .network_kind(NetworkKind::Own)
         .bootstrap(peer.local().address.sockets()[0])
         .spawn()
         .await

@@ -39,11 +39,12 @@ fn key(salt: u16) -> Key {
     mutable_key(keypair(200).node_id(), &salt.to_be_bytes())
 }
 
-async fn write<A: WireAddress>(node: &Node<A>, salt: u16) {
+async fn write<A: WireAddress>(node: &Node<A>, salt: u16) -> u64 {
     let options = MutableOptions::default().put(PutOptions::default().min_copies(1));
     node.put_mutable(&keypair(200), &salt.to_be_bytes(), "value", options)
         .await
-        .unwrap();
+        .unwrap()
+        .seq
 }
 
 async fn next<T>(watch: &mut (impl Stream<Item = Result<T, NodeError>> + Unpin)) -> T {
@@ -60,8 +61,8 @@ fn a_node_alone_watches_a_record_that_does_not_exist_yet() {
         let node = network.start(server()).await.unwrap();
         let mut watch = node.watch(key(0), WatchOptions::default());
         assert!(timeout(PATIENCE, watch.next()).await.is_err());
-        write(&node, 0).await;
-        assert_eq!(next(&mut watch).await.seq(), 1);
+        let seq = write(&node, 0).await;
+        assert_eq!(next(&mut watch).await.seq(), seq);
     });
 }
 
@@ -69,18 +70,18 @@ fn a_node_alone_watches_a_record_that_does_not_exist_yet() {
 fn a_change_arrives_without_a_read_and_while_two_of_three_holders_are_dead() {
     testing::run(1, async |network| {
         let nodes = network.start_many(3, server()).await.unwrap();
-        write(&nodes[2], 0).await;
+        let seq = write(&nodes[2], 0).await;
         let watcher = network.start(client()).await.unwrap();
         let mut watch = watcher.watch(key(0), WatchOptions::default());
-        assert_eq!(next(&mut watch).await.seq(), 1);
+        assert_eq!(next(&mut watch).await.seq(), seq);
         let (reads, counted) = watch::channel(0);
         watcher.observe_queries(move |_, _| reads.send_modify(|reads| *reads += 1));
-        write(&nodes[2], 0).await;
-        assert_eq!((next(&mut watch).await.seq(), *counted.borrow()), (2, 0));
+        let seq = write(&nodes[2], 0).await;
+        assert_eq!((next(&mut watch).await.seq(), *counted.borrow()), (seq, 0));
         network.crash(&nodes[0]).await;
         network.crash(&nodes[1]).await;
-        write(&nodes[2], 0).await;
-        assert_eq!(next(&mut watch).await.seq(), 3);
+        let seq = write(&nodes[2], 0).await;
+        assert_eq!(next(&mut watch).await.seq(), seq);
     });
 }
 
@@ -135,6 +136,8 @@ impl Transport for Liar {
             self.2
                 .send_modify(|sessions| *sessions += usize::from(request.cursor.is_none()));
             let lie = Changes {
+                kinds: Vec::new(),
+                is_partial: false,
                 cursor: u64::MAX,
                 depth: 0,
                 records: self.1.clone(),
@@ -172,6 +175,7 @@ fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_dropped
         let now = network.now();
         let signed = |number, key| {
             let announcement = Announcement {
+                seq: now.as_secs(),
                 key,
                 issued: now,
                 expiry: now + 100 * PATIENCE,
@@ -196,7 +200,7 @@ fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_dropped
 
         let watcher = network.start(client()).await.unwrap();
         let mut lists = watcher.watch_providers(topic, 10);
-        assert_eq!(next(&mut lists).await, []);
+        assert_eq!(next(&mut lists).await.items, []);
         timeout(PATIENCE, sessions.wait_for(|sessions| *sessions > 1))
             .await
             .unwrap()
@@ -245,8 +249,8 @@ fn one_subnet_cannot_take_all_waiting_requests_and_a_refused_watch_still_gets_it
 
         let watcher = network.start(client()).await.unwrap();
         let mut watch = watcher.watch(key(0), WatchOptions::default());
-        for seq in 1..=2 {
-            write(&node, 0).await;
+        for _ in 0..2 {
+            let seq = write(&node, 0).await;
             assert_eq!(next(&mut watch).await.seq(), seq);
         }
     });
@@ -268,15 +272,13 @@ async fn hundreds_of_watches_share_one_connection_with_ordinary_requests() {
         .map(|salt| watcher.watch(key(salt), WatchOptions::default()))
         .collect();
     // The second burst has more changes than fit into one answer.
-    for (seq, writer, parallel) in [(1, &node, 16), (2, &node, 128), (3, &watcher, 16)] {
-        futures::stream::iter(0..300)
-            .for_each_concurrent(parallel, |salt| write(writer, salt))
-            .await;
-        assert!(
-            join_all(watches.iter_mut().map(next))
-                .await
-                .iter()
-                .all(|change| change.seq() == seq)
+    for (writer, parallel) in [(&node, 16), (&node, 128), (&watcher, 16)] {
+        let writes = futures::stream::iter(0..300).map(|salt| write(writer, salt));
+        let written: Vec<u64> = writes.buffered(parallel).collect().await;
+        let changes = join_all(watches.iter_mut().map(next)).await;
+        assert_eq!(
+            Vec::from_iter(changes.iter().map(|change| change.seq())),
+            written
         );
     }
 }
@@ -302,6 +304,40 @@ fn watches_move_to_the_new_holders_when_the_network_grows() {
                     .iter()
                     .all(|change| change.seq() == seq)
             );
+        }
+    });
+}
+
+#[test]
+fn one_address_with_the_ids_closest_to_a_key_does_not_silence_its_watch() {
+    testing::run(1, async |network| {
+        let nodes = network.start_many(16, server()).await.unwrap();
+        let mut sybils =
+            Vec::from_iter((0..2000_u32).map(|number| {
+                Keypair::from_secret(blake3::hash(&number.to_be_bytes()).as_bytes())
+            }));
+        sybils.sort_by_cached_key(|sybil| sybil.node_id().distance(key(0)));
+        // They acknowledge each record, and store nothing.
+        let discarding: kad_store::store::PutRule =
+            std::sync::Arc::new(|_, _, _| kad_core::Verdict::Unchanged);
+        for (sybil, port) in sybils.into_iter().zip(4000..4016) {
+            let builder = server()
+                .keypair(sybil)
+                .put_rule(discarding.clone())
+                .bootstrap(nodes[0].local().address);
+            let sybil = network
+                .spawn_at(([99, 1, 1, 1], port).into(), builder)
+                .await
+                .unwrap();
+            sybil.joined().await.unwrap();
+        }
+        let watcher = network.start(client()).await.unwrap();
+        let mut watch = watcher.watch(key(0), WatchOptions::default());
+        assert!(timeout(PATIENCE, watch.next()).await.is_err());
+        for writer in &nodes[..5] {
+            let seq = write(writer, 0).await;
+            let change = timeout(Duration::from_secs(1), watch.next()).await;
+            assert_eq!(change.unwrap().unwrap().unwrap().seq(), seq);
         }
     });
 }

@@ -14,7 +14,7 @@ mod wire {
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kad_core::{Kind, Record, Rules, UnixTime};
+use kad_core::{Kind, Record, RecordTypeId, Rules, UnixTime};
 use kad_net::wire::Codec;
 
 use self::wire::messages::{self, Family};
@@ -42,7 +42,14 @@ pub fn codec() -> Codec {
 
 /// Valid records of each kind.
 pub fn records() -> Vec<Record> {
-    let kinds = [Kind::Immutable, Kind::Mutable, Kind::Provider].map(messages::record);
+    let kinds = [
+        Kind::Immutable,
+        Kind::Mutable,
+        Kind::Provider,
+        Kind::KeyValue,
+        Kind::Application(RecordTypeId::MIN),
+    ]
+    .map(messages::record);
     kinds
         .iter()
         .flat_map(|kind| (0..4).map(move |seed| sample(kind, seed)))
@@ -60,6 +67,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
             codec().encode_response(NOW, &response).unwrap(),
         )
     })
+}
+
+/// Requests of the DHT as JSON.
+pub fn json_seeds() -> Vec<Vec<u8>> {
+    let requests = messages::request();
+    let seeds = (0..SAMPLES / 4).map(|seed| serde_json::to_vec(&sample(&requests, seed)).unwrap());
+    seeds.filter(|seed| seed.len() <= MAX_SEED_BYTES).collect()
 }
 
 /// Decodes a request of the DHT and its response.

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from . import files, holders, records, wire
-from .records import Identity, Immutable, Mutable, Network, Provider, Record, distance
+from .records import Identity, Immutable, Mutable, Network, Pair, Provider, Record, Typed, distance
 from .transport import Busy, Connection, NoAnswer, StreamWasReset, Unreachable
 from .wire import Contact, Digest, Entry, FindNode, FindValue, Ping, RecordKind, Stored, Verdict, Want
 
@@ -110,14 +110,12 @@ class Client:
         values: wire.Values = await self._ask(contact, question, wire.Values)
         checked = [self._check_found(item, question) for item in values.found]
         found = [item for item in checked if item is not None]
-        is_page = question.record_kind == RecordKind.PROVIDER
+        is_page = question.has_subkeys
         if len(checked) > 1 and not is_page:
             raise BadAnswer("more than one record in a slot")
-        turns = [
-            question.page_position(records.node_id(record.provider)) for record in found if isinstance(record, Provider)
-        ]
+        turns = [question.page_position(record.subkey) for record in found if isinstance(record, Provider | Typed)]
         if any(turn <= before for before, turn in zip(turns, turns[1:])):
-            raise BadAnswer("providers out of their order")
+            raise BadAnswer("subkeys out of their order")
         if values.next is not None:
             if not is_page or values.next == question.after:
                 raise BadAnswer("a page that does not advance")
@@ -136,12 +134,12 @@ class Client:
         except records.Refused as refused:
             depends_on_clock = refused.reason in (records.Refusal.EXPIRED, records.Refusal.FROM_THE_FUTURE)
             is_unknown = refused.reason in (records.Refusal.UNKNOWN_VERSION, records.Refusal.UNKNOWN_KIND)
-            if depends_on_clock or is_unknown or question.record_kind == RecordKind.PROVIDER:
+            if depends_on_clock or is_unknown or question.has_subkeys:
                 return None
             raise BadAnswer(f"a record that does not verify: {refused}") from refused
         if record.KIND != question.record_kind or record.key != question.key:
             raise BadAnswer("a record of another slot")
-        if isinstance(record, Mutable) and record.seq < question.min_seq:
+        if isinstance(record, Mutable | Pair) and record.seq < question.min_seq:
             raise BadAnswer("an older version than the one asked for")
         return record
 
@@ -259,6 +257,11 @@ class Client:
         """The greatest version that the first holders have; it may be a tombstone."""
         question = FindValue(records.mutable_key(owner, salt), RecordKind.MUTABLE, min_seq=min_seq)
         found = await self._gather_records(question)
+        return max(found, key=lambda record: record.rank, default=None)
+
+    async def get_pair(self, name: bytes) -> Pair | None:
+        """The greatest version of a key-value pair; it may be a tombstone, or have ended."""
+        found = await self._gather_records(FindValue(records.chosen_key(name), RecordKind.KEY_VALUE))
         return max(found, key=lambda record: record.rank, default=None)
 
     async def providers(self, key: bytes) -> dict[bytes, Provider]:

@@ -5,7 +5,8 @@ Every received record passes through `verify`, regardless of its sender.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from typing import ClassVar
 
@@ -13,22 +14,23 @@ from blake3 import blake3
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from .wire import HASH, MARK, Fingerprint, RecordKind, WireRecord
+from .wire import APPLICATION_TYPES, HASH, MARK, Fingerprint, RecordKind, WireRecord
 
 RECORD_VERSION = 1
 TOMBSTONE = 0x01
 MAX_VALUE = 262144
 MAX_MUTABLE_VALUE = 65536
 MAX_PAYLOAD = 1024
+MAX_TYPED_VALUE = 131072
 MAX_SALT = 64
+MAX_KEY = 1024
+MAX_OVERHEAD = 188
 MAX_CLOCK_AHEAD = 600
 
 # An immutable value with at most this many seconds left is listed as expiring.
 EXPIRING_LIFETIME = 4200
 SIGNATURE_BYTES = 64
 IMMUTABLE_HEADER = 3
-MUTABLE_HEADER = 60
-PROVIDER_HEADER = 83
 LEAF = 32
 
 
@@ -45,6 +47,15 @@ def distance(left: bytes, right: bytes) -> int:
     return int.from_bytes(left, "big") ^ int.from_bytes(right, "big")
 
 
+def subkey_of(data: bytes) -> bytes:
+    return blake3(data, derive_key_context="nautilus-kad 2026-12 subkey").digest()
+
+
+# The check of a record type. From the key, the value and the time, it returns the subkey, the version and the expiry,
+# or None for an invalid record.
+Check = Callable[[bytes, bytes, int], tuple[bytes, int, int] | None]
+
+
 @dataclass(frozen=True)
 class Network:
     """The name and the three parameters that all nodes of a network share, and the copies of a chunk."""
@@ -54,6 +65,8 @@ class Network:
     max_lifetime: int = 604800
     max_value: int = MAX_VALUE
     copies: int | None = None
+    types: dict[int, Check] = field(default_factory=dict, compare=False)
+    """The record types of the application that this node knows, by their numbers."""
 
     @property
     def digest(self) -> bytes:
@@ -67,7 +80,7 @@ class Network:
 
     @property
     def alpn(self) -> str:
-        return "nkad/9/" + self.digest[:8].hex()
+        return "nkad/10/" + self.digest[:8].hex()
 
 
 class Identity:
@@ -117,6 +130,8 @@ class Refusal(IntEnum):
     BAD_LIFETIME = 7
     FROM_THE_FUTURE = 8
     DENIED = 9
+    POSTPONED = 10
+    INVALID = 11
 
 
 class Refused(Exception):
@@ -158,7 +173,7 @@ class Immutable:
 
 
 class Signed:
-    """The common fields of mutable and provider records: dates, an owner and a signature."""
+    """The common fields of mutable records, provider records and key-value pairs: dates, an owner and a signature."""
 
     def signed_bytes(self) -> bytes:
         raise NotImplementedError
@@ -176,9 +191,13 @@ class Signed:
         return replace(self, signature=identity.private_key.sign(self.signature_hash(network)))
 
     @property
-    def rank(self) -> tuple[int, bool, bytes, int]:
+    def rank(self) -> tuple:
         """Among records of one slot, the greater rank wins."""
-        return (self.version, self.tombstone, self.content, self.expiry)
+        return (self.seq, self.tombstone, self.content, self.signer, self.expiry, getattr(self, "end", 0))
+
+    def header(self) -> bytes:
+        flags = TOMBSTONE if self.tombstone else 0
+        return bytes([RECORD_VERSION, self.KIND, flags]) + self.signer + _numbers(self.seq, self.issued, self.expiry)
 
 
 @dataclass(frozen=True)
@@ -194,10 +213,6 @@ class Mutable(Signed):
     signature: bytes = bytes(SIGNATURE_BYTES)
 
     @property
-    def version(self) -> int:
-        return self.seq
-
-    @property
     def signer(self) -> bytes:
         return self.owner
 
@@ -210,20 +225,14 @@ class Mutable(Signed):
         return mutable_key(self.owner, self.salt)
 
     def signed_bytes(self) -> bytes:
-        return (
-            bytes([RECORD_VERSION, self.KIND, TOMBSTONE if self.tombstone else 0])
-            + self.owner
-            + b"".join(number.to_bytes(8, "big") for number in (self.seq, self.issued, self.expiry))
-            + bytes([len(self.salt)])
-            + self.salt
-            + self.value
-        )
+        return self.header() + bytes([len(self.salt)]) + self.salt + self.value
 
 
 @dataclass(frozen=True)
 class Provider(Signed):
     KIND: ClassVar[RecordKind] = RecordKind.PROVIDER
     provider: bytes
+    seq: int
     issued: int
     expiry: int
     key: bytes
@@ -232,8 +241,8 @@ class Provider(Signed):
     signature: bytes = bytes(SIGNATURE_BYTES)
 
     @property
-    def version(self) -> int:
-        return self.issued
+    def subkey(self) -> bytes:
+        return node_id(self.provider)
 
     @property
     def signer(self) -> bytes:
@@ -244,16 +253,76 @@ class Provider(Signed):
         return self.payload
 
     def signed_bytes(self) -> bytes:
-        return (
-            bytes([RECORD_VERSION, self.KIND, TOMBSTONE if self.tombstone else 0])
-            + self.provider
-            + b"".join(number.to_bytes(8, "big") for number in (self.issued, self.expiry))
-            + self.key
-            + self.payload
-        )
+        return self.header() + bytes([len(self.key)]) + self.key + self.payload
 
 
-Record = Immutable | Mutable | Provider
+@dataclass(frozen=True)
+class Pair(Signed):
+    """A key-value pair. `name` is the key that its writer has chosen."""
+
+    KIND: ClassVar[RecordKind] = RecordKind.KEY_VALUE
+    writer: bytes
+    seq: int
+    issued: int
+    expiry: int
+    end: int
+    name: bytes
+    value: bytes
+    tombstone: bool = False
+    signature: bytes = bytes(SIGNATURE_BYTES)
+
+    @property
+    def signer(self) -> bytes:
+        return self.writer
+
+    @property
+    def content(self) -> bytes:
+        return self.value
+
+    @property
+    def key(self) -> bytes:
+        return chosen_key(self.name)
+
+    def signed_bytes(self) -> bytes:
+        return self.header() + _numbers(self.end) + len(self.name).to_bytes(2, "big") + self.name + self.value
+
+
+@dataclass(frozen=True)
+class Typed:
+    """A record of an application's type, whose number is its kind."""
+
+    KIND: int
+    subkey: bytes
+    seq: int
+    expiry: int
+    name: bytes
+    value: bytes
+
+    @property
+    def key(self) -> bytes:
+        return chosen_key(self.name)
+
+    @property
+    def rank(self) -> tuple:
+        return (self.seq, self.value, self.expiry)
+
+    def encode(self) -> bytes:
+        header = bytes([RECORD_VERSION, self.KIND, 0]) + self.subkey + _numbers(self.seq, self.expiry)
+        return header + len(self.name).to_bytes(2, "big") + self.name + self.value
+
+    def on_wire(self) -> WireRecord:
+        return WireRecord(0, self.encode())
+
+
+Record = Immutable | Mutable | Provider | Pair | Typed
+
+
+def _numbers(*numbers: int) -> bytes:
+    return b"".join(number.to_bytes(8, "big") for number in numbers)
+
+
+def chosen_key(name: bytes) -> bytes:
+    return Immutable(name).key
 
 
 def mutable_key(owner: bytes, salt: bytes) -> bytes:
@@ -311,6 +380,10 @@ def parse(data: bytes) -> Record:
             return _parse_mutable(data)
         case RecordKind.PROVIDER:
             return _parse_provider(data)
+        case RecordKind.KEY_VALUE:
+            return _parse_pair(data)
+        case kind if kind in APPLICATION_TYPES:
+            return _parse_typed(data)
         case _:
             raise Refused(Refusal.UNKNOWN_KIND)
 
@@ -327,38 +400,38 @@ def _big_endian(data: bytes, at: int) -> int:
     return int.from_bytes(data[at : at + 8], "big")
 
 
+def _name_and_value(body: bytes, length_at: int, length_bytes: int, lengths: range) -> tuple[bytes, bytes]:
+    """Splits the bytes of a record before its signature, if any."""
+    name_at = length_at + length_bytes
+    length = int.from_bytes(body[length_at:name_at], "big")
+    if length not in lengths or len(body) < name_at + length:
+        raise Refused(Refusal.MALFORMED)
+    return body[name_at : name_at + length], body[name_at + length :]
+
+
 def _parse_mutable(data: bytes) -> Mutable:
-    if len(data) < MUTABLE_HEADER + SIGNATURE_BYTES:
-        raise Refused(Refusal.MALFORMED)
-    value_at = MUTABLE_HEADER + data[59]
-    if data[59] > MAX_SALT or len(data) < value_at + SIGNATURE_BYTES:
-        raise Refused(Refusal.MALFORMED)
-    value = data[value_at:-SIGNATURE_BYTES]
-    return Mutable(
-        owner=data[3:35],
-        seq=_big_endian(data, 35),
-        issued=_big_endian(data, 43),
-        expiry=_big_endian(data, 51),
-        salt=data[MUTABLE_HEADER:value_at],
-        value=value,
-        tombstone=_tombstone(data[2], value),
-        signature=data[-SIGNATURE_BYTES:],
-    )
+    salt, value = _name_and_value(data[:-SIGNATURE_BYTES], 59, 1, range(MAX_SALT + 1))
+    numbers = (_big_endian(data, at) for at in (35, 43, 51))
+    return Mutable(data[3:35], *numbers, salt, value, _tombstone(data[2], value), data[-SIGNATURE_BYTES:])
 
 
 def _parse_provider(data: bytes) -> Provider:
-    if len(data) < PROVIDER_HEADER + SIGNATURE_BYTES:
+    key, payload = _name_and_value(data[:-SIGNATURE_BYTES], 59, 1, range(HASH, HASH + 1))
+    numbers = (_big_endian(data, at) for at in (35, 43, 51))
+    return Provider(data[3:35], *numbers, key, payload, _tombstone(data[2], payload), data[-SIGNATURE_BYTES:])
+
+
+def _parse_pair(data: bytes) -> Pair:
+    name, value = _name_and_value(data[:-SIGNATURE_BYTES], 67, 2, range(1, MAX_KEY + 1))
+    numbers = (_big_endian(data, at) for at in (35, 43, 51, 59))
+    return Pair(data[3:35], *numbers, name, value, _tombstone(data[2], value), data[-SIGNATURE_BYTES:])
+
+
+def _parse_typed(data: bytes) -> Typed:
+    name, value = _name_and_value(data, 51, 2, range(1, MAX_KEY + 1))
+    if data[2]:
         raise Refused(Refusal.MALFORMED)
-    payload = data[PROVIDER_HEADER:-SIGNATURE_BYTES]
-    return Provider(
-        provider=data[3:35],
-        issued=_big_endian(data, 35),
-        expiry=_big_endian(data, 43),
-        key=data[51:PROVIDER_HEADER],
-        payload=payload,
-        tombstone=_tombstone(data[2], payload),
-        signature=data[-SIGNATURE_BYTES:],
-    )
+    return Typed(data[1], data[3:35], _big_endian(data, 35), _big_endian(data, 43), name, value)
 
 
 def _tombstone(flags: int, content: bytes) -> bool:
@@ -370,8 +443,12 @@ def _tombstone(flags: int, content: bytes) -> bool:
 def verify(received: WireRecord, network: Network, now: int) -> Record:
     """Parses and verifies a record. Raises Refused with the first reason that applies, in the order of section 8."""
     record = parse(received.bytes)
+    if len(received.bytes) > network.max_value + MAX_OVERHEAD:
+        raise Refused(Refusal.TOO_LARGE)
     if isinstance(record, Immutable):
         _verify_immutable(record, received.remaining, network)
+    elif isinstance(record, Typed):
+        _verify_typed(record, network, now)
     else:
         _verify_signed(record, network, now)
     return record
@@ -386,16 +463,39 @@ def _verify_immutable(record: Immutable, remaining: int, network: Network) -> No
         raise Refused(Refusal.BAD_LIFETIME)
 
 
-def _verify_signed(record: Mutable | Provider, network: Network, now: int) -> None:
-    limit = min(network.max_value, MAX_MUTABLE_VALUE) if isinstance(record, Mutable) else MAX_PAYLOAD
+def _verify_typed(record: Typed, network: Network, now: int) -> None:
+    if not (check := network.types.get(record.KIND)):
+        raise Refused(Refusal.UNKNOWN_KIND)
+    if len(record.value) > min(network.max_value, MAX_TYPED_VALUE):
+        raise Refused(Refusal.TOO_LARGE)
+    if record.expiry <= now:
+        raise Refused(Refusal.EXPIRED)
+    if record.expiry > now + MAX_CLOCK_AHEAD + network.max_lifetime:
+        raise Refused(Refusal.BAD_LIFETIME)
+    if not (checked := check(record.name, record.value, now)):
+        raise Refused(Refusal.INVALID)
+    if checked[:2] != (record.subkey, record.seq):
+        raise Refused(Refusal.MALFORMED)
+    if record.expiry > checked[2]:
+        if not (ahead := check(record.name, record.value, now + MAX_CLOCK_AHEAD)):
+            raise Refused(Refusal.INVALID)
+        if record.expiry > ahead[2]:
+            raise Refused(Refusal.BAD_LIFETIME)
+
+
+def _verify_signed(record: Mutable | Provider | Pair, network: Network, now: int) -> None:
+    is_pair = isinstance(record, Pair)
+    limit = min(network.max_value, MAX_PAYLOAD if isinstance(record, Provider) else MAX_MUTABLE_VALUE)
     if len(record.content) > limit:
         raise Refused(Refusal.TOO_LARGE)
     if record.expiry <= now:
         raise Refused(Refusal.EXPIRED)
-    if record.issued > now + MAX_CLOCK_AHEAD:
+    if max(record.issued, record.seq // 10**6 if is_pair else 0) > now + MAX_CLOCK_AHEAD:
         raise Refused(Refusal.FROM_THE_FUTURE)
-    lifetime = max(0, record.expiry - record.issued)
-    if lifetime > network.max_lifetime or (record.tombstone and lifetime != network.max_lifetime):
+    longest = record.issued + network.max_lifetime
+    earliest = longest if record.tombstone or is_pair else record.issued
+    latest = now + MAX_CLOCK_AHEAD + network.max_lifetime if is_pair else longest
+    if not earliest <= record.expiry <= latest or is_pair and record.end > longest:
         raise Refused(Refusal.BAD_LIFETIME)
     if not signature_holds(record.signer, record.signature_hash(network), record.signature):
         raise Refused(Refusal.BAD_SIGNATURE)

@@ -17,6 +17,7 @@ T = TypeVar("T")
 
 VERSION = 1
 CLIENT_MODE = 0x01
+PARTIAL = 0x02
 MUST_UNDERSTAND = 0xF0
 
 MAX_FRAME = 278528
@@ -29,7 +30,8 @@ MAX_COMPARED = 64
 MAX_LISTED = 512
 MAX_MARKS = 2048
 MAX_PREFIX_BITS = 64
-REPLICA_CLASSES = 3
+APPLICATION_TYPES = range(16, 240)
+REPLICA_CLASSES = {0, 1, 2, 3, *APPLICATION_TYPES}
 PARTS = 16
 MAX_EXTENSIONS = 16
 MAX_EXTENSION_BYTES = 4096
@@ -271,8 +273,8 @@ def check_record_bytes(records: list[WireRecord]) -> None:
 
 @dataclass(frozen=True)
 class Segment:
-    """The records with this class of replicas (0 all, 1 chunk, 2 shared) whose keys begin with the first `length`
-    bits of `bits`; the other bits of `bits` are 0."""
+    """The records with this class of replicas (section 8) whose keys begin with the first `length` bits of `bits`;
+    the other bits of `bits` are 0."""
 
     bits: int
     length: int
@@ -288,7 +290,7 @@ class Segment:
         number, length, replicas = source.u64(), source.u8(), source.u8()
         if length > MAX_PREFIX_BITS or number >> length:
             raise Malformed(f"{number} has more than {length} bits")
-        if replicas >= REPLICA_CLASSES:
+        if replicas not in REPLICA_CLASSES:
             raise Malformed(f"{replicas} is no class of replicas")
         return Segment(number << MAX_PREFIX_BITS - length, length, replicas)
 
@@ -329,7 +331,12 @@ class Listed:
     marks: list[bytes]
 
 
-Difference = Same | InParts | Listed
+@dataclass(frozen=True)
+class UnknownKind:
+    """The node does not know the kind of record that the class of a segment stands for."""
+
+
+Difference = Same | InParts | Listed | UnknownKind
 
 
 @dataclass(frozen=True)
@@ -350,6 +357,7 @@ class RecordKind(IntEnum):
     IMMUTABLE = 0
     MUTABLE = 1
     PROVIDER = 2
+    KEY_VALUE = 3
 
 
 class Verdict(IntEnum):
@@ -364,6 +372,7 @@ class Verdict(IntEnum):
     TOO_OFTEN = 8
     STORES_NOTHING = 9
     WANTED = 10
+    KEY_FULL = 11
 
 
 class Reason(IntEnum):
@@ -472,9 +481,13 @@ class FindValue:
     min_seq: int = 0
     after: bytes | None = None
 
-    def page_position(self, provider: bytes) -> tuple[bool, bytes]:
-        """The sort key of a provider in a page: ids above `after` come first, then the order wraps around."""
-        return (self.after is not None and provider <= self.after, provider)
+    @property
+    def has_subkeys(self) -> bool:
+        return self.record_kind == RecordKind.PROVIDER or self.record_kind in APPLICATION_TYPES
+
+    def page_position(self, subkey: bytes) -> tuple[bool, bytes]:
+        """The sort key of a subkey in a page: those above `after` come first, then the order wraps around."""
+        return (self.after is not None and subkey <= self.after, subkey)
 
     def write(self, to: Writer) -> None:
         to.fixed(self.key)
@@ -496,6 +509,7 @@ class Values:
     found: list[WireRecord | Digest]
     next: bytes | None = None
     contacts: list[Contact] = field(default_factory=list)
+    is_partial: bool = False
 
     def write(self, to: Writer) -> None:
         def element(found: WireRecord | Digest) -> None:
@@ -645,6 +659,8 @@ class Compared:
                 case Listed(marks):
                     to.u8(2)
                     to.list(marks, to.fixed)
+                case UnknownKind():
+                    to.u8(3)
 
         to.list(self.differences, element)
 
@@ -663,6 +679,8 @@ class Compared:
                     marks = source.list(min(MAX_LISTED, MAX_MARKS - told), MARK, lambda: source.fixed(MARK))
                     told += len(marks)
                     return Listed(marks)
+                case 3:
+                    return UnknownKind()
                 case other:
                     raise Malformed(f"{other} begins no difference")
 
@@ -760,15 +778,20 @@ class Changes:
     cursor: int
     depth: int
     records: list[bytes]
+    kinds: bytes = b""
+    is_partial: bool = False
 
     def write(self, to: Writer) -> None:
         to.number(self.cursor)
         to.u8(self.depth)
         to.list(self.records, to.list_of_bytes)
+        to.list_of_bytes(self.kinds)
 
     @staticmethod
     def read(source: Reader) -> Changes:
-        return Changes(source.u64(), source.u8(), source.list(MAX_RECORDS, 1, lambda: source.list_of_bytes(MAX_FRAME)))
+        cursor, depth = source.u64(), source.u8()
+        records = source.list(MAX_RECORDS, 1, lambda: source.list_of_bytes(MAX_FRAME))
+        return Changes(cursor, depth, records, source.list_of_bytes(256))
 
 
 @dataclass(frozen=True)
@@ -796,7 +819,8 @@ ANSWERS = {kind.KIND: kind for kind in (Pong, Nodes, Values, Stored, Compared, F
 def encode(message: Request | Answer, client_mode: bool = False, external_address: Socket | None = None) -> bytes:
     """The frame of a message, with its extensions. A request may name the external address of its sender."""
     to = Writer()
-    to.fixed(bytes([VERSION, message.KIND, CLIENT_MODE if client_mode else 0]))
+    flags = CLIENT_MODE * client_mode | PARTIAL * getattr(message, "is_partial", False)
+    to.fixed(bytes([VERSION, message.KIND, flags]))
     message.write(to)
     extensions = getattr(message, "extensions", {})
     if external_address is not None:
@@ -833,6 +857,8 @@ def _decode(frame: bytes, kinds: dict[int, type]) -> tuple[Request | Answer, int
     extensions = read_extensions(source)
     if hasattr(message, "with_extensions"):
         message = message.with_extensions(extensions)
+    if isinstance(message, Values | Changes):
+        message = replace(message, is_partial=bool(flags & PARTIAL))
     if source.left:
         raise Malformed(f"{source.left} bytes are left over")
     return message, flags

@@ -22,7 +22,7 @@ TRIES = 4
 def provider(identity: Identity, key: bytes) -> Entry:
     """A provider record of this identity for a key."""
     now = int(time.time())
-    record = Provider(identity.public_key, now, now + DAY, key, b"").signed(identity, NETWORK)
+    record = Provider(identity.public_key, 1, now, now + DAY, key, b"").signed(identity, NETWORK)
     return Entry(record.on_wire())
 
 

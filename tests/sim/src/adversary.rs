@@ -101,6 +101,7 @@ impl Adversary for Lying {
                 peer_record: None,
             },
             Request::FindValue(FindValue { key, .. }) => Response::Values {
+                is_partial: false,
                 found: Vec::new(),
                 next: None,
                 closer: lie(*key),

@@ -12,7 +12,7 @@ pub struct Trace(u64);
 
 /// Records of all holders give the same bits as their prefix alone.
 fn segment_bits(Segment { replicas, prefix }: Segment) -> u64 {
-    prefix.bits() ^ u64::from(prefix.len()) ^ (replicas as u64) << 8
+    prefix.bits() ^ u64::from(prefix.len()) ^ u64::from(replicas.to_u8()) << 8
 }
 
 impl Trace {
@@ -83,6 +83,7 @@ impl Trace {
                 for difference in differences {
                     self.fold(match difference {
                         Difference::Same => 0,
+                        Difference::UnknownKind => u64::MAX,
                         Difference::Parts(parts) => {
                             parts.iter().map(|part| u64::from(part.count)).sum()
                         }

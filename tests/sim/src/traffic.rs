@@ -243,6 +243,7 @@ pub fn response_bytes(response: &Response<SimAddress>) -> u64 {
                 found,
                 next,
                 closer,
+                ..
             } => {
                 let one = |found: &Found| {
                     1 + match found {
@@ -261,7 +262,7 @@ pub fn response_bytes(response: &Response<SimAddress>) -> u64 {
             }
             Response::Compared { differences } => {
                 let one = |difference: &Difference| match difference {
-                    Difference::Same => 1,
+                    Difference::Same | Difference::UnknownKind => 1,
                     Difference::Parts(parts) => {
                         1 + parts.iter().map(|&part| fingerprint(part)).sum::<u64>()
                     }
@@ -304,7 +305,7 @@ mod tests {
 
     use kad_core::raw::{FindValue, Prefix, Rejection, StoreEntry, Want};
     use kad_core::{
-        Duration, Kind, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict,
+        Duration, Kind, NetworkId, Parameters, Record, Rules, Subkey, UnixTime, Verdict,
     };
     use kad_net::wire::{Codec, Scope};
 
@@ -368,7 +369,9 @@ mod tests {
                 found,
                 next,
                 closer,
+                ..
             } => Response::Values {
+                is_partial: false,
                 found,
                 next,
                 closer: all(closer),
@@ -394,6 +397,7 @@ mod tests {
             want: Want::Record,
         };
         let entry = |bytes, expected| StoreEntry {
+            refused_key: None,
             record: Ok(value(bytes)),
             expected,
         };
@@ -403,7 +407,7 @@ mod tests {
         };
         let page = FindValue {
             kind: Kind::Provider,
-            after: Some(NodeId::default()),
+            after: Some(Subkey::NONE),
             ..ask
         };
         for request in [
@@ -474,13 +478,15 @@ mod tests {
                 peer_record: Some(peer_record()),
             },
             Response::Values {
+                is_partial: false,
                 found: vec![digest],
                 next: None,
                 closer: contacts(3),
             },
             Response::Values {
+                is_partial: false,
                 found: vec![Found::Record(value(1000))],
-                next: Some(NodeId::default()),
+                next: Some(Subkey::NONE),
                 closer: Vec::new(),
             },
             Response::Stored {

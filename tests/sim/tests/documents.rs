@@ -82,8 +82,9 @@ fn the_scenario_with_every_field_is_one_and_has_every_field() {
 fn every_knob_of_the_core_can_be_turned_in_a_scenario() {
     /// Clients alone form no network, and nodes without stores hold nothing; limits are enabled or
     /// disabled together. Scenarios store no files.
-    const OTHERS: [&str; 8] = [
+    const OTHERS: [&str; 9] = [
         "chunk_replicas",
+        "optional_classes",
         "tuning",
         "client_mode",
         "stores",

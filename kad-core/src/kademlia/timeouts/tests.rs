@@ -153,6 +153,7 @@ impl Harness {
                         Request::FindValue(ask) => (
                             ROUND_TRIP + disk,
                             Response::Values {
+                                is_partial: false,
                                 found: [Found::Record(record(b"one"))]
                                     .into_iter()
                                     .filter(|_| ask.key == record(b"one").key() && !disk.is_zero())

@@ -51,6 +51,7 @@ fn providers(count: u8) -> (Key, Vec<Record>) {
     let issued = UnixTime::from_secs(100);
     let provider = |number: u8| {
         let announcement = Announcement {
+            seq: issued.as_secs(),
             key,
             issued,
             expiry: issued + parameters.max_lifetime,
@@ -65,7 +66,7 @@ fn providers(count: u8) -> (Key, Vec<Record>) {
         .unwrap()
     };
     let mut records: Vec<_> = (0..count).map(provider).collect();
-    records.sort_by_key(|record| record.slot().provider);
+    records.sort_by_key(|record| record.slot().subkey);
     (key, records)
 }
 
@@ -73,8 +74,8 @@ fn providers(count: u8) -> (Key, Vec<Record>) {
 /// pages there were.
 fn read(
     key: Key,
-    after: NodeId,
-    page: impl Fn(&FindValue) -> (Vec<Found>, Option<NodeId>),
+    after: Subkey,
+    page: impl Fn(&FindValue) -> (Vec<Found>, Option<Subkey>),
 ) -> (Vec<Record>, usize) {
     let request = FindValue {
         key,
@@ -97,7 +98,7 @@ fn read(
         let (found, next) = page(&asked);
         task.on_values(Some(&holder), found, next).unwrap();
         let Some((_, next)) = task.pages.last() else {
-            return (task.records, pages);
+            return (task.versions.records().cloned().collect(), pages);
         };
         asked.after = Some(next.after);
         let mut lookup = Lookup::new(
@@ -113,36 +114,36 @@ fn read(
 }
 
 /// A page of an honest holder.
-fn honest(records: &[Record], asked: &FindValue, limit: usize) -> (Vec<Found>, Option<NodeId>) {
+fn honest(records: &[Record], asked: &FindValue, limit: usize) -> (Vec<Found>, Option<Subkey>) {
     let mut page = records.to_vec();
-    page.sort_by_key(|record| asked.page_position(record.slot().provider));
+    page.sort_by_key(|record| asked.page_position(record.slot().subkey));
     let more = page.len() > limit;
     page.truncate(limit);
     let next = page
         .last()
         .filter(|_| more)
-        .map(|record| record.slot().provider);
+        .map(|record| record.slot().subkey);
     (page.into_iter().map(Found::Record).collect(), next)
 }
 
 #[test]
 fn a_read_wraps_around_once_wherever_it_begins() {
     let (key, records) = providers(50);
-    let ids = records.iter().map(|record| record.slot().provider);
+    let ids = records.iter().map(|record| record.slot().subkey);
     let starts = ids.chain([
-        NodeId::default(),
-        NodeId::from_limbs([u64::MAX; 4]),
-        NodeId::from_limbs([1 << 63; 4]),
+        Subkey::NONE,
+        Subkey::from_limbs([u64::MAX; 4]),
+        Subkey::from_limbs([1 << 63; 4]),
     ]);
     for start in starts {
         for limit in [7, 10, 49, 50, 60] {
             let (found, pages) = read(key, start, |asked| honest(&records, asked, limit));
-            let mut ids: Vec<_> = found.iter().map(|record| record.slot().provider).collect();
+            let mut ids: Vec<_> = found.iter().map(|record| record.slot().subkey).collect();
             ids.sort_unstable();
             assert!(
                 ids.iter()
                     .copied()
-                    .eq(records.iter().map(|record| record.slot().provider)),
+                    .eq(records.iter().map(|record| record.slot().subkey)),
                 "{limit} a page"
             );
             assert!(
@@ -161,16 +162,14 @@ fn a_read_wraps_around_once_wherever_it_begins() {
 #[test]
 fn a_read_continues_after_pages_whose_records_have_all_expired() {
     let (key, records) = providers(50);
-    let live = records[41].slot().provider;
+    let live = records[41].slot().subkey;
     // Nothing but one record of the fifty is alive.
-    let (found, pages) = read(key, NodeId::default(), |asked| {
+    let (found, pages) = read(key, Subkey::NONE, |asked| {
         let (mut page, next) = honest(&records, asked, 10);
-        page.retain(
-            |found| matches!(found, Found::Record(record) if record.slot().provider == live),
-        );
+        page.retain(|found| matches!(found, Found::Record(record) if record.slot().subkey == live));
         (page, next)
     });
-    let found: Vec<_> = found.iter().map(|record| record.slot().provider).collect();
+    let found: Vec<_> = found.iter().map(|record| record.slot().subkey).collect();
     assert_eq!(found, [live]);
     assert_eq!(
         pages, 6,
@@ -178,36 +177,34 @@ fn a_read_continues_after_pages_whose_records_have_all_expired() {
     );
     // A peer that returns empty pages cannot cause an endless loop either.
     let next = |asked: &FindValue| {
-        let at = asked.after.unwrap_or_default().to_key().to_limbs()[0];
-        NodeId::from_limbs([at + 1, 0, 0, 0])
+        let at = asked.after.unwrap_or_default().to_limbs()[0];
+        Subkey::from_limbs([at + 1, 0, 0, 0])
     };
-    let (found, pages) = read(key, NodeId::default(), |asked| {
-        (Vec::new(), Some(next(asked)))
-    });
+    let (found, pages) = read(key, Subkey::NONE, |asked| (Vec::new(), Some(next(asked))));
     assert_eq!((found.len(), pages), (0, MAX_PAGES + 1));
-    let (_, pages) = read(key, NodeId::default(), |asked| (Vec::new(), asked.after));
+    let (_, pages) = read(key, Subkey::NONE, |asked| (Vec::new(), asked.after));
     assert_eq!(pages, 1);
 }
 
 #[test]
 fn endless_pages_of_a_holder_are_read_until_they_wrap_around() {
     let (key, records) = providers(50);
-    let start = NodeId::from_limbs([1 << 63; 4]);
+    let start = Subkey::from_limbs([1 << 63; 4]);
     // Always one record, and always the next one.
     let endless = |asked: &FindValue| {
         let (found, _) = honest(&records, asked, 1);
         let Some(Found::Record(record)) = found.first() else {
             unreachable!("there are fifty");
         };
-        let next = record.slot().provider;
+        let next = record.slot().subkey;
         (found, Some(next))
     };
     assert_eq!(read(key, start, endless).1, MAX_PAGES + 1);
     // Back and forth between two.
     let (found, pages) = read(key, start, |asked| {
-        let first = asked.after == Some(start) || asked.after == Some(records[1].slot().provider);
+        let first = asked.after == Some(start) || asked.after == Some(records[1].slot().subkey);
         let record = records[usize::from(!first)].clone();
-        let next = record.slot().provider;
+        let next = record.slot().subkey;
         (vec![Found::Record(record)], Some(next))
     });
     assert!(found.len() <= 2 && pages <= 3, "{pages} pages");
@@ -229,7 +226,7 @@ fn a_holder_whose_pages_never_end_does_not_use_up_those_of_the_others() {
         SybilDefence::new(key, 20, None),
     );
     let [liar, holder] = [8, 9].map(|n| Contact::new(NodeId::from_limbs([n; 4]), 0));
-    let next = |n: usize| Some(NodeId::from_limbs([n as u64, 0, 0, 0]));
+    let next = |n: usize| Some(Subkey::from_limbs([n as u64, 0, 0, 0]));
     task.on_values(Some(&liar), Vec::new(), next(1)).unwrap();
     for n in 2..100 {
         let Some((liar, page)) = task.pages.pop() else {
@@ -261,8 +258,11 @@ fn a_quorum_counts_holders_among_the_closest_and_no_others() {
     let holder_id = contact(7).id;
     let lookup = Lookup::new(holder_id, key, config, seeds);
     let defence = SybilDefence::new(key, 4, None);
-    let mut task = FindValueTask::<u32>::new(request, Read::Quorum(2), defence)
-        .with_holder_id(Some(holder_id));
+    let mut task =
+        FindValueTask::<u32>::new(request, Read::Quorum(2), defence).for_application(ReadPolicy {
+            holder_id: Some(holder_id),
+            ..ReadPolicy::default()
+        });
     let hold = |task: &mut FindValueTask<u32>, from: Option<u64>| {
         let digest = Found::Digest {
             seq: 1,
@@ -303,5 +303,5 @@ fn one_holder_cannot_choose_all_providers() {
             .unwrap();
     }
     assert!(task.has_enough_holders(&lookup));
-    assert_eq!(task.records.len(), 30);
+    assert_eq!(task.versions.records().count(), 30);
 }

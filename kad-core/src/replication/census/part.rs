@@ -57,14 +57,20 @@ impl PeerSet {
     }
 }
 
-/// The order of holders for a key: indexes of peers, and `None` for this node.
+/// The order of holders for a key: indexes of peers, and `None` for this node. It leaves out the
+/// peers that do not know the kind of the records, by their `differences`.
 pub(super) fn order<A: Address>(
     peers: &[Peer<A>],
+    differences: &[Difference],
     key: Key,
     policy: &CensusPolicy,
 ) -> Vec<Option<usize>> {
     let own = policy.holder_id.map(|id| (None, id, None));
-    let others = peers.iter().enumerate();
+    let knows_kind = |index: usize| differences.get(index) != Some(&Difference::UnknownKind);
+    let others = peers
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| knows_kind(*index));
     let others =
         others.map(|(index, peer)| (Some(index), peer.contact.id, Some(&peer.contact.address)));
     let mut nodes: Vec<_> = others.chain(own).collect();
@@ -127,6 +133,7 @@ impl Tally {
             .filter(|node| node.is_none_or(|peer| !peers[peer].has_failed))
             .count();
         let is_short = match policy.kind {
+            NetworkKind::Private => missing > 0,
             NetworkKind::Own if policy.is_leaving => missing > 0,
             // An unreachable node counts, unless enough others replace it.
             NetworkKind::Own => {
@@ -218,7 +225,7 @@ impl Listing {
                     Difference::Listed(held) => {
                         held.iter().find(|&&held| is_same_record(held, mark))
                     }
-                    Difference::Parts(_) => None,
+                    Difference::Parts(_) | Difference::UnknownKind => None,
                 };
                 match held {
                     Some(&held) if covers(held, mark) => holders.insert(peer),
@@ -228,7 +235,12 @@ impl Listing {
             }
             ListedRecord {
                 mark,
-                order: order(peers, Key::from_limbs([position.key(), 0, 0, 0]), policy),
+                order: order(
+                    peers,
+                    &self.differences,
+                    Key::from_limbs([position.key(), 0, 0, 0]),
+                    policy,
+                ),
                 holders,
                 expiring_at,
                 refused_by: PeerSet::default(),
@@ -236,7 +248,7 @@ impl Listing {
         };
         self.records = positions.iter().map(record).collect();
         // Only a STORE shows which version is newer.
-        if policy.goal == CensusGoal::Restore && self.segment.replicas == ReplicaClass::All {
+        if policy.goal == CensusGoal::Restore && self.segment.replicas != ReplicaClass::Chunk {
             let is_unknown =
                 |&mark: &u128| !positions.iter().any(|own| is_same_record(own.mark(), mark));
             for (peer, difference) in self.differences.iter().enumerate() {

@@ -13,6 +13,7 @@ fn a_frame_that_is_cut_short_is_refused_at_every_length() {
     let record = mutable_at(NOW, NOW + LONGEST, &rules());
     let entries = vec![
         StoreEntry {
+            refused_key: None,
             record: Ok(record),
             expected: Some(300)
         };
@@ -155,7 +156,7 @@ fn integers_options_and_variants_that_are_none_are_refused() {
     };
     assert!(find_value(0, 0, 0, 0).is_ok());
     assert_eq!(
-        find_value(3, 0, 0, 0),
+        find_value(4, 0, 0, 0),
         Err(DecodeError::UnknownValue("kind of record"))
     );
     assert_eq!(

@@ -9,24 +9,24 @@ use super::{answer, mutable_at, request};
 #[test]
 fn a_bad_record_of_a_store_costs_only_its_own_entry() {
     let good = mutable_at(NOW, NOW + LONGEST, &rules());
-    let entry = |record| StoreEntry {
-        record,
-        expected: None,
-    };
-    let entries = vec![entry(Ok(good.clone())), entry(Ok(good.clone()))];
+    let good = StoreEntry::from(good);
+    let entries = vec![good.clone(), good.clone()];
     let mut frame = codec()
         .encode_request(NOW, false, &Request::Store { entries })
         .unwrap()
         .to_vec();
     let last = frame.len() - 3;
     frame[last] ^= 1;
-    let entries = vec![entry(Ok(good)), entry(Err(RecordError::BadSignature))];
+    let mut bad = good.clone();
+    bad.refuse(RecordError::BadSignature);
+    let entries = vec![good, bad];
     assert_eq!(request(&frame), Ok(Request::Store { entries }));
 }
 
 #[test]
 fn verdicts_and_rejections_of_later_versions_can_be_read() {
     let entry = StoreEntry {
+        refused_key: None,
         record: Err(RecordError::Malformed),
         expected: None,
     };

@@ -14,7 +14,7 @@ fn a_prefix_has_one_form_and_every_part_its_difference() {
         request(&body)
     };
     let unknown = DecodeError::UnknownValue("class of replicas");
-    assert_eq!(request(&[1, 5, 0, 1, 0, 0, 3, 0, 0]), Err(unknown));
+    assert_eq!(request(&[1, 5, 0, 1, 0, 0, 4, 0, 0]), Err(unknown));
     assert!(compare(&[0], 0).is_ok() && compare(&[7], 3).is_ok());
     // One bit beyond the length, and more bits than there are.
     assert_eq!(compare(&[8], 3), Err(DecodeError::BadPrefix));
@@ -30,7 +30,7 @@ fn a_prefix_has_one_form_and_every_part_its_difference() {
     assert!(answer(&[2, 0, 0, 0]).is_ok());
     assert_eq!(answer(&[1, 0, 0]), Err(DecodeError::WrongDifferences));
     assert_eq!(
-        answer(&[2, 0, 3, 0]),
+        answer(&[2, 0, 4, 0]),
         Err(DecodeError::UnknownValue("form of difference"))
     );
     // A list that claims more marks than a part may have, before they are looked for.

@@ -77,8 +77,8 @@ fn records_and_digests_are_not_mixed_up() {
 #[test]
 fn a_page_of_providers_that_is_out_of_order_or_does_not_advance_is_refused() {
     let mut records = [provider(1), provider(2), provider(3)];
-    records.sort_by_key(|record| record.slot().provider);
-    let ids = records.each_ref().map(|record| record.slot().provider);
+    records.sort_by_key(|record| record.slot().subkey);
+    let ids = records.each_ref().map(|record| record.slot().subkey);
     let page = |order: &[usize], after: Option<usize>, next: Option<usize>| {
         let asked = FindValue {
             after: after.map(|index| ids[index]),
@@ -150,6 +150,7 @@ fn a_record_of_another_network_is_refused() {
 /// What a reader finds at `NOW` in a response with these records, which was sent at `then`.
 fn found_in(records: &[Record], then: UnixTime) -> Vec<Found> {
     let response = Response::<Sockets>::Values {
+        is_partial: false,
         found: records.iter().cloned().map(Found::Record).collect(),
         next: None,
         closer: Vec::new(),
@@ -178,10 +179,11 @@ fn one_bad_provider_does_not_void_its_page() {
     let ahead = NOW + Duration::from_secs(601);
     let parameters = Parameters::default();
     let elsewhere = Rules::new(NetworkId::new("elsewhere", &parameters), &parameters);
-    let announced = |number, issued, expiry, rules: &Rules| {
+    let announced = |number, issued: kad_core::UnixTime, expiry, rules: &Rules| {
         let key = Key::default();
         let payload = Some(b"here".as_slice());
         let announcement = Announcement {
+            seq: issued.as_secs(),
             key,
             issued,
             expiry,

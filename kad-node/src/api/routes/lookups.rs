@@ -1,7 +1,10 @@
 //! `/v1/lookups`: the nodes closest to a key, what they have, and the requests that found them.
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use axum::extract::State;
+use futures::future::try_join_all;
 use kad_core::raw::Failure;
 use kad_core::{Key, Kind, NodeId, outcome};
 use kad_net::nat::candidates::CandidateKind;
@@ -12,22 +15,30 @@ use crate::api::Api;
 use crate::api::extract::Path;
 use crate::api::status::{addresses, named};
 use crate::api::types::{
-    Candidate, Contact, FoundNode, Lookup, Mode, RequestOutcome, Timestamp, TracedRequest,
+    Candidate, Contact, FoundNode, Lookup, LookupTarget, Mode, Problem, RequestOutcome, Timestamp,
+    TracedRequest,
 };
-use crate::members::NameOrId;
-use crate::{Node, NodeAddresses, QuicAddress};
+use crate::files::Name;
+use crate::members::{NameOrId, ResolveError};
+use crate::{Node, NodeAddresses, QuicAddress, topic_key};
 
-pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<NameOrId>) -> Reply<Lookup> {
+/// The kinds whose holders a lookup lists.
+const KINDS: [Kind; 3] = [Kind::Immutable, Kind::KeyValue, Kind::Provider];
+
+pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<String>) -> Reply<Lookup> {
     let node = &api.node;
-    let key = node.members().resolve(&target)?.to_key();
+    let (key, target) = resolve(node, &target).await?;
     let (traced, stats) = node.trace(key).await?;
     // If no peer has answered, the trace is the result.
-    let (found, files, records): (Option<_>, Vec<_>, Vec<_>) = if traced.closest.is_empty() {
+    let (found, others, records): (Option<_>, Vec<_>, Vec<_>) = if traced.closest.is_empty() {
         Default::default()
     } else {
+        let kinds = KINDS
+            .into_iter()
+            .filter(|kind| node.rules().types.contains(*kind));
         tokio::try_join!(
             node.find_node(NodeId::from_bytes(key.to_bytes())),
-            node.holders(key, Kind::Immutable),
+            try_join_all(kinds.map(|kind| node.holders(key, kind))),
             node.holders(key, Kind::Mutable),
         )?
     };
@@ -41,19 +52,23 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<NameOrId>)
     let found = found.or_else(|| (node.is_member() && key == node.id().to_key()).then(own));
     // The record under the id of a node is its peer record.
     let records = records.into_iter().filter(|_| found.is_none());
-    let holders = files.into_iter().chain(records).map(|holder| {
+    let holders = others.into_iter().flatten().chain(records).map(|holder| {
         holder
             .contact
             .map_or_else(|| node.id(), |contact| contact.id)
     });
     Ok(Json(Lookup {
         key: key.to_string(),
+        target,
         closest: traced
             .closest
             .iter()
             .map(|contact| named(node, contact))
             .collect(),
-        holders: holders.map(|id| id.to_string()).collect(),
+        holders: BTreeSet::from_iter(holders)
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
         node: found.as_ref().and_then(describe_node),
         trace: traced
             .requests
@@ -62,6 +77,36 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<NameOrId>)
             .collect(),
         elapsed_ms: millis(stats.elapsed),
     }))
+}
+
+/// The key for a text that other routes take as a key. A text that could be several things is a member
+/// before it is a signed record of this node, and else a topic or the key of a pair.
+async fn resolve(node: &Node, text: &str) -> Result<(Key, LookupTarget), Problem> {
+    if let Ok(key) = text.parse() {
+        return Ok((key, LookupTarget::Key));
+    }
+    if let Ok(member) = text.parse::<NameOrId>() {
+        match node.members().resolve(&member) {
+            Ok(id) => return Ok((id.to_key(), LookupTarget::Member)),
+            Err(ResolveError::NoMembers(_) | ResolveError::Unknown(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let (salt, owner) = text
+        .split_once('@')
+        .map_or((text, None), |(salt, owner)| (salt, Some(owner)));
+    if let Ok(name) = salt.parse::<Name>() {
+        let own = name.key(node.id());
+        let owner = owner.map(|owner| node.members().resolve(&owner.parse().ok()?).ok());
+        match owner {
+            Some(Some(owner)) => return Ok((name.key(owner), LookupTarget::Name)),
+            None if matches!(node.read_mutable(own).await, Ok(Some(_))) => {
+                return Ok((own, LookupTarget::Name));
+            }
+            _ => {}
+        }
+    }
+    Ok((topic_key(text), LookupTarget::Topic))
 }
 
 fn describe_request(

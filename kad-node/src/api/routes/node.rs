@@ -161,8 +161,8 @@ pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -
             format!("{peer} is not one of the storing nodes that this node counts"),
         )
         .with_hint(match api.node.network_kind() {
-            NetworkKind::Open => {
-                "an open network counts only nodes that answer, so there is nothing to forget"
+            NetworkKind::Open | NetworkKind::Private => {
+                "this kind of network counts only nodes that answer, so there is nothing to forget"
             }
             NetworkKind::Own => "'kad-node status' lists the nodes that do not answer",
         }),

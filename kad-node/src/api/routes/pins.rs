@@ -155,6 +155,8 @@ impl From<pins::Pin> for Pin {
             pins::PinKind::Version => PinKind::Version,
             pins::PinKind::Record => PinKind::Record,
             pins::PinKind::Announcement => PinKind::Announcement,
+            pins::PinKind::Pair => PinKind::Pair,
+            pins::PinKind::Typed => PinKind::Typed,
         };
         Self {
             key: pin.key.to_string(),

@@ -7,8 +7,8 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
 use futures::{StreamExt as _, TryStreamExt as _};
-use kad_core::Key;
 use kad_core::record::MAX_PROVIDER_PAYLOAD;
+use kad_core::{Key, Listing};
 
 use super::Reply;
 use super::events::{self, event};
@@ -19,7 +19,7 @@ use crate::api::status::addresses;
 use crate::api::types::{
     Problem, Provider, Providers, ProvidersQuery, Timestamp, Value, WriteQuery, Written,
 };
-use crate::{DEFAULT_LIFETIME, Node, topic_key};
+use crate::{DEFAULT_LIFETIME, Node, NodeError, topic_key};
 
 /// A topic names a service, whose provider should leave the list soon after its node has died.
 const TOPIC_LIFETIME: Duration = Duration::from_secs(600);
@@ -81,7 +81,8 @@ pub(super) async fn add(
         api.node
             .pins()
             .stop_renewing_announcement(signer.node_id(), key)
-            .await?;
+            .await
+            .map_err(NodeError::unconfirmed)?;
     }
     Ok(Json(api.written(&stored, signer.node_id(), options.pin)))
 }
@@ -94,7 +95,8 @@ pub(super) async fn remove(State(api): State<Api>, Path(topic): Path<String>) ->
     Ok(Json(api.written(&stored, api.signer().node_id(), false)))
 }
 
-fn describe(node: &Node, key: Key, providers: Vec<crate::Provider>, limit: usize) -> Providers {
+fn describe(node: &Node, key: Key, providers: Listing<crate::Provider>, limit: usize) -> Providers {
+    let complete = providers.is_complete && providers.len() <= limit;
     let providers = providers.into_iter().take(limit).map(|provider| Provider {
         id: provider.id.to_string(),
         name: node
@@ -108,5 +110,6 @@ fn describe(node: &Node, key: Key, providers: Vec<crate::Provider>, limit: usize
     Providers {
         key: key.to_string(),
         providers: providers.collect(),
+        complete,
     }
 }

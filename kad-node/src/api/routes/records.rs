@@ -6,6 +6,7 @@ use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, ETAG, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
 use futures::future::ready;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -41,25 +42,39 @@ pub(super) async fn get(
             );
             return Ok(([(ETAG, etag(seq))], problem).into_response());
         }
-        None => {
+        Some(Change::Expired { .. }) | None => {
             return Err(Problem::new(
                 Code::NotFound,
                 "the record was not found: it was never written, or has expired",
             ));
         }
     };
-    let version = [
-        (ETAG, etag(record.seq)),
-        (CACHE_CONTROL, "no-cache".to_owned()),
-    ];
-    if is_unmodified(&headers, &etag(record.seq)) {
-        return Ok((StatusCode::NOT_MODIFIED, version).into_response());
+    Ok(respond_with_value(
+        &headers,
+        key,
+        record.seq,
+        record.expires,
+        record.value,
+    ))
+}
+
+/// Sends a value with its version as the entity tag, unless the client has that version.
+pub(super) fn respond_with_value(
+    headers: &HeaderMap,
+    key: Key,
+    seq: u64,
+    expires: UnixTime,
+    value: Bytes,
+) -> Response {
+    let version = [(ETAG, etag(seq)), (CACHE_CONTROL, "no-cache".to_owned())];
+    if is_unmodified(headers, &etag(seq)) {
+        return (StatusCode::NOT_MODIFIED, version).into_response();
     }
     let details = [
         (KEY_HEADER, key.to_string()),
-        (EXPIRES_HEADER, Timestamp(record.expires).to_string()),
+        (EXPIRES_HEADER, Timestamp(expires).to_string()),
     ];
-    Ok((version, details, ATTACHMENT, record.value).into_response())
+    (version, details, ATTACHMENT, value).into_response()
 }
 
 pub(super) async fn watch(
@@ -69,36 +84,71 @@ pub(super) async fn watch(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let key = key_of(&api, &target);
-    let after = parse(
-        "Last-Event-ID",
-        header(&headers, "last-event-id").unwrap_or("0"),
-    )?;
-    let changes = api
-        .node
-        .watch(key, WatchOptions::default().after(after))
-        .map_ok(move |change| {
-            let (value, expires) = match &change {
-                Change::Written(record) => {
-                    (Value::new(&record.value), Some(Timestamp(record.expires)))
-                }
-                Change::Deleted { .. } => (Value::new(&[]), None),
-            };
-            Record {
-                key: key.to_string(),
-                version: change.seq(),
-                deleted: expires.is_none(),
-                value,
-                expires,
-            }
-        });
+    let after = last_event_id(&headers)?;
+    let changes = api.node.watch(key, WatchOptions::default().after(after));
+    let changes = changes.map_ok(move |change| {
+        describe(key, change, |record| {
+            Record::written(key, record.seq, &record.value, Some(record.expires))
+        })
+    });
     let records = match &target {
         Target::Name(name) if api.node.is_member() => {
             stream::select(changes, versions(&api, name, key, after)).boxed()
         }
         _ => changes.boxed(),
     };
-    let records = records.map_ok(|record| event("record", &record).id(record.version.to_string()));
-    events::respond(&api, connection, records.boxed())
+    respond_with_events(&api, connection, records)
+}
+
+/// The version after which a watch begins.
+pub(super) fn last_event_id(headers: &HeaderMap) -> Result<u64, Problem> {
+    parse(
+        "Last-Event-ID",
+        header(headers, "last-event-id").unwrap_or("0"),
+    )
+}
+
+/// Sends each version as the event `record`, whose id is the version.
+pub(super) fn respond_with_events(
+    api: &Api,
+    connection: Connection,
+    records: BoxStream<'static, Result<Record, NodeError>>,
+) -> Result<Response, Problem> {
+    let events = records.map_ok(|record| event("record", &record).id(record.version.to_string()));
+    events::respond(api, connection, events.boxed())
+}
+
+/// A change of the record under `key`. `written` describes a value.
+pub(super) fn describe<T>(
+    key: Key,
+    change: Change<T>,
+    written: impl FnOnce(T) -> Record,
+) -> Record {
+    match change {
+        Change::Written(value) => written(value),
+        Change::Deleted { seq } => Record {
+            deleted: true,
+            ..Record::written(key, seq, &[], None)
+        },
+        Change::Expired { seq } => Record {
+            expired: true,
+            ..Record::written(key, seq, &[], None)
+        },
+    }
+}
+
+impl Record {
+    pub(super) fn written(key: Key, version: u64, value: &[u8], expires: Option<UnixTime>) -> Self {
+        Self {
+            key: key.to_string(),
+            version,
+            deleted: false,
+            expired: false,
+            writer: None,
+            value: Value::new(value),
+            expires: expires.map(Timestamp),
+        }
+    }
 }
 
 /// The versions of a name in a network of members, in the form of the signed record that a name has
@@ -116,11 +166,8 @@ fn versions(
             .map_or_else(|| seq.saturating_add(1), |version| version.seq);
         let value = version.as_ref().map(Version::value).unwrap_or_default();
         Record {
-            key: key.to_string(),
-            version: seq,
             deleted: version.is_none(),
-            value: Value::new(value.as_bytes()),
-            expires: None,
+            ..Record::written(key, seq, value.as_bytes(), None)
         }
     });
     let mut known = Some(after);
@@ -189,7 +236,8 @@ async fn write(
         _ => error.into(),
     })?;
     if !put.pin {
-        node.pins().stop_renewing_record(&name).await?;
+        let stopped = node.pins().stop_renewing_record(&name).await;
+        stopped.map_err(NodeError::unconfirmed)?;
     }
     let written = Written {
         name: Some(format!(
@@ -229,7 +277,7 @@ fn key_of(api: &Api, target: &Target) -> Key {
     }
 }
 
-fn etag(seq: u64) -> String {
+pub(super) fn etag(seq: u64) -> String {
     format!("\"{seq}\"")
 }
 

@@ -39,7 +39,7 @@ impl Api {
             .started
             .elapsed()
             .min(match self.node.network_kind() {
-                NetworkKind::Own => MAX_AGE,
+                NetworkKind::Own | NetworkKind::Private => MAX_AGE,
                 NetworkKind::Open => MAX_AGE_IN_OPEN_NETWORK,
             });
         let health = self.node.health().await?;
@@ -137,7 +137,7 @@ impl Api {
             Problem::Fetching(_) if self.node.network_kind() == NetworkKind::Open => {
                 "wait with 'kad-node status --wait'; if the number stays, the peers have used up \
                  their shares of this node's space, so raise --max-storage, or use --network-kind \
-                 own if all machines are yours"
+                 private if you trust all machines"
             }
             Problem::OneCopy(_) if is_alone => self.second_node_hint(),
             Problem::OneCopy(_) | Problem::UnderReplicated(_)

@@ -6,11 +6,11 @@ use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
 
 use crate::api::ApiOptions;
-use crate::{IgnoredAddress, Mode, ModePolicy, NetworkKind, Node, NodeError, Scope};
+use crate::{IgnoredAddress, Mode, ModePolicy, Node, NodeError, Scope};
 
 pub(super) async fn warnings(node: &Node) -> Result<Vec<String>, NodeError> {
     let mut warnings = Vec::new();
-    if node.network_kind() == NetworkKind::Own && !node.is_member() {
+    if node.network_kind().is_trusted() && !node.is_member() {
         let contacts = node.contacts().await?;
         let mut sockets = contacts
             .iter()

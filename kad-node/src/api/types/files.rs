@@ -268,6 +268,10 @@ pub enum PinKind {
     Record,
     /// An announcement of a provider.
     Announcement,
+    /// A key-value pair.
+    Pair,
+    /// A record of an application's type.
+    Typed,
 }
 
 /// The progress of a pin.

@@ -123,8 +123,10 @@ pub enum Mode {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum NetworkKind {
-    /// One's own machines, which may use all the space.
+    /// One's own machines, which may use all the space, and count also while they are down.
     Own,
+    /// Trusted machines that come and go, which may use all the space.
+    Private,
     /// Strangers, which get shares by subnet.
     Open,
 }
@@ -259,9 +261,11 @@ pub struct Left {
 pub struct Lookup {
     /// The key or node id that was looked up.
     pub key: String,
+    /// What the text in the request was taken for.
+    pub target: LookupTarget,
     /// The closest peers that answered, closest first.
     pub closest: Vec<Contact>,
-    /// The ids of the nodes that have a file or a signed record under this key.
+    /// The ids of the nodes that have a file or a record of any built-in kind under this key.
     pub holders: Vec<String>,
     /// The node with this id, if it is running.
     pub node: Option<FoundNode>,
@@ -269,6 +273,21 @@ pub struct Lookup {
     pub trace: Vec<TracedRequest>,
     /// The time that these requests took.
     pub elapsed_ms: f64,
+}
+
+/// The meaning of the text of a lookup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum LookupTarget {
+    /// A key or a node id in hexadecimal.
+    Key,
+    /// The name of a member.
+    Member,
+    /// The name of a signed record, or of a file.
+    Name,
+    /// A topic, or the key of a key-value pair.
+    Topic,
 }
 
 /// How a node can be reached.

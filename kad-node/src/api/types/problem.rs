@@ -20,6 +20,10 @@ pub struct Problem {
     pub copies: Option<Box<Copies>>,
     /// `KEY` or `KEY#SECRET` of a stored file, if only the write of its name has failed.
     pub reference: Option<Box<str>>,
+    /// Whether a key-value pair, a signed record or an announcement was sent before the write failed,
+    /// so that readers may still get it. Otherwise the failed write of such a record has changed nothing.
+    #[serde(default)]
+    pub may_spread: bool,
 }
 
 /// The stable kinds of error.
@@ -69,15 +73,15 @@ pub enum Code {
     NetworkLimit,
     /// 409: the network does not accept this signed record.
     InvalidRecord,
-    /// 410: the owner has deleted the record.
+    /// 410: the owner has deleted the signed record.
     Deleted,
-    /// 412: the record has another version than the request expects.
+    /// 412: the record has another version than the request expects. Nothing was written.
     PreconditionFailed,
     /// 413: the body is too large.
     TooLarge,
     /// 416: the range begins after the end of the file.
     RangeNotSatisfiable,
-    /// 429: the record is rewritten too often.
+    /// 429: the record is rewritten too often. Nothing was written.
     RateLimited,
     /// 451: the deny list or the validator of this node refuses it.
     Denied,
@@ -166,6 +170,8 @@ pub struct Copies {
 pub struct MissingCopies {
     /// Nodes without space.
     pub full: u16,
+    /// Nodes that have as many entries under this key as they keep.
+    pub key_full: u16,
     /// Nodes that fail or are overloaded.
     pub failing: u16,
     /// Nodes that refuse it, for example by their deny list.

@@ -1,11 +1,11 @@
-//! Signed records and providers.
+//! Key-value pairs, signed records and providers.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
 
 use super::{Copies, Lifetime, Timestamp};
 
-/// The parameters for writing a record or an announcement.
+/// The parameters for writing a key-value pair, a record or an announcement.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
@@ -20,18 +20,22 @@ pub struct WriteQuery {
     pub min_copies: Option<u8>,
 }
 
-/// A record, an announcement, or the deletion of either, that has its copies.
+/// A key-value pair, a record, an announcement or a deletion that has its copies.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Written {
-    /// The key.
+    /// The key in the DHT.
     pub key: String,
     /// The id of its signer.
     pub owner: String,
-    /// The name of a record with its owner, as other nodes write it.
+    /// The key of a pair as text, or the name of a record with its owner, as other nodes write it.
     pub name: Option<String>,
     /// The version.
     pub version: u64,
+    /// The version of the value that a pair or a record had before; null if it had none.
+    pub previous: Option<u64>,
+    /// Whether a concurrent write of the pair has replaced this version already.
+    pub superseded: bool,
     /// Its copies.
     #[serde(flatten)]
     pub copies: Copies,
@@ -41,20 +45,25 @@ pub struct Written {
     pub expires: Timestamp,
 }
 
-/// A version of a signed record.
+/// A version of a key-value pair or of a signed record.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Record {
-    /// The key.
+    /// The key in the DHT.
     pub key: String,
     /// The version.
     pub version: u64,
     /// Whether this version deletes the record.
     pub deleted: bool,
-    /// The value; empty for a deletion.
+    /// Whether this version has expired.
+    pub expired: bool,
+    /// The id of the node that has written the value of a pair.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writer: Option<String>,
+    /// The value; empty for a deletion and an expiry.
     #[serde(flatten)]
     pub value: Value,
-    /// When it expires without a renewal; null for a deletion, and for a name in a network of
+    /// When it expires without a renewal; null for a deletion, an expiry, and a name in a network of
     /// members.
     pub expires: Option<Timestamp>,
 }
@@ -104,6 +113,9 @@ pub struct Providers {
     pub key: String,
     /// The providers.
     pub providers: Vec<Provider>,
+    /// Whether these are all providers. False if there may be more than `limit`, if the holders have
+    /// refused providers for lack of space, or if too few holders have answered.
+    pub complete: bool,
 }
 
 /// A node that has announced a key or a topic.

@@ -35,8 +35,8 @@ pub(crate) struct NetworkArgs {
     /// Name of the network [default: nautilus]
     #[arg(long, value_name = "NAME", env = "KAD_NETWORK", hide_env_values = true)]
     network: Option<String>,
-    /// Whose machines the peers are; a data directory records it [default: own for members, or in a
-    /// private network that has a name, a bootstrap node or a listening address; else open]
+    /// Whose machines the peers are; a data directory records it [default: own for members; private at
+    /// private addresses, with a network name, a bootstrap node or a listening address; else open]
     #[arg(long, value_enum, value_name = "KIND")]
     network_kind: Option<KindSetting>,
     /// Copies of each chunk of a file, or one on each node of a smaller network; give all nodes the

@@ -194,8 +194,10 @@ impl From<ModeSetting> for ModePolicy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum KindSetting {
-    /// Your own machines: a peer may use all the space of this node
+    /// A fixed set of your own machines: as private, but a machine that is down counts against writes
     Own,
+    /// Trusted machines that come and go: a peer may use all the space of this node
+    Private,
     /// Strangers: each subnet gets a share of the space and of the copies
     Open,
 }
@@ -204,6 +206,7 @@ impl From<KindSetting> for NetworkKind {
     fn from(kind: KindSetting) -> Self {
         match kind {
             KindSetting::Own => Self::Own,
+            KindSetting::Private => Self::Private,
             KindSetting::Open => Self::Open,
         }
     }
@@ -213,6 +216,7 @@ impl From<NetworkKind> for KindSetting {
     fn from(kind: NetworkKind) -> Self {
         match kind {
             NetworkKind::Own => Self::Own,
+            NetworkKind::Private => Self::Private,
             NetworkKind::Open => Self::Open,
         }
     }
@@ -257,7 +261,7 @@ impl Default for LimitsTable {
         let store = Limits::default();
         let core = Config::default();
         Self {
-            providers_per_key: store.max_providers_per_key,
+            providers_per_key: store.max_subkeys,
             connections: None,
             queries: core.max_queries,
         }
@@ -362,7 +366,9 @@ impl Settings {
             ),
             (
                 "--network-kind",
-                self.network_kind.take() == Some(KindSetting::Open),
+                self.network_kind
+                    .take()
+                    .is_some_and(|kind| kind != KindSetting::Own),
             ),
             ("--identity", self.identity.take().is_some()),
             (
@@ -420,7 +426,7 @@ impl Settings {
             })
             .parity(self.parity.unwrap_or_default())
             .quic_limits(self.quic())
-            .max_providers_per_key(self.limits.providers_per_key);
+            .max_subkeys(self.limits.providers_per_key);
         if let Some(kind) = self.network_kind {
             builder = builder.network_kind(kind.into());
         }
@@ -540,10 +546,7 @@ mod tests {
         let file: Settings = toml::from_str(&all()).unwrap();
         file.check().unwrap();
         let default = Settings::default();
-        assert_eq!(
-            file.limits.providers_per_key,
-            Limits::default().max_providers_per_key
-        );
+        assert_eq!(file.limits.providers_per_key, Limits::default().max_subkeys);
         assert_eq!(
             format!("{:?}", file.core()),
             format!("{:?}", Config::default())

@@ -1,29 +1,29 @@
 //! `lookup`: the node with an id, the nodes closest to a key, and the requests that found them.
 
 use kad_core::{Key, NodeId};
-use kad_node::api::types::{Code, FoundNode, Lookup, RequestOutcome, TracedRequest};
-use kad_node::members::NameOrId;
+use kad_node::api::types::{Code, FoundNode, Lookup, LookupTarget, RequestOutcome, TracedRequest};
 
 use crate::arguments::JoinArgs;
-use crate::client::invalid_response;
+use crate::client::{invalid_response, segment};
 use crate::failure::Failure;
 use crate::format::{self, Columns, counted};
 use crate::output::{CommandResult, Output};
-use crate::parse::{parse_key, without_secret};
+use crate::parse::{parse_key, parse_topic};
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   kad-node lookup ID
+  kad-node lookup my-topic
   kad-node lookup KEY --trace --bootstrap 192.0.2.7:4000
 
 The closer a node is, the more leading bits its id shares with the key. Exit status 0: a peer has answered, even if \
 nothing was found.")]
 pub(crate) struct Args {
-    /// Key of a file or a record, id of a node, or name of a member
-    #[arg(value_name = "KEY|ID|NAME", value_parser = parse_target)]
-    key: NameOrId,
+    /// Key of a file, a record or a pair; id of a node; name of a member or a record; or a topic
+    #[arg(value_name = "KEY|ID|NAME|TOPIC", value_parser = parse_topic)]
+    key: String,
     /// Show each request of the lookup
     #[arg(long)]
     trace: bool,
@@ -31,19 +31,12 @@ pub(crate) struct Args {
     join: JoinArgs,
 }
 
-fn parse_target(text: &str) -> Result<NameOrId, String> {
-    without_secret(text).parse().map_err(|_| {
-        "give a key or an id of 64 hexadecimal digits, or the name of a member".to_owned()
-    })
-}
-
 pub(crate) async fn execute(args: Args) -> CommandResult {
     let session = Session::open(&args.join).await?;
-    session.check_resolves(&args.key)?;
     session
         .run(async |client| {
             let lookup: Lookup = client
-                .get(format!("/v1/lookups/{}", args.key))
+                .get(format!("/v1/lookups/{}", segment(&args.key)))
                 .json()
                 .await?;
             let trace = args.trace.then(|| trace(&lookup.trace));
@@ -71,6 +64,15 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
 
 fn summary(lookup: &Lookup) -> String {
     let mut text = Columns::new();
+    let meaning = match lookup.target {
+        LookupTarget::Key | LookupTarget::Member => None,
+        LookupTarget::Name => Some("the name of a record"),
+        LookupTarget::Topic => Some("a topic, or the key of a pair"),
+    };
+    text.fields(
+        "key",
+        meaning.map(|meaning| format!("{} ({meaning})", lookup.key)),
+    );
     match (&lookup.node, lookup.holders.len() as u64) {
         (Some(node), _) => describe_node(&mut text, node),
         (None, 0) => text.field("found", "no running node, file or record"),

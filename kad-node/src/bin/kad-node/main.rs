@@ -18,6 +18,7 @@ mod forward;
 mod get;
 mod input;
 mod key;
+mod key_value;
 mod leave;
 mod location;
 mod log;
@@ -52,6 +53,7 @@ mod testnet;
 mod token;
 mod ui;
 mod untrusted;
+mod versions;
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -84,9 +86,9 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "run", "status", "peers", "ui", "token", "leave", "forget", "store",
         ],
     ),
+    ("Records", &["kv", "record", "provide", "providers"]),
     ("Members", &["network", "member"]),
     ("Files", &["put", "get", "ls", "pin"]),
-    ("Records", &["record", "provide", "providers"]),
     ("Connections", &["service", "forward", "connect", "listen"]),
     ("Network", &["ping", "lookup", "crawl", "testnet"]),
     ("Other", &["key", "completions", "help"]),
@@ -96,6 +98,8 @@ const AFTER_HELP: &str = "\
 Examples:
   kad-node testnet
   kad-node run &
+  kad-node kv put city Paris
+  kad-node kv get city
   kad-node put notes.txt
   kad-node get KEY -o copy.txt
 
@@ -158,7 +162,10 @@ enum Command {
     /// List a stored directory
     #[command(after_help = ls::HELP)]
     Ls(resolve::LocationArgs),
-    /// Write, read, watch or delete a signed record
+    /// Store, read, watch or delete a value under a key of your choice
+    #[command(subcommand, after_help = key_value::HELP)]
+    Kv(key_value::Command),
+    /// Write, read, watch or delete a signed record, which only its owner can change
     #[command(subcommand)]
     Record(record::Command),
     /// Announce that this node provides a topic or a key
@@ -287,6 +294,7 @@ impl Command {
             Self::Get(args) => interruptible(get::execute(args)),
             Self::Ls(args) => interruptible(ls::execute(args)),
             Self::Pin(command) => interruptible(pin::execute(command)),
+            Self::Kv(command) => interruptible(key_value::execute(command)),
             Self::Record(command) => interruptible(record::execute(command)),
             Self::Provide(args) => interruptible(provide::provide(args)),
             Self::Providers(args) => interruptible(provide::providers(args)),

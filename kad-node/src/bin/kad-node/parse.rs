@@ -108,6 +108,14 @@ pub(crate) fn parse_key(text: &str) -> Result<Key, String> {
         .map_err(|e| format!("{e}, as 'kad-node put' prints"))
 }
 
+/// A key, or any other text as a topic.
+pub(crate) fn parse_topic(text: &str) -> Result<String, &'static str> {
+    match text {
+        "" => Err("it cannot be empty"),
+        _ => Ok(without_secret(text).to_owned()),
+    }
+}
+
 /// The key of `KEY#SECRET`. Any other text stays as it is.
 pub(crate) fn without_secret(text: &str) -> &str {
     match text.split_once('#') {

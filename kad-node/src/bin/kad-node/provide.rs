@@ -8,8 +8,8 @@ use crate::client::events::Watch;
 use crate::client::{Client, PAGE_SIZE, segment};
 use crate::failure::Failure;
 use crate::format::{Columns, time_left};
-use crate::output::{CommandResult, Output};
-use crate::parse::{parse_short, without_secret};
+use crate::output::{CommandResult, Output, warn};
+use crate::parse::{parse_short, parse_topic};
 use crate::session::Session;
 use crate::signed::{self, LifetimeArgs, SignerArgs};
 use crate::untrusted::Untrusted;
@@ -56,13 +56,6 @@ pub(crate) struct ProvidersArgs {
     watch: bool,
     #[command(flatten)]
     join: JoinArgs,
-}
-
-fn parse_topic(text: &str) -> Result<String, &'static str> {
-    match text {
-        "" => Err("a topic cannot be empty"),
-        _ => Ok(without_secret(text).to_owned()),
-    }
 }
 
 fn url(topic: &str) -> String {
@@ -119,7 +112,23 @@ async fn list(
                 .with_hint("a node announces itself with 'kad-node provide'"),
         );
     }
+    warn_if_partial(&found, *count);
     Ok(Output::new(&found, table(&found)))
+}
+
+fn warn_if_partial(found: &Providers, count: u16) {
+    if found.complete {
+        return;
+    }
+    if found.providers.len() < usize::from(count) {
+        warn(
+            "the list may be incomplete: the holders have refused providers, or too few have answered",
+        );
+    } else {
+        warn(&format!(
+            "there may be more than {count} providers; raise --count to list them"
+        ));
+    }
 }
 
 async fn watch(
@@ -129,6 +138,7 @@ async fn watch(
     let mut watch = Watch::open(client, format!("{}/watch?limit={count}", url(topic))).await?;
     loop {
         let found: Providers = watch.next("providers").await?;
+        warn_if_partial(&found, *count);
         Output::new(&found, table(&found) + "\n").print().await?;
     }
 }

@@ -1,38 +1,31 @@
 //! `record`: small signed values that their owner can update (BEP 44).
 
 use std::fmt::{self, Display};
-use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use axum::http::header::{ETAG, IF_MATCH};
+use axum::http::header::IF_MATCH;
 use kad_core::raw::MAX_MUTABLE_VALUE;
-use kad_node::api::types::{Code, EXPIRES_HEADER, KEY_HEADER, Record, Value, Written};
+use kad_node::api::types::{Code, Written};
 use kad_node::files::Name;
 use kad_node::members::NameOrId;
 
 use crate::arguments::JoinArgs;
-use crate::client::events::Watch;
-use crate::client::{Client, read_body, read_header};
-use crate::format::{counted, until};
+use crate::client::Client;
 use crate::input::Input;
 use crate::location::Target;
-use crate::output::{CommandResult, Output, is_json, stdout_failure, warn, write_stdout};
-use crate::parse::parse_count;
+use crate::output::{CommandResult, warn};
 use crate::resolve::check_owner;
 use crate::session::Session;
 use crate::signed::{self, LifetimeArgs, SignerArgs};
-use crate::untrusted::Untrusted;
-
-/// Characters of a value that `watch` prints without `--json`.
-const SHOWN_CHARS: usize = 120;
+use crate::versions::{self, WatchArgs};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Write a new version of a record, which the running node renews
     #[command(
         after_help = "Examples:\n  kad-node record put profile profile.json\n  echo idle | \
-            kad-node record put state --expected 3"
+            kad-node record put state --expected 0"
     )]
     Put {
         #[command(flatten)]
@@ -49,17 +42,11 @@ pub(crate) enum Command {
             profile@OWNER_ID --json"
     )]
     Get(ReadArgs),
-    /// Print each new version of a record as it appears
-    #[command(
-        after_help = "Example:\n  kad-node record watch state@OWNER_ID --after 7 --count 1 --json"
-    )]
+    /// Print each new version of a record, and its expiry
+    #[command(after_help = "Example:\n  kad-node record watch state@OWNER_ID --count 1 --json")]
     Watch {
-        /// Print only versions after version N
-        #[arg(long, value_name = "N", default_value_t = 0)]
-        after: u64,
-        /// Stop after N changes [default: run until interrupted]
-        #[arg(long, value_name = "N", value_parser = parse_count)]
-        count: Option<usize>,
+        #[command(flatten)]
+        watch: WatchArgs,
         #[command(flatten)]
         record: ReadArgs,
     },
@@ -129,13 +116,9 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
             file,
         } => record.put(Input::open(&file).await?, &lifetime).await,
         Command::Get(record) => record.with_url(get).await,
-        Command::Watch {
-            after,
-            count,
-            record,
-        } => {
+        Command::Watch { watch, record } => {
             record
-                .with_url(async |client, url| watch(client, url, after, count).await)
+                .with_url(async |client, url| watch.run(client, url + "/watch").await)
                 .await
         }
         Command::Rm(record) => record.remove().await,
@@ -170,7 +153,7 @@ impl WriteArgs {
 
     async fn remove(&self) -> CommandResult {
         let describe = |written: &Written| {
-            if written.version == 1 {
+            if written.previous.is_none() {
                 warn("there was no such record; check the name and --sign-with");
             }
             format!("deleted {} in version {}", self.name, written.version)
@@ -220,82 +203,9 @@ async fn get(client: &Client, url: String) -> CommandResult {
         .map_err(|failure| match failure.code() {
             Some(Code::NotFound) => failure.with_hint(
                 "a record of another node is NAME@OWNER_ID, with its node id and not its public \
-                 key",
+             key",
             ),
             _ => failure,
         })?;
-    let key = read_header(&response, KEY_HEADER, |key| Some(key.to_owned()))?;
-    let version = read_header(&response, ETAG, |tag| tag.trim_matches('"').parse().ok())?;
-    let expires = Some(read_header(&response, EXPIRES_HEADER, |time| {
-        time.to_owned().try_into().ok()
-    })?);
-    let value = read_body(response).await?;
-    if !is_json() && !io::stdout().is_terminal() {
-        write_stdout(&value).await.map_err(stdout_failure)?;
-        return Ok(Output::default());
-    }
-    let lines: Vec<String> = value
-        .trim_ascii_end()
-        .split(|byte| *byte == b'\n')
-        .map(|line| Untrusted(line).to_string())
-        .collect();
-    Ok(Output::new(
-        Record {
-            key,
-            version,
-            deleted: false,
-            value: Value::new(&value),
-            expires,
-        },
-        lines.join("\n"),
-    ))
-}
-
-async fn watch(
-    client: &Client,
-    url: String,
-    mut after: u64,
-    count: Option<usize>,
-) -> CommandResult {
-    let mut watch = Watch::open(client, url + "/watch").await?;
-    let mut changes = 0;
-    let mut last = None;
-    while count.is_none_or(|count| changes < count) {
-        let record: Record = watch.next("record").await?;
-        // A name of members may change to a concurrent version with the same number, or begin at 1
-        // after a removal.
-        let is_other_file =
-            record.expires.is_none() && !record.deleted && last.is_some_and(|last| last != record);
-        last = Some(record.clone());
-        if record.version > after || is_other_file {
-            after = record.version;
-            changes += 1;
-            Output::new(&record, summary(&record)).print().await?;
-        }
-    }
-    Ok(Output::default())
-}
-
-fn summary(record: &Record) -> String {
-    let version = record.version;
-    let value = record.value.to_bytes().unwrap_or_default();
-    if record.deleted {
-        return format!("version {version} deleted");
-    }
-    // The version of a name among members has no expiry, and its value is a key.
-    let Some(expires) = record.expires else {
-        return format!("version {version} {}", Untrusted(&value));
-    };
-    let text = String::from_utf8_lossy(&value);
-    let shown: String = text
-        .chars()
-        .take(SHOWN_CHARS)
-        .chain(text.chars().nth(SHOWN_CHARS).map(|_| '…'))
-        .collect();
-    format!(
-        "version {version} \"{}\", {}, expires {}",
-        Untrusted(shown.as_bytes()),
-        counted(value.len() as u64, "byte"),
-        until(expires)
-    )
+    versions::print(response).await
 }

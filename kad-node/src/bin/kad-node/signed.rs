@@ -1,4 +1,4 @@
-//! The arguments and the result of signed writes, which records and announcements share.
+//! The arguments and the result of signed writes, which pairs, records and announcements share.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -80,12 +80,18 @@ pub(crate) fn describe(written: &Written, removal: &str) -> String {
         None => text.field("provider", &written.owner),
     }
     text.field("key", &written.key);
+    describe_copies(&mut text, written, &format!("'{removal}'"));
+    text.to_string()
+}
+
+/// Adds the copies and the lifetime of a write. `end` is the event that ends its renewal.
+pub(crate) fn describe_copies(text: &mut Columns, written: &Written, end: &str) {
     text.field("copies", format::copies(&written.copies));
     if written.renewed {
         text.field(
             "renewed",
             format!(
-                "until '{removal}'; it outlasts the node by at most {}",
+                "until {end}; it outlasts the node by at most {}",
                 time_left(written.expires)
             ),
         );
@@ -95,5 +101,4 @@ pub(crate) fn describe(written: &Written, removal: &str) -> String {
             format!("{}; it is not renewed", until(written.expires)),
         );
     }
-    text.to_string()
 }

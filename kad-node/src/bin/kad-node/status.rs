@@ -133,6 +133,7 @@ fn describe(status: &Status) -> String {
                 "own: standalone, so only the commands of this machine use it"
             }
             NetworkKind::Own => "own: peers are your own machines, and may use all the space",
+            NetworkKind::Private => "private: peers come and go, and may use all the space",
             NetworkKind::Open => {
                 "open: peers are strangers, and each subnet gets a share of the space"
             }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use kad_core::raw::{Config, Kademlia, NetworkKind};
+use kad_core::raw::{Config, Kademlia, WRITER_BURST, WriteLimits};
 use kad_core::table::GroupLimits;
 use kad_core::{Contact, Keypair, Rules};
 use kad_net::Transport;
@@ -11,6 +11,7 @@ use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, mpsc, watch};
+use tokio::time::Instant;
 
 use super::Builder;
 use super::connectivity::Connectivity;
@@ -23,6 +24,7 @@ use crate::dht::engine::claims::Claims;
 use crate::dht::engine::driver::{Driver, DriverParts};
 use crate::dht::engine::handle::{DriverHandle, Startup};
 use crate::dht::engine::join_state::{JoinState, RecentContacts, TableState};
+use crate::dht::engine::postponed::repair_postponed;
 use crate::dht::engine::rpc::Rpc;
 use crate::dht::engine::watchers::{ChangeFeed, Watchers};
 use crate::dht::environment::Clock;
@@ -65,8 +67,8 @@ impl Builder {
     ) -> Result<Node<T::Address>, SpawnError> {
         let id = keypair.node_id();
         let network = self.network_id();
-        let rules = Rules::new(network, &self.parameters);
-        let codec = Codec::new(rules, Scope::Any)
+        let rules = self.rules();
+        let codec = Codec::new(rules.clone(), Scope::Any)
             .with_external_address(self.external_address)
             .with_software_version(env!("CARGO_PKG_VERSION"));
         let addresses = Arc::new(AddressFilter::new(self.scope));
@@ -124,6 +126,10 @@ impl Builder {
             connections: limits.connections,
         };
         let subscriptions = Subscriptions::new(feed(), &limits);
+        let signers: Arc<[Keypair]> = [keypair.clone()]
+            .into_iter()
+            .chain(self.signers.clone())
+            .collect();
         let driver = tokio::spawn(Driver::run(DriverParts {
             machine: Kademlia::new(id, config.clone(), seed, clock.now())
                 .with_storing_nodes(storing_nodes)
@@ -147,8 +153,12 @@ impl Builder {
             events: events.clone(),
             table_state: table_state_sender,
             recent_contacts: recent_contacts.clone(),
-            keypair: keypair.clone(),
+            signers: signers.clone(),
         }));
+        tasks.spawn_finite(
+            "postponed records",
+            repair_postponed(policy.postponed(), engine.downgrade()),
+        );
 
         let connectivity = Connectivity {
             builder: &self,
@@ -208,7 +218,13 @@ impl Builder {
             reachability,
             publisher,
             policy,
+            signers,
             record_locks: RecordLocks::default(),
+            write_limits: Mutex::new(WriteLimits::new(
+                WRITER_BURST,
+                config.tuning.rewrite_interval,
+            )),
+            started: Instant::now(),
             subscriptions,
             version_cache: Mutex::default(),
             addresses,
@@ -238,14 +254,26 @@ impl Builder {
         Ok(Node::new(inner))
     }
 
+    /// The rules of the network, with the types of this node.
+    pub(super) fn rules(&self) -> Rules {
+        Rules {
+            types: self.types.clone(),
+            ..Rules::new(self.network_id(), &self.parameters)
+        }
+    }
+
     /// The configuration of the state machine.
     pub(super) fn core_config(&self, mode: Mode) -> Result<Config, SpawnError> {
+        if let Some(id) = self.duplicate_type {
+            return Err(SpawnError::DuplicateType(id));
+        }
         let mut config = Config::for_network(&self.parameters);
+        config.optional_classes = self.types.classes();
         config.client_mode = mode == Mode::Client;
         config.stores = self.stores;
         config.chunk_replicas = self.copies.unwrap_or(config.chunk_replicas);
         config.network_kind = self.network_kind.unwrap_or_default();
-        if config.network_kind == NetworkKind::Own {
+        if config.network_kind.is_trusted() {
             // One's own machines often share a subnet.
             config.table.groups = GroupLimits::NONE;
         }

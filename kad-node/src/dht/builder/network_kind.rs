@@ -55,7 +55,7 @@ impl Builder {
             && !contacts.iter().chain(&self.external_address).any(is_public)
             && !listen.iter().any(is_exposed);
         if is_private && self.has_named_network() {
-            NetworkKind::Own
+            NetworkKind::Private
         } else {
             NetworkKind::Open
         }
@@ -75,7 +75,7 @@ pub(super) fn interfaces() -> Vec<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use NetworkKind::{Open, Own};
+    use NetworkKind::{Open, Private};
 
     use super::*;
 
@@ -94,11 +94,11 @@ mod tests {
         let home = ["127.0.0.1", "192.168.1.7"];
         assert_eq!(kind(&builder(), &home), Open);
         assert_eq!(kind(&builder().mdns(Mdns::Always), &home), Open);
-        assert_eq!(kind(&builder().network("home"), &home), Own);
-        assert_eq!(kind(&builder().listen(at("0.0.0.0:4000")), &home), Own);
+        assert_eq!(kind(&builder().network("home"), &home), Private);
+        assert_eq!(kind(&builder().listen(at("0.0.0.0:4000")), &home), Private);
         assert_eq!(
             kind(&builder().bootstrap(at("192.168.1.8:4000")), &home),
-            Own
+            Private
         );
     }
 
@@ -107,8 +107,14 @@ mod tests {
         let named = || Builder::default().network("home");
         let dual_stack = ["192.168.1.7", "2001:db8::7"];
         assert_eq!(kind(&named(), &dual_stack), Open);
-        assert_eq!(kind(&named().mode(ModePolicy::Client), &dual_stack), Own);
-        assert_eq!(kind(&named().listen(at("0.0.0.0:4000")), &dual_stack), Own);
+        assert_eq!(
+            kind(&named().mode(ModePolicy::Client), &dual_stack),
+            Private
+        );
+        assert_eq!(
+            kind(&named().listen(at("0.0.0.0:4000")), &dual_stack),
+            Private
+        );
         assert_eq!(kind(&named().listen(at("8.8.8.8:4000")), &[]), Open);
         assert_eq!(
             kind(&named().external_address(at("8.8.8.8:4000")), &[]),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kad_core::raw::NetworkKind;
 use kad_core::{NodeId, Rules};
+use kad_net::WireAddress;
 use kad_store::{
     CallMonitor, Deadlines, Identity, Limits, Reader, RedbBackend, RedbConfig, Store, StoreError,
     TAKEOVER_DELAY,
@@ -58,7 +59,7 @@ impl Builder {
 
     /// Opens the store, starts its writer, and removes records on the deny list. `node` is `None`
     /// if the key of the node ends with its process.
-    pub(super) async fn open_store<A: 'static>(
+    pub(super) async fn open_store<A: WireAddress>(
         &mut self,
         node: Option<NodeId>,
         saved: Arc<SavedState>,
@@ -68,9 +69,13 @@ impl Builder {
         self.core_config(Mode::Server)?;
         let network = self.standalone_key.is_none().then(|| self.network_id());
         let identity = Identity { node, network };
-        let rules = Rules::new(self.network_id(), &self.parameters);
+        let rules = self.rules();
         let deny_list = self.deny_list.take().unwrap_or_default();
-        let policy = Arc::new(Policy::new(rules, self.validator.clone(), deny_list));
+        let policy = Arc::new(Policy::new::<A>(
+            self.validator.clone(),
+            deny_list,
+            self.closed_network.is_some(),
+        ));
         let hooks: AllStoreHooks = applications
             .iter()
             .map(|application| application.clone() as Arc<dyn StoreHooks>)
@@ -85,6 +90,7 @@ impl Builder {
             let builder = self.clone();
             let file = file.clone();
             let hooks = hooks.clone();
+            let rules = rules.clone();
             move || builder.open_blocking(file, identity, &hooks, &rules)
         };
         let (store, calls) = self.environment.blocking(open).await??;
@@ -112,7 +118,7 @@ impl Builder {
             &reader,
             policy.denied(),
             &hooks,
-            rules,
+            &rules,
             &self.environment,
         )
         .await?;
@@ -141,7 +147,7 @@ impl Builder {
         let defaults = Limits::default();
         let limits = Limits {
             max_bytes: self.max_storage.unwrap_or(defaults.max_bytes),
-            max_providers_per_key: self.max_providers_per_key,
+            max_subkeys: self.max_subkeys,
             has_shares: self.network_kind.unwrap_or_default() == NetworkKind::Open,
         };
         let backend = match (self.store.0, file) {

@@ -16,6 +16,7 @@ const OPEN_MAX_STORAGE: u64 = 5_000_000_000;
 #[serde(rename_all = "lowercase")]
 enum Kind {
     Own,
+    Private,
     Open,
 }
 
@@ -64,6 +65,7 @@ impl Recorded {
     pub(super) fn network_kind(self) -> Option<NetworkKind> {
         self.network_kind.map(|kind| match kind {
             Kind::Own => NetworkKind::Own,
+            Kind::Private => NetworkKind::Private,
             Kind::Open => NetworkKind::Open,
         })
     }
@@ -72,6 +74,7 @@ impl Recorded {
         if self.network_kind() != Some(kind) {
             self.network_kind = Some(match kind {
                 NetworkKind::Own => Kind::Own,
+                NetworkKind::Private => Kind::Private,
                 NetworkKind::Open => Kind::Open,
             });
             saved.write_file(Document::Defaults, self);
@@ -82,7 +85,7 @@ impl Recorded {
     pub(super) fn max_storage(self, kind: NetworkKind) -> Option<u64> {
         let half = self.free_bytes? / 2;
         Some(match kind {
-            NetworkKind::Own => half,
+            NetworkKind::Own | NetworkKind::Private => half,
             NetworkKind::Open => half.min(OPEN_MAX_STORAGE),
         })
     }

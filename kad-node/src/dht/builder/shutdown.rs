@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
-use kad_core::raw::{Event, Input, Kademlia, NetworkKind, Request, StoringNode};
+use kad_core::raw::{Event, Input, Kademlia, Request, StoringNode};
 use kad_core::table::ClosestScratch;
 use kad_core::{Contact, NetworkId};
 use kad_net::wire::Codec;
@@ -165,7 +165,7 @@ impl<T: Transport> Supervisor<T> {
         let mut notified = Vec::new();
         if let Some(machine) = machine {
             // The records end with the process, so the node is gone for good.
-            if !self.saved.is_persistent() && machine.config().network_kind == NetworkKind::Own {
+            if !self.saved.is_persistent() && machine.config().network_kind.is_trusted() {
                 farewell = Request::Forget {
                     id: machine.local_id(),
                 };

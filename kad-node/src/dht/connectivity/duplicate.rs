@@ -35,7 +35,7 @@ pub(crate) async fn detect(
     let mut trusted = None;
     loop {
         match signs.recv().await {
-            Ok(KeyConflict::ReportedBy(address)) if kind != NetworkKind::Own => {
+            Ok(KeyConflict::ReportedBy(address)) if !kind.is_trusted() => {
                 if trusted.is_none() {
                     trusted =
                         Some(futures::future::join_all(bootstrap.iter().map(Peer::resolve)).await);

@@ -18,7 +18,7 @@ mod schedule;
 use std::time::Duration;
 
 use kad_core::raw::Command;
-use kad_core::record::next_clock_version;
+use kad_core::record::next_seq;
 use kad_core::{Keypair, MutableVersion, Record, Rules, Verdict, outcome};
 use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
@@ -170,13 +170,13 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
         peer_record: &PeerRecord<A>,
         last_seq: u64,
     ) -> Result<u64, PublishError> {
-        let millis = self.environment.wall_clock().as_millis();
-        let mut seq = next_clock_version(last_seq, u64::try_from(millis).unwrap_or(u64::MAX));
+        let mut seq = next_seq(last_seq, self.environment.wall_clock());
         match self.store(peer_record, seq).await {
             // The clock was set back, or another node has this key. Reports may be false, so read
             // the record.
             Err(PublishError::Stale) => {
-                seq = next_clock_version(self.newest_seq().await.unwrap_or_default(), seq);
+                let newest = self.newest_seq().await.unwrap_or_default();
+                seq = next_seq(newest.max(seq), self.environment.wall_clock());
                 self.store(peer_record, seq).await?;
             }
             stored => stored?,

@@ -98,8 +98,8 @@ pub(crate) struct DriverParts<T: Transport> {
     pub(crate) events: broadcast::Sender<Event<T::Address>>,
     pub(crate) table_state: watch::Sender<TableState>,
     pub(crate) recent_contacts: RecentContacts<T::Address>,
-    /// Signs renewals of the node's own records.
-    pub(crate) keypair: Keypair,
+    /// The keys that sign renewals of pinned records.
+    pub(crate) signers: Arc<[Keypair]>,
 }
 
 /// The driver. [`Driver::run`] ends on [`DriverCommand::Shutdown`], or when the last
@@ -116,7 +116,7 @@ pub(crate) struct Driver<T: Transport> {
     /// Requests that wait for their response; the transport limits those of peers.
     replies: BTreeMap<ReplyId, T::Reply>,
     next_reply: u64,
-    /// Limits the reads of provider pages, each of which verifies up to 64 signatures. Without it,
+    /// Limits the reads of pages of subkeys, each of which verifies up to 64 signatures. Without it,
     /// one host that asks for pages delays other requests by up to 360 ms.
     page_reads: Arc<Semaphore>,
     /// Limits all other reads.

@@ -3,18 +3,20 @@
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::poll_immediate;
 use kad_core::raw::{Failure, Request, Response};
 use kad_core::{Contact, Record};
 
 use kad_net::wire::Codec;
 use kad_net::wire::watch::Watch;
 use kad_net::{Inbound, Reply as _, Transport, TransportError as _, WireAddress as _};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 use super::address_filter::AddressFilter;
 use super::claims::Claims;
@@ -108,9 +110,18 @@ impl<T: Transport> Rpc<T> {
             Request::FindNode { peer_record, .. } => !peer_record,
             _ => false,
         };
+        let mut filtering = pin!(self.policy.filter_response(response, to.id));
+        let response = match poll_immediate(&mut filtering).await {
+            Some(response) => response,
+            None => {
+                // The time that the validator takes must not count against the peer.
+                progress(false);
+                filtering.await
+            }
+        };
         Ok(VerifiedResponse {
             confirmed_address: self.transport.confirmed_address(to),
-            response: self.policy.filter_response(response),
+            response,
             rtt: measures_rtt.then_some(answer.rtt),
         })
     }
@@ -133,8 +144,8 @@ impl<T: Transport> Rpc<T> {
                 let verifications = verifications.clone();
                 tokio::spawn(async move {
                     // The semaphore is never closed.
-                    let _permit = verifications.acquire().await;
-                    rpc.decode(inbound, &driver).await;
+                    let permit = verifications.acquire().await;
+                    rpc.decode(inbound, permit.ok(), &driver).await;
                 });
             } else if Watch::is_kind_of(&inbound.frame) {
                 // If the node has stopped, the reply is dropped, which notifies the peer.
@@ -142,29 +153,34 @@ impl<T: Transport> Rpc<T> {
             } else {
                 // After a panic, the dropped reply fails the request, and the panic hook has the
                 // message.
-                let _ = AssertUnwindSafe(self.decode(inbound, &driver))
+                let _ = AssertUnwindSafe(self.decode(inbound, None, &driver))
                     .catch_unwind()
                     .await;
             }
         }
     }
 
-    /// Passes a valid request to the driver, and rejects an invalid one.
+    /// Passes a valid request to the driver, and rejects an invalid one. `permit` is held until
+    /// the records are verified, and not while the validator decides.
     async fn decode(
         self: &Arc<Self>,
         inbound: Inbound<T::Address, T::Reply>,
+        permit: Option<SemaphorePermit<'_>>,
         driver: &mpsc::Sender<Incoming<T>>,
     ) {
         let Inbound { from, frame, reply } = inbound;
-        match self.codec.decode_request(self.environment.now(), frame) {
+        let decoded = self.codec.decode_request(self.environment.now(), frame);
+        drop(permit);
+        match decoded {
             Ok(decoded) => {
                 if let Request::Store { entries } = &decoded.request {
                     self.on_received(entries.iter().flat_map(|entry| &entry.record));
                 }
+                let request = self.policy.filter_request(decoded.request, from.id).await;
                 let incoming = Incoming {
                     from,
                     client_mode: decoded.client_mode,
-                    request: self.policy.filter_request(decoded.request),
+                    request,
                     reply,
                 };
                 self.deliver(incoming, decoded.external_address, driver)

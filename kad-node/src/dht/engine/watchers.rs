@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::NodeId;
-use kad_core::raw::{Kademlia, MAX_RECORDS, Rejection, Response, Slot, Source, is_within_share};
+use kad_core::raw::{
+    Kademlia, MAX_RECORDS, Rejection, ReplicaClass, Response, Slot, Source, is_within_share,
+};
 use kad_core::record::MAX_MUTABLE_VALUE;
 use kad_net::wire::Codec;
 use kad_net::wire::watch::{Changes, Filter, MAX_WAIT, Watch};
@@ -70,6 +72,8 @@ impl ChangeFeed {
             cursor: cursor.unwrap_or_else(|| log.borrow().end()),
             depth: 0,
             records: Vec::new(),
+            is_partial: false,
+            kinds: Vec::new(),
         };
         filters.sort_unstable();
         let is_watched = |slot: &Slot| {
@@ -103,6 +107,7 @@ impl ChangeFeed {
     async fn read(&self, slots: Vec<(u64, Slot)>, mut changes: Changes) -> Option<Changes> {
         let permit = self.reads.clone().acquire_owned().await;
         let reader = self.reader.clone();
+        let now = self.environment.now();
         let read = self.environment.blocking(move || {
             let _permit = permit;
             let mut bytes = 0;
@@ -110,6 +115,7 @@ impl ChangeFeed {
                 if index == MAX_RECORDS || bytes >= ANSWER_BYTES {
                     return Ok(Changes { cursor, ..changes });
                 }
+                changes.is_partial |= reader.has_overflow(slot.key, slot.kind, now);
                 if let Some(stored) = reader.get(&slot)? {
                     bytes += stored.raw.as_bytes().len();
                     changes.records.push(stored.raw.as_bytes().clone());
@@ -199,7 +205,14 @@ impl<A: WireAddress> Watchers<A> {
         let k = self.k;
         drop(frame);
         self.check().await?;
-        let changes = self.feed.wait(request).await.ok_or(Rejection::Busy)?;
+        let is_first = request.cursor.is_none();
+        let mut changes = self.feed.wait(request).await.ok_or(Rejection::Busy)?;
+        if is_first {
+            let classes = self.codec.rules().types.classes().into_iter();
+            changes
+                .kinds
+                .extend(classes.filter_map(ReplicaClass::optional_kind));
+        }
         let depth = self.engine.inspect(move |machine| depth(machine, k)).await;
         Ok(Changes {
             depth: depth.ok_or(Rejection::Busy)?,

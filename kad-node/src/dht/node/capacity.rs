@@ -43,7 +43,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let needed = options
             .min_copies
             .unwrap_or_else(|| match self.network_kind() {
-                NetworkKind::Own => wanted / 2 + 1,
+                NetworkKind::Own | NetworkKind::Private => wanted / 2 + 1,
                 // Full nodes do not count as storing nodes.
                 NetworkKind::Open => 1,
             });

@@ -431,7 +431,7 @@ impl Node<QuicAddress> {
             Err(error) => return Err(error.into()),
         };
         // This node's own store may have a record that has been denied since.
-        let record = record.filter(|record| self.inner.policy.admit(record).is_ok());
+        let record = record.filter(|record| !self.inner.policy.denied().has_record(record));
         let published = record.and_then(|record| PeerRecord::of(&record, self.scope()));
         let has_stopped = published.as_ref().is_some_and(PeerRecord::is_unreachable);
         let hosts = hosts(contact.as_ref());

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use kad_core::raw::NetworkKind;
-use kad_core::{Verdict, outcome};
+use kad_core::{RecordError, Verdict, outcome};
 
 use crate::NodeError;
 
@@ -25,8 +25,10 @@ pub struct CopyCount {
     pub wanted: usize,
     /// Nodes that have no space for the record.
     pub full: u16,
-    /// Nodes whose disk fails, that are overloaded, or that could not fetch the record from another
-    /// holder.
+    /// Nodes that have as many subkeys of the key as they keep.
+    pub key_full: u16,
+    /// Nodes whose disk fails, that are overloaded, that cannot validate the record yet, or that
+    /// could not fetch it from another holder.
     pub failing: u16,
     /// Nodes that refused the record for another reason, such as their deny list.
     pub refusing: u16,
@@ -40,21 +42,33 @@ impl CopyCount {
         kind: NetworkKind,
         configured: usize,
     ) -> Self {
-        let verdicts = || outcome.refused.iter().map(|(_, verdict)| *verdict);
+        let verdicts = || outcome.refusals();
         let count = |wanted| verdicts().filter(|verdict| *verdict == wanted).count();
         let refusals = verdicts().filter(|verdict| !verdict.declines_key()).count();
         let full = count(Verdict::Full);
-        let failing = count(Verdict::Failed) + count(Verdict::Wanted);
+        let key_full = count(Verdict::KeyFull);
+        let postponed = count(Verdict::Refused(RecordError::Postponed));
+        let failing = count(Verdict::Failed) + count(Verdict::Wanted) + postponed;
         Self {
             copies: outcome.holders.len() + usize::from(outcome.local),
             subnets: (kind == NetworkKind::Open).then_some(outcome.counted),
             configured,
             wanted: outcome.wanted.min(configured),
             full: full as u16,
+            key_full: key_full as u16,
             failing: failing as u16,
-            refusing: (refusals - full - failing) as u16,
+            refusing: (refusals - full - key_full - failing) as u16,
             unreachable: outcome.wanted.saturating_sub(outcome.counted + refusals) as u16,
         }
+    }
+
+    /// Counts the nodes that have refused a key-value pair because they hold its successor.
+    pub(super) fn add_superseded(&mut self, nodes: usize) {
+        self.copies += nodes;
+        self.subnets = self
+            .subnets
+            .map(|subnets| (subnets + nodes).min(self.wanted));
+        self.refusing = self.refusing.saturating_sub(nodes as u16);
     }
 
     /// The number that is compared with [`wanted`](Self::wanted): `subnets` in an open network,
@@ -68,7 +82,7 @@ impl CopyCount {
     /// configured copies.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        let has_refusals = self.full + self.failing + self.refusing > 0;
+        let has_refusals = self.full + self.key_full + self.failing + self.refusing > 0;
         self.counted() >= self.wanted && (self.copies >= self.configured || !has_refusals)
     }
 
@@ -128,6 +142,11 @@ impl CopyCount {
         let reasons = [
             (self.full, "node is full", "nodes are full"),
             (
+                self.key_full,
+                "node has too many entries under this key",
+                "nodes have too many entries under this key",
+            ),
+            (
                 self.failing,
                 "node fails or is overloaded",
                 "nodes fail or are overloaded",
@@ -167,6 +186,7 @@ mod tests {
         let outcome = outcome::Stored {
             holders: vec![node; copies],
             local: false,
+            local_refusal: None,
             pinned: None,
             refused: refusals.iter().map(|verdict| (node, *verdict)).collect(),
             counted,

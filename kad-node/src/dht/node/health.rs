@@ -66,6 +66,8 @@ pub enum Problem<A> {
     Application(ApplicationProblem),
     /// About this number of records is left to fetch.
     Fetching(u64),
+    /// The validator has postponed records that this node should hold.
+    Postponed,
     /// One of the operator's machines does not answer, and no other one can replace it.
     Unreachable(StoringNode<A>),
     /// The node has no records and no peers. It may be a first node that was set up again, and that
@@ -167,6 +169,9 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
             Self::UnderReplicated(chunks) => write!(f, "{chunks} chunks have too few copies"),
             Self::Fetching(1) => f.write_str("1 chunk is left to fetch"),
             Self::Fetching(chunks) => write!(f, "{chunks} chunks are left to fetch"),
+            Self::Postponed => {
+                f.write_str("the validator has postponed records that this node should hold")
+            }
             Self::Unreachable(StoringNode { contact, .. }) => {
                 write!(
                     f,
@@ -217,6 +222,7 @@ impl<A: WireAddress> Node<A> {
                 _ => {}
             }
         }
+        let postponed = self.inner.policy.postponed();
         let (copies, is_complete) = self.compare().await?;
         let (stats, unreachable, is_leaving) = self
             .inner
@@ -262,6 +268,9 @@ impl<A: WireAddress> Node<A> {
             }
         }
         problems.extend(unless_zero(left_to_fetch, Problem::Fetching));
+        if postponed.has_changed().unwrap_or_default() {
+            problems.push(Problem::Postponed);
+        }
         problems.extend(unreachable.into_iter().map(Problem::Unreachable));
         if problems.is_empty() && is_alone {
             problems.push(Problem::Alone);

@@ -198,8 +198,8 @@ impl<A: WireAddress> Node<A> {
         if records == 0 {
             return Ok(());
         }
-        let closest = match self.closest(self.id().to_key()).await {
-            Ok(closest) => closest.contacts,
+        let closest = match self.closest_holders(self.id().to_key()).await {
+            Ok(closest) => closest,
             Err(NodeError::Query(QueryError::NoContacts | QueryError::Unanswered)) => Vec::new(),
             Err(error) => return Err(error.into()),
         };

@@ -11,6 +11,9 @@
 
 mod batches;
 
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use kad_core::raw::{Command, Read};
 use kad_core::record::{Content, immutable_key};
@@ -19,15 +22,12 @@ use kad_net::WireAddress;
 
 use self::batches::batches;
 use super::announcer::Announcer;
+use super::write::{MAX_BUFFERED, PendingWrite};
 use super::{Node, PutOptions, Stored, Value};
 use crate::NodeError;
 
-/// Records that a call holds in memory at once. Small ones take about 8 MiB with their keys and
-/// signatures.
-const MAX_BUFFERED: usize = 16_384;
-
 /// Bytes of records that a call holds in memory at once: 500 of the largest values. Exceeded by at
-/// most one record.
+/// most 32 records.
 const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
 /// Regions that are stored in parallel. Each has up to 2 k STOREs in flight.
@@ -37,7 +37,8 @@ pub(super) const PARALLEL_REGIONS: usize = 4;
 /// application can run.
 const PARALLEL_KEYS: usize = 16;
 
-/// Records that are created between two yields to the runtime: signing them takes a millisecond.
+/// Records that are created between two yields to the runtime, and validated concurrently. Signing
+/// them takes a millisecond.
 const CREATED_PER_YIELD: usize = 32;
 
 /// The outcome for one of many keys.
@@ -69,6 +70,9 @@ pub struct BatchReport {
 /// A record with its index in the input.
 type Numbered = (u64, Record);
 
+/// The checked writes of the buffered records, by their indexes in the input.
+type Pending<'a, A> = BTreeMap<u64, PendingWrite<'a, A>>;
+
 /// Counts outcomes, and passes them to the caller.
 struct Reporter<F> {
     report: BatchReport,
@@ -96,7 +100,10 @@ impl<F> Reporter<F> {
     where
         F: FnMut(KeyOutcome<T>),
     {
-        if let Err(NodeError::Stopped) = outcome {
+        if outcome
+            .as_ref()
+            .is_err_and(|error| matches!(error.reason(), NodeError::Stopped))
+        {
             return Err(NodeError::Stopped);
         }
         self.report.keys += 1;
@@ -134,7 +141,7 @@ impl<A: WireAddress> Node<A> {
         options: PutOptions,
         done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
     ) -> Result<BatchReport, NodeError> {
-        let rules = *self.rules();
+        let rules = self.rules().clone();
         let records = values.into_iter().map(move |value| {
             let value = value.as_ref();
             let now = self.now();
@@ -162,7 +169,7 @@ impl<A: WireAddress> Node<A> {
     ) -> Result<BatchReport, NodeError> {
         let announcer = Announcer::new(self, provider, payload, options.ttl).await;
         announcer
-            .announce_many(self, keys.into_iter(), options, done)
+            .announce_many(keys.into_iter(), options, done)
             .await
     }
 
@@ -179,12 +186,7 @@ impl<A: WireAddress> Node<A> {
         let announcer = Announcer::withdrawing(self, provider);
         // Pin the withdrawals, so that they replace pinned announcements.
         announcer
-            .announce_many(
-                self,
-                keys.into_iter(),
-                PutOptions::default().pin(true),
-                done,
-            )
+            .announce_many(keys.into_iter(), PutOptions::default().pin(true), done)
             .await
     }
 
@@ -233,32 +235,44 @@ impl<A: WireAddress> Node<A> {
         let mut reporter = Reporter::new(done);
         loop {
             let mut buffered = Vec::new();
+            let mut pending = Pending::new();
             let mut bytes = 0;
-            while buffered.len() < MAX_BUFFERED
-                && bytes < MAX_BUFFERED_BYTES
-                && let Some((position, (key, record))) = records.next()
-            {
-                let record = record.map_err(NodeError::from);
-                match record
-                    .and_then(|record| Ok(self.inner.policy.admit(&record).map(|()| record)?))
-                {
-                    Ok(record) => {
-                        bytes += record.as_bytes().len();
-                        buffered.push((position, record));
+            while buffered.len() < MAX_BUFFERED && bytes < MAX_BUFFERED_BYTES {
+                let limit = CREATED_PER_YIELD.min(MAX_BUFFERED - buffered.len());
+                let created = Vec::from_iter(records.by_ref().take(limit));
+                if created.is_empty() {
+                    break;
+                }
+                let check = |(position, (key, record)): (
+                    u64,
+                    (Key, Result<Record, RecordError>),
+                )| async move {
+                    let checked = async {
+                        let record = record?;
+                        Ok((self.check_record(&record, options).await?, record))
+                    };
+                    (position, key, checked.await)
+                };
+                for (position, key, checked) in join_all(created.into_iter().map(check)).await {
+                    match checked {
+                        Ok((write, record)) => {
+                            bytes += record.as_bytes().len();
+                            buffered.push((position, record));
+                            pending.insert(position, write);
+                        }
+                        Err(error) => reporter.add(position, key, Err(error))?,
                     }
-                    Err(error) => reporter.add(position, key, Err(error))?,
                 }
-                if buffered.len().is_multiple_of(CREATED_PER_YIELD) {
-                    tokio::task::yield_now().await;
-                }
+                tokio::task::yield_now().await;
             }
             if buffered.is_empty() {
                 return Ok(reporter.report);
             }
             let rest = self
-                .store_by_region(buffered, options, &mut reporter)
+                .store_by_region(buffered, &pending, options, &mut reporter)
                 .await?;
-            self.store_singly(rest, options, &mut reporter).await?;
+            self.store_singly(rest, &pending, options, &mut reporter)
+                .await?;
         }
     }
 
@@ -274,6 +288,7 @@ impl<A: WireAddress> Node<A> {
     async fn store_by_region(
         &self,
         records: Vec<Numbered>,
+        pending: &Pending<'_, A>,
         options: PutOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
     ) -> Result<Vec<Numbered>, NodeError> {
@@ -297,7 +312,8 @@ impl<A: WireAddress> Node<A> {
                 Ok(result) => result,
                 Err(error) => {
                     for (position, record) in batch {
-                        reporter.add(position, record.key(), Err(error.clone()))?;
+                        let failed = pending[&position].finish(Err(error.clone())).await;
+                        reporter.add(position, record.key(), failed)?;
                     }
                     continue;
                 }
@@ -308,7 +324,8 @@ impl<A: WireAddress> Node<A> {
                 } else {
                     let written =
                         self.write_outcome(&record, options, placement.stored, query, stats);
-                    reporter.add(position, record.key(), written.check())?;
+                    let stored = pending[&position].finish(written.check()).await;
+                    reporter.add(position, record.key(), stored)?;
                 }
             }
         }
@@ -318,13 +335,20 @@ impl<A: WireAddress> Node<A> {
     async fn store_singly(
         &self,
         records: Vec<Numbered>,
+        pending: &Pending<'_, A>,
         options: PutOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
     ) -> Result<(), NodeError> {
         let options = options.wait_for_all(true);
         let mut writes = stream::iter(records)
             .map(|(position, record)| async move {
-                (position, record.key(), self.store(record, options).await)
+                let written = self.send_write(&record, None, options).await;
+                let stored = written.and_then(|written| written.check());
+                (
+                    position,
+                    record.key(),
+                    pending[&position].finish(stored).await,
+                )
             })
             .buffer_unordered(PARALLEL_KEYS);
         while let Some((position, key, stored)) = writes.next().await {

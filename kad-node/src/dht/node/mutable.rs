@@ -1,18 +1,15 @@
 //! Writing, deleting and reading mutable records.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kad_core::raw::{QueryStats, Read};
-use kad_core::record::{mutable_key, next_version, precedence};
-use kad_core::{Key, Keypair, Kind, NodeId, PublicKey, QueryError, Record, UnixTime};
+use kad_core::raw::{QueryStats, Read, Slot};
+use kad_core::record::{mutable_key, next_seq, next_version, precedence};
+use kad_core::{Keypair, Kind, NodeId, PublicKey, QueryError, Record, UnixTime, outcome};
 use parking_lot::MutexGuard;
-use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::time::Instant;
 
 use super::{MutableValue, Node, PutOptions, Stored, VersionCache};
-use crate::{NodeError, Refusal};
+use crate::{Decision, NodeError, RecordOrigin, Refusal};
 
 /// How to write a mutable record.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -22,8 +19,8 @@ pub struct MutableOptions {
     /// holders that missed it would bring the old version back. [`Node::delete_mutable`] ends both
     /// at once.
     pub put: PutOptions,
-    /// The version number to write. Default: one more than the newest version that a quorum or this
-    /// node has.
+    /// The version number to write. Default: the clock in microseconds since 1970, or one more than
+    /// the newest version that a quorum or this node has if that is greater.
     pub seq: Option<u64>,
     /// Write only if this is the newest version, 0 if there is none or it has expired. Detects a
     /// concurrent writer, but elects no winner.
@@ -70,28 +67,12 @@ impl MutableOptions {
 
 /// Result of a read.
 pub(super) struct NewestVersion {
-    /// The newest version that a quorum or this node has, which may be a tombstone. If it has
-    /// expired, there is no value, and older versions do not count.
+    /// The newest version that a quorum or this node has, which may be a tombstone, or a key-value
+    /// pair that has ended.
     pub(super) record: Option<Record>,
     /// Number of holders that answered.
     pub(super) holders: usize,
     pub(super) stats: QueryStats,
-}
-
-/// A lock for each mutable record that is being written.
-#[derive(Default)]
-pub(in crate::dht) struct RecordLocks(AsyncMutex<HashMap<Key, Weak<AsyncMutex<()>>>>);
-
-impl RecordLocks {
-    /// Waits until no other task writes this record.
-    async fn lock(&self, key: Key) -> OwnedMutexGuard<()> {
-        let mut locks = self.0.lock().await;
-        locks.retain(|_, lock| lock.strong_count() > 0);
-        let lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
-        locks.insert(key, Arc::downgrade(&lock));
-        drop(locks);
-        lock.lock_owned().await
-    }
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
@@ -103,9 +84,14 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// one record through one node take turns.
     ///
     /// # Errors
-    /// As for [`put`](Self::put); [`NodeError::Conflict`] if there is a newer version, another
-    /// version than expected, or another value with the same version; [`NodeError::RateLimited`] if
-    /// it is written faster than holders accept.
+    /// [`NodeError::Unconfirmed`] if the write has failed after the record was sent: it has too few
+    /// copies, or has met a concurrent version. Its value may still spread.
+    ///
+    /// After any other error nothing was written: [`NodeError::Conflict`] if there is a newer version,
+    /// another version than expected, or another value with the same version;
+    /// [`NodeError::RateLimited`]; [`NodeError::NotRenewable`]; [`NodeError::Record`] for a value, a
+    /// salt or a lifetime that is too long; [`NodeError::Denied`], [`NodeError::Undecided`] or
+    /// [`NodeError::Query`].
     pub async fn put_mutable(
         &self,
         owner: &Keypair,
@@ -138,65 +124,84 @@ impl<A: kad_net::WireAddress> Node<A> {
         value: Option<&[u8]>,
         options: MutableOptions,
     ) -> Result<Stored<A>, NodeError> {
-        let key = mutable_key(owner.node_id(), salt);
-        // Two concurrent writes of the same value would sign the same record, and both would
-        // succeed.
-        let _guard = self.inner.record_locks.lock(key).await;
+        let slot = Slot::new(mutable_key(owner.node_id(), salt), Kind::Mutable);
+        // Two concurrent writes of the same value could sign the same record, and both would succeed.
+        let _guard = self.begin_write(slot).await?;
         let seq_of = |record: &Option<Record>| record.as_ref().map_or(0, |record| record.seq());
         let mut before = self
-            .newest_or_cached(key, self.inner.config.read_quorum())
+            .newest_or_cached(slot, self.inner.config.read_quorum())
             .await?;
         if options.expected > Some(seq_of(&before)) {
             // The expected version may have reached only a few holders.
-            before = self.newest(key, usize::MAX).await?.record;
+            before = self.newest(slot, usize::MAX).await?.record;
         }
         let current = seq_of(&before);
-        // Only this node remembers a version that has expired. Another writer may have begun again
-        // at version 1.
-        let live = seq_of(&before.clone().filter(|record| record.expiry() > self.now()));
-        if options.expected.is_some_and(|expected| expected != live) {
-            return Err(NodeError::Conflict { current: live });
+        if options.expected.is_some_and(|expected| expected != current) {
+            return Err(NodeError::Conflict { current });
         }
         let rules = &self.inner.rules;
         let now = self.now();
         let mut version = next_version(before.as_ref(), salt, value, options.put.ttl, rules, now);
-        version.seq = options.seq.unwrap_or(version.seq);
+        let clock = self.inner.environment.wall_clock();
+        version.seq = options.seq.unwrap_or_else(|| next_seq(current, clock));
         let record = Record::mutable(owner, &version, rules, now)?;
-        if before.is_some_and(|before| is_older(&record, &before)) {
+        if before
+            .as_ref()
+            .is_some_and(|before| is_older(&record, before))
+        {
             return Err(NodeError::Conflict { current });
         }
         // Pin a tombstone. Otherwise this node would renew an older pinned version, which would
         // outlive the tombstone.
         let put = options.put.pin(options.put.pin || value.is_none());
-        let written = self.write(&record, options.expected, put).await?;
+        let pending = self.prepare_write(&record, put).await?;
+        let written = self.send_version(&record, options.expected, put).await;
+        let mut stored = pending.finish(written).await?;
+        stored.previous = before
+            .filter(|before| before.is_live(now))
+            .map(|before| before.seq());
+        self.remember(slot, Some(record));
+        Ok(stored)
+    }
+
+    /// Sends a version, and checks that no concurrent version has won.
+    async fn send_version(
+        &self,
+        record: &Record,
+        expected: Option<u64>,
+        options: PutOptions,
+    ) -> Result<Stored<A>, NodeError> {
+        let written = self.send_write(record, expected, options).await?;
         let reported = written.votes.reported_version;
-        if options.expected.is_some() || reported.is_some() {
+        if expected.is_some() || reported.is_some() {
             // Reported versions are not verified, and holders of a concurrent one may not have been
             // asked.
-            let after = self.newest_or_cached(key, usize::MAX).await?;
-            if let Some(after) = after.filter(|after| is_older(&record, after)) {
+            let after = self.newest_or_cached(record.slot(), usize::MAX).await?;
+            if let Some(after) = after.filter(|after| is_older(record, after)) {
                 return Err(NodeError::Conflict {
                     current: after.seq(),
                 });
             }
         }
-        let quorum = options.expected.map_or(0, |_| written.votes.swap_quorum());
-        let stored = written
+        let quorum = expected.map_or(0, |_| written.votes.swap_quorum());
+        written
             .check_copies(quorum)
             .map_err(|error| match (error, reported) {
                 (NodeError::TooFewCopies { .. }, Some(current)) => NodeError::Conflict { current },
                 (error, _) => error,
-            })?;
-        self.remember(key, Some(record));
-        Ok(stored)
+            })
     }
 
     /// The newest version that a quorum or this node has. Without contacts it is the one remembered
     /// here.
-    async fn newest_or_cached(&self, key: Key, quorum: usize) -> Result<Option<Record>, NodeError> {
-        match self.newest(key, quorum).await {
+    pub(super) async fn newest_or_cached(
+        &self,
+        slot: Slot,
+        quorum: usize,
+    ) -> Result<Option<Record>, NodeError> {
+        match self.newest(slot, quorum).await {
             Ok(newest) => Ok(newest.record),
-            Err(NodeError::Query(QueryError::NoContacts)) => Ok(self.remember(key, None)),
+            Err(NodeError::Query(QueryError::NoContacts)) => Ok(self.remember(slot, None)),
             Err(error) => Err(error),
         }
     }
@@ -210,7 +215,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key
-    /// or the owner is on this node's deny list.
+    /// or the owner is on this node's deny list, [`NodeError::Undecided`].
     pub async fn get_mutable(
         &self,
         owner: &PublicKey,
@@ -224,37 +229,57 @@ impl<A: kad_net::WireAddress> Node<A> {
         {
             return Err(Refusal::new("the publisher is on the deny list of this node").into());
         }
-        Ok(self
-            .newest(
-                mutable_key(kad_core::NodeId::from_public_key(owner), salt),
-                self.inner.config.read_quorum(),
-            )
-            .await?
-            .version(self.now()))
+        let key = mutable_key(NodeId::from_public_key(owner), salt);
+        let slot = Slot::new(key, Kind::Mutable);
+        let newest = self.newest(slot, self.inner.config.read_quorum()).await?;
+        Ok(newest.version(self.now()))
     }
 
     /// The newest version that this node or `quorum` holders have (all holders, if there are
     /// fewer).
-    pub(super) async fn newest(&self, key: Key, quorum: usize) -> Result<NewestVersion, NodeError> {
-        let (found, stats) = self.find(key, Kind::Mutable, Read::Quorum(quorum)).await?;
+    pub(super) async fn newest(
+        &self,
+        slot: Slot,
+        quorum: usize,
+    ) -> Result<NewestVersion, NodeError> {
+        let found = self.find(slot.key, slot.kind, Read::Quorum(quorum)).await?;
+        self.newest_of(slot, found).await
+    }
+
+    /// Like [`newest`](Self::newest), but a node that has no network to join knows that a record is
+    /// absent.
+    pub(super) async fn newest_or_alone(
+        &self,
+        slot: Slot,
+        quorum: usize,
+    ) -> Result<NewestVersion, NodeError> {
+        let found = self
+            .find_or_alone(slot.key, slot.kind, Read::Quorum(quorum))
+            .await?;
+        self.newest_of(slot, found).await
+    }
+
+    /// The newer one of the version that a read has found and the one remembered.
+    async fn newest_of(
+        &self,
+        slot: Slot,
+        (found, stats): (outcome::Found<A>, QueryStats),
+    ) -> Result<NewestVersion, NodeError> {
         let holders = found.holders.len();
         let found = found.records.into_iter().next();
-        let record = self.remember(key, found.clone());
-        // The remembered version may be on the deny list by now.
-        let record = record.filter(|record| self.inner.policy.admit(record).is_ok());
-        if let Some(newest) = record
-            .as_ref()
-            .filter(|newest| newest.expiry() > self.now())
-            && found.is_none_or(|found| is_older(&found, newest))
-            && self.version_cache().try_start_repair(key, Instant::now())
+        let mut record = self.remember(slot, found.clone());
+        if let Some(cached) = record
+            .clone()
+            .filter(|newest| Some(newest) != found.as_ref())
         {
-            // The holders lack the newest version. The read does not wait for the repair.
-            let node = self.clone();
-            let newest = newest.clone();
-            tokio::spawn(async move {
-                let repair = node.write(&newest, None, PutOptions::default()).await;
-                tracing::debug!(%key, repaired = repair.is_ok(), "holders had an older version than this node");
-            });
+            match self.inner.policy.decide(&cached, RecordOrigin::Local).await {
+                Decision::Accept => self.restore(cached),
+                Decision::Refuse(_) => {
+                    self.version_cache().forget(slot);
+                    record = self.remember(slot, found);
+                }
+                Decision::Later => return Err(NodeError::Undecided),
+            }
         }
         Ok(NewestVersion {
             record,
@@ -263,11 +288,24 @@ impl<A: kad_net::WireAddress> Node<A> {
         })
     }
 
+    /// Stores a version again in the background, as its holders lack it.
+    fn restore(&self, record: Record) {
+        if !self
+            .version_cache()
+            .try_start_repair(record.slot(), Instant::now())
+        {
+            return;
+        }
+        let node = self.clone();
+        tokio::spawn(async move {
+            let repair = node.send_write(&record, None, PutOptions::default()).await;
+            tracing::debug!(key = %record.key(), repaired = repair.is_ok(), "holders had an older version than this node");
+        });
+    }
+
     /// Remembers this version, and returns the newest one remembered.
-    pub(super) fn remember(&self, key: Key, found: Option<Record>) -> Option<Record> {
-        let max_lifetime = self.inner.rules.max_lifetime;
-        self.version_cache()
-            .newest(key, found, max_lifetime, self.now())
+    pub(super) fn remember(&self, slot: Slot, found: Option<Record>) -> Option<Record> {
+        self.version_cache().newest(slot, found, self.now())
     }
 
     fn version_cache(&self) -> MutexGuard<'_, VersionCache> {
@@ -279,15 +317,17 @@ impl NewestVersion {
     /// The version, unless it is a tombstone or has expired.
     pub(super) fn version(&self, now: UnixTime) -> Option<MutableValue> {
         let record = self.record.as_ref()?;
-        let live = !record.is_tombstone() && record.expiry() > now;
-        record.author().filter(|_| live).map(|owner| MutableValue {
-            value: record.value(),
-            seq: record.seq(),
-            owner,
-            expires: record.expiry(),
-            holders: self.holders,
-            stats: self.stats,
-        })
+        record
+            .author()
+            .filter(|_| record.is_live(now))
+            .map(|owner| MutableValue {
+                value: record.value(),
+                seq: record.seq(),
+                owner,
+                expires: record.end(),
+                holders: self.holders,
+                stats: self.stats,
+            })
     }
 }
 

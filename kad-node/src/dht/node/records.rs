@@ -1,20 +1,20 @@
 //! Storing and reading values and provider announcements.
 
-use kad_core::raw::{Command, Content, Holder, QueryStats, Read};
-use kad_core::record::immutable_key;
-use kad_core::{Key, Keypair, Kind, NodeId, Record, outcome};
+use kad_core::raw::{Command, Holder, QueryStats, Read};
+use kad_core::record::chosen_key;
+use kad_core::{Contact, Key, Keypair, Kind, Listing, NodeId, QueryError, Record, outcome};
 use kad_net::wire::announcement::split_address;
 
 use super::announcer::Announcer;
 use super::{Node, Provider, PutOptions, Stored, Value};
-use crate::{NodeError, Refusal};
+use crate::{JoinState, NodeError, Refusal};
 
 /// The key of a topic, to [announce](Node::provide) a service and to find its
 /// [providers](Node::providers) by name. It is the key that [`put`](Node::put) returns for the name
-/// as a value.
+/// as a value, and the key in the DHT of key-value pairs and typed records under these bytes.
 #[must_use]
 pub fn topic_key(name: impl AsRef<[u8]>) -> Key {
-    immutable_key(Content::PLAIN, name.as_ref())
+    chosen_key(name.as_ref())
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
@@ -56,10 +56,10 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// If `provider` is this node, in server mode, the announcement includes its address, as seen
     /// by a few contacts. It has no address if none is known, or if it does not fit beside the
-    /// payload. Renewals do not update the address: announce again when it changes.
+    /// payload. The node updates the address of a pinned announcement whenever it changes.
     ///
     /// # Errors
-    /// As for [`put`](Self::put).
+    /// As for [`put_mutable`](Self::put_mutable).
     pub async fn provide(
         &self,
         provider: &Keypair,
@@ -68,13 +68,13 @@ impl<A: kad_net::WireAddress> Node<A> {
         options: PutOptions,
     ) -> Result<Stored<A>, NodeError> {
         let announcer = Announcer::new(self, provider, payload, options.ttl).await;
-        announcer.announce(self, key, options).await
+        announcer.announce(key, options).await
     }
 
     /// Withdraws an announcement.
     ///
     /// # Errors
-    /// As for [`put`](Self::put).
+    /// As for [`put_mutable`](Self::put_mutable).
     pub async fn stop_providing(
         &self,
         provider: &Keypair,
@@ -84,24 +84,32 @@ impl<A: kad_net::WireAddress> Node<A> {
         // Pin the withdrawal, so that it replaces a pinned announcement, which would be renewed
         // otherwise.
         announcer
-            .announce(self, key, PutOptions::default().pin(true))
+            .announce(key, PutOptions::default().pin(true))
             .await
     }
 
     /// Providers of the content that a key names: at least `count` different ones if there are
-    /// enough, chosen at random.
+    /// enough, chosen at random. With `usize::MAX` it asks for all, up to about 1,000. The list says
+    /// whether it [is complete](Listing::is_complete).
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
-    pub async fn providers(&self, key: Key, count: usize) -> Result<Vec<Provider<A>>, NodeError> {
+    pub async fn providers(
+        &self,
+        key: Key,
+        count: usize,
+    ) -> Result<Listing<Provider<A>>, NodeError> {
         let (found, _) = self
             .find(key, Kind::Provider, Read::Providers(count))
             .await?;
-        Ok(found
+        let providers = found
             .records
             .iter()
-            .filter_map(|record| self.provider_of(record))
-            .collect())
+            .filter_map(|record| self.provider_of(record));
+        Ok(Listing {
+            items: providers.collect(),
+            is_complete: found.is_complete,
+        })
     }
 
     pub(super) fn provider_of(&self, announcement: &Record) -> Option<Provider<A>> {
@@ -133,9 +141,44 @@ impl<A: kad_net::WireAddress> Node<A> {
         if self.inner.policy.denies_key(key) {
             return Err(Refusal::new("the key is on the deny list of this node").into());
         }
-        self.inner
-            .engine
-            .ask(Command::FindValue { key, kind, read })
-            .await
+        let command = Command::FindValue { key, kind, read };
+        let (found, stats): (outcome::Found<A>, _) = self.inner.engine.ask(command).await?;
+        // Only the validator makes the read of a single record partial.
+        if !kind.has_subkeys() && found.records.is_empty() && !found.is_complete && !stats.timed_out
+        {
+            return Err(NodeError::Undecided);
+        }
+        Ok((found, stats))
+    }
+
+    /// Like [`find`](Self::find), but a node that has no network to join knows that a record is absent.
+    pub(super) async fn find_or_alone(
+        &self,
+        key: Key,
+        kind: Kind,
+        read: Read,
+    ) -> Result<(outcome::Found<A>, QueryStats), NodeError> {
+        match self.find(key, kind, read).await {
+            Err(NodeError::Query(QueryError::NoContacts))
+                if self.join_state() == JoinState::Alone =>
+            {
+                let nothing = outcome::Found {
+                    records: Vec::new(),
+                    withdrawals: Vec::new(),
+                    holders: Vec::new(),
+                    is_complete: true,
+                };
+                Ok((nothing, QueryStats::default()))
+            }
+            found => found,
+        }
+    }
+
+    /// The first k nodes in the order of holders of a key. Unlike in [`closest`](Self::closest), the
+    /// ids of one subnet cannot displace the other subnets.
+    pub(crate) async fn closest_holders(&self, key: Key) -> Result<Vec<Contact<A>>, NodeError> {
+        let (outcome::Closest(contacts), _) =
+            self.inner.engine.ask(Command::FindHolders { key }).await?;
+        Ok(contacts)
     }
 }

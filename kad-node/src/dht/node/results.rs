@@ -93,8 +93,13 @@ pub struct Stored<A> {
     pub local: bool,
     /// Number of nodes that refused the record.
     pub refused: usize,
-    /// The version, for a mutable record.
+    /// The version; 0 for an immutable value.
     pub seq: u64,
+    /// The version of the value that the write of a mutable record or a key-value pair has replaced
+    /// or deleted; `None` if the writer has found no value, and for the other kinds.
+    pub previous: Option<u64>,
+    /// Whether a concurrent write has replaced this key-value pair already.
+    pub is_superseded: bool,
     /// When it expires.
     pub expires: UnixTime,
     /// Requests and time until the put succeeded.

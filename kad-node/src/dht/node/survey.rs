@@ -10,7 +10,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Asks the k closest contacts how many storing nodes they count. Among one's own machines, a
     /// client that has just started should call this before it writes: it knows only the nodes that
     /// answer, and would want too few copies while machines are down. Contacts that fail are
-    /// ignored. Does nothing in an open network.
+    /// ignored. Does nothing in the other kinds of network.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].

@@ -1,17 +1,18 @@
-//! The newest versions of mutable records that this node has read or written, so that reads through
-//! it never go back to older ones.
+//! The newest versions of mutable records and key-value pairs that this node has read or written, so
+//! that reads through it never go back to older ones.
 //!
 //! Holders change, so a quorum may have an older version than the one before. The node therefore
-//! remembers the newest version until the maximum lifetime after its signing has passed: no older
-//! version can be left then.
+//! remembers the newest version until it expires. A writer lets no version expire before its
+//! predecessors.
 
 use std::collections::HashMap;
 
+use kad_core::raw::Slot;
 use kad_core::record::precedence;
-use kad_core::{Duration, Key, Record, UnixTime};
+use kad_core::{Duration, Record, UnixTime};
 use tokio::time::Instant;
 
-/// Mutable records of which a node remembers the newest version. The least recently used one is
+/// Records of which a node remembers the newest version. The least recently used one is
 /// dropped first.
 const MAX_CACHED_VERSIONS: usize = 1024;
 
@@ -25,7 +26,7 @@ const MIN_REPAIR_INTERVAL: Duration = Duration::from_secs(60);
 /// A cache of the newest versions.
 #[derive(Debug, Default)]
 pub(crate) struct VersionCache {
-    records: HashMap<Key, Entry>,
+    records: HashMap<Slot, Entry>,
     bytes: usize,
     /// Counts uses, to find the least recently used record.
     uses: u64,
@@ -40,34 +41,29 @@ struct Entry {
 }
 
 impl VersionCache {
-    /// Remembers and returns the newer one of the version found and the one remembered. It may have
-    /// expired.
+    /// Remembers and returns the newer one of the version found and the one remembered. A live
+    /// version wins over an expired one.
     pub(crate) fn newest(
         &mut self,
-        key: Key,
+        slot: Slot,
         found: Option<Record>,
-        max_lifetime: Duration,
         now: UnixTime,
     ) -> Option<Record> {
-        let is_needed = |entry: &Entry| {
-            entry
-                .record
-                .issued()
-                .is_some_and(|issued| now < issued + max_lifetime)
-        };
-        let cached = self.remove(key).filter(is_needed);
+        let cached = self
+            .remove(slot)
+            .filter(|entry| entry.record.expiry() > now);
         let repaired = cached.as_ref().and_then(|entry| entry.repaired);
         // Of two equal versions, `max_by` returns the last.
         let versions = cached.map(|entry| entry.record).into_iter().chain(found);
         let newest = versions.max_by(|one, other| precedence(one.as_raw(), other.as_raw()))?;
-        self.insert(key, newest.clone(), repaired);
+        self.insert(slot, newest.clone(), repaired);
         Some(newest)
     }
 
     /// Whether the newest version may be stored again now. The limit matters if holders refuse it
     /// at each read.
-    pub(crate) fn try_start_repair(&mut self, key: Key, now: Instant) -> bool {
-        let Some(entry) = self.records.get_mut(&key) else {
+    pub(crate) fn try_start_repair(&mut self, slot: Slot, now: Instant) -> bool {
+        let Some(entry) = self.records.get_mut(&slot) else {
             return false;
         };
         let is_due = entry
@@ -79,7 +75,7 @@ impl VersionCache {
         is_due
     }
 
-    fn insert(&mut self, key: Key, record: Record, repaired: Option<Instant>) {
+    fn insert(&mut self, slot: Slot, record: Record, repaired: Option<Instant>) {
         self.uses += 1;
         self.bytes += record.as_bytes().len();
         let entry = Entry {
@@ -87,18 +83,23 @@ impl VersionCache {
             used: self.uses,
             repaired,
         };
-        self.records.insert(key, entry);
+        self.records.insert(slot, entry);
         while self.records.len() > MAX_CACHED_VERSIONS || self.bytes > MAX_CACHED_BYTES {
             let oldest = self.records.iter().min_by_key(|(_, entry)| entry.used);
-            let Some(oldest) = oldest.map(|(&key, _)| key) else {
+            let Some(oldest) = oldest.map(|(&slot, _)| slot) else {
                 return;
             };
             self.remove(oldest);
         }
     }
 
-    fn remove(&mut self, key: Key) -> Option<Entry> {
-        let entry = self.records.remove(&key)?;
+    /// Drops a version that the node no longer accepts.
+    pub(crate) fn forget(&mut self, slot: Slot) {
+        self.remove(slot);
+    }
+
+    fn remove(&mut self, slot: Slot) -> Option<Entry> {
+        let entry = self.records.remove(&slot)?;
         self.bytes -= entry.record.as_bytes().len();
         Some(entry)
     }
@@ -126,50 +127,37 @@ mod tests {
         Record::mutable(&Keypair::from_secret(&[1; 32]), &version, &rules, NOW).unwrap()
     }
 
-    fn week() -> Duration {
-        Parameters::default().max_lifetime
-    }
-
     fn seq(record: Option<Record>) -> Option<u64> {
         record.map(|record| record.seq())
     }
 
     #[test]
-    fn an_older_version_is_ignored_until_it_must_have_expired() {
+    fn an_older_version_is_ignored_until_the_newer_version_has_expired() {
         let mut cache = VersionCache::default();
         let old = version(b"a", 1, 10);
         let new = version(b"a", 2, 10);
-        let key = old.key();
-        assert_eq!(seq(cache.newest(key, None, week(), NOW)), None);
-        assert_eq!(
-            seq(cache.newest(key, Some(old.clone()), week(), NOW)),
-            Some(1)
-        );
-        assert_eq!(seq(cache.newest(key, Some(new), week(), NOW)), Some(2));
-        let last = NOW + week() - Duration::from_secs(1);
-        for now in [NOW, NOW + 2 * HOUR, last] {
-            assert_eq!(
-                seq(cache.newest(key, Some(old.clone()), week(), now)),
-                Some(2)
-            );
-            assert_eq!(seq(cache.newest(key, None, week(), now)), Some(2));
+        let key = old.slot();
+        assert_eq!(seq(cache.newest(key, None, NOW)), None);
+        assert_eq!(seq(cache.newest(key, Some(old.clone()), NOW)), Some(1));
+        assert_eq!(seq(cache.newest(key, Some(new), NOW)), Some(2));
+        let last = NOW + HOUR - Duration::from_secs(1);
+        for now in [NOW, last] {
+            assert_eq!(seq(cache.newest(key, Some(old.clone()), now)), Some(2));
+            assert_eq!(seq(cache.newest(key, None, now)), Some(2));
         }
-        assert_eq!(
-            seq(cache.newest(key, Some(old), week(), NOW + week())),
-            Some(1)
-        );
+        assert_eq!(seq(cache.newest(key, Some(old), NOW + HOUR)), Some(1));
     }
 
     #[test]
     fn a_record_is_repaired_at_most_once_a_minute() {
         let mut cache = VersionCache::default();
         let record = version(b"a", 2, 10);
-        let key = record.key();
+        let key = record.slot();
         let begin = Instant::now();
         assert!(!cache.try_start_repair(key, begin), "the record is unknown");
-        cache.newest(key, Some(record), week(), NOW);
+        cache.newest(key, Some(record), NOW);
         assert!(cache.try_start_repair(key, begin));
-        cache.newest(key, Some(version(b"a", 1, 10)), week(), NOW);
+        cache.newest(key, Some(version(b"a", 1, 10)), NOW);
         let after = |secs| begin + std::time::Duration::from_secs(secs);
         assert!(!cache.try_start_repair(key, after(59)) && cache.try_start_repair(key, after(60)));
         assert!(!cache.try_start_repair(key, after(61)));
@@ -178,7 +166,7 @@ mod tests {
     #[test]
     fn the_least_recently_used_record_is_dropped_first() {
         let mut cache = VersionCache::default();
-        let first = version(b"first", 1, 10).key();
+        let first = version(b"first", 1, 10).slot();
         for number in 0..=MAX_CACHED_VERSIONS {
             let salt = if number == 0 {
                 "first".to_owned()
@@ -186,13 +174,13 @@ mod tests {
                 number.to_string()
             };
             let record = version(salt.as_bytes(), 1, 10);
-            cache.newest(record.key(), Some(record.clone()), week(), NOW);
-            cache.newest(first, None, week(), NOW);
+            cache.newest(record.slot(), Some(record.clone()), NOW);
+            cache.newest(first, None, NOW);
         }
         assert_eq!(cache.records.len(), MAX_CACHED_VERSIONS);
-        assert_eq!(seq(cache.newest(first, None, week(), NOW)), Some(1));
-        let second = version(b"1", 1, 10).key();
-        assert_eq!(seq(cache.newest(second, None, week(), NOW)), None);
+        assert_eq!(seq(cache.newest(first, None, NOW)), Some(1));
+        let second = version(b"1", 1, 10).slot();
+        assert_eq!(seq(cache.newest(second, None, NOW)), None);
     }
 
     #[test]
@@ -200,7 +188,7 @@ mod tests {
         let mut cache = VersionCache::default();
         for number in 0..200_u32 {
             let record = version(&number.to_be_bytes(), 1, 60_000);
-            cache.newest(record.key(), Some(record), week(), NOW);
+            cache.newest(record.slot(), Some(record), NOW);
             assert!(cache.bytes <= MAX_CACHED_BYTES);
         }
         let stored: usize = cache

@@ -1,4 +1,4 @@
-//! Watches of mutable records and of providers.
+//! Watches of the records under a key.
 //!
 //! ```text
 //!   refresh: lookup, subscribe, read ──►┌──────┐
@@ -10,22 +10,20 @@ mod refresh;
 mod subscriptions;
 mod view;
 
-use std::collections::BTreeMap;
-use std::future::ready;
-
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
-use kad_core::NodeId;
-use kad_core::{Key, Kind, Record, UnixTime};
+use futures::stream::{self, BoxStream, Stream, StreamExt as _};
+use kad_core::raw::Slot;
+use kad_core::record::version_order;
+use kad_core::{Key, Kind, Listing, NodeId, Record, UnixTime};
 use tokio::sync::{mpsc, watch};
 
 use self::refresh::Refresher;
 pub(crate) use self::subscriptions::Subscriptions;
-use self::view::{View, is_live};
+use self::view::View;
 use super::mutable::NewestVersion;
 use super::{MutableValue, Node, Provider};
 use crate::NodeError;
@@ -39,7 +37,8 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WatchOptions {
-    /// Report only versions greater than this. Default 0: the current version comes first.
+    /// Report only versions greater than this. Default 0: the current version comes first. If this is
+    /// not 0 and the record has no version, the watch reports that this version has expired.
     pub after: u64,
 }
 
@@ -51,24 +50,39 @@ impl WatchOptions {
     }
 }
 
-/// A change of a watched record.
+/// A change of a watched record: of a mutable record, or of a key-value [`Pair`](crate::Pair).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Change {
-    /// The owner wrote a newer version.
-    Written(MutableValue),
-    /// The owner deleted the record. A later version may follow.
+pub enum Change<T = MutableValue> {
+    /// The record has a newer version, or was renewed after it had expired.
+    Written(T),
+    /// The record was deleted. A later version may follow.
     Deleted {
         /// The version of the deletion.
+        seq: u64,
+    },
+    /// The value has expired without a renewal, or this node no longer accepts it. A later version
+    /// may follow.
+    Expired {
+        /// The version that has expired.
         seq: u64,
     },
 }
 
 impl Change {
+    /// The change to a record that was found; `None` if there is no record, or if it has ended.
     fn of(newest: &NewestVersion, now: UnixTime) -> Option<Self> {
         match newest.record.as_ref()? {
             record if record.is_tombstone() => Some(Self::Deleted { seq: record.seq() }),
             _ => newest.version(now).map(Self::Written),
+        }
+    }
+
+    fn map<T>(self, convert: fn(MutableValue) -> T) -> Change<T> {
+        match self {
+            Self::Written(value) => Change::Written(convert(value)),
+            Self::Deleted { seq } => Change::Deleted { seq },
+            Self::Expired { seq } => Change::Expired { seq },
         }
     }
 
@@ -77,36 +91,36 @@ impl Change {
     pub const fn seq(&self) -> u64 {
         match self {
             Self::Written(version) => version.seq,
-            Self::Deleted { seq } => *seq,
+            Self::Deleted { seq } | Self::Expired { seq } => *seq,
         }
     }
 }
 
-/// The newer versions of a mutable record, in order; see [`Node::watch`]. It starts when the first
+/// The newer versions of a record, in order; see [`Node::watch`]. It starts when the first
 /// item is awaited. A slow consumer or a fast writer may skip intermediate versions, but never the
 /// newest version.
-pub struct Watch(BoxStream<'static, Result<Change, NodeError>>);
+pub struct Watch<T = MutableValue>(BoxStream<'static, Result<Change<T>, NodeError>>);
 
-impl Watch {
+impl<T> Watch<T> {
     /// The next change; `None` once the node has stopped. If the future is dropped, the next call
     /// returns the change.
     ///
     /// # Errors
     /// The error of a failed read. The watch continues with the next call.
-    pub async fn next(&mut self) -> Option<Result<Change, NodeError>> {
+    pub async fn next(&mut self) -> Option<Result<Change<T>, NodeError>> {
         self.0.next().await
     }
 }
 
-impl Stream for Watch {
-    type Item = Result<Change, NodeError>;
+impl<T> Stream for Watch<T> {
+    type Item = Result<Change<T>, NodeError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.0.poll_next_unpin(context)
     }
 }
 
-impl std::fmt::Debug for Watch {
+impl<T> std::fmt::Debug for Watch<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Watch").finish_non_exhaustive()
     }
@@ -120,14 +134,20 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// As for [`get_mutable`](Self::get_mutable).
     pub async fn read_mutable(&self, key: Key) -> Result<Option<Change>, NodeError> {
         Ok(Change::of(
-            &self.newest(key, self.inner.config.read_quorum()).await?,
+            &self
+                .newest(
+                    Slot::new(key, Kind::Mutable),
+                    self.inner.config.read_quorum(),
+                )
+                .await?,
             self.now(),
         ))
     }
 
     /// Watches the providers of a key: yields the current list, and another list as soon as a
     /// provider appears, withdraws, expires, or changes its address or payload. Of more than
-    /// `count` providers, it lists a random but stable choice.
+    /// `count` providers, it lists a random but stable choice. While the key has more providers than
+    /// its holders keep, the list is not complete, and changes may arrive up to a minute late.
     ///
     /// It works like [`watch`](Self::watch), continues after errors, and ends with the node.
     /// Dropping the future of an item loses no change.
@@ -135,34 +155,54 @@ impl<A: kad_net::WireAddress> Node<A> {
         &self,
         key: Key,
         count: usize,
-    ) -> BoxStream<'static, Result<Vec<Provider<A>>, NodeError>> {
+    ) -> BoxStream<'static, Result<Listing<Provider<A>>, NodeError>> {
         let order = self.inner.environment.random();
-        let lists = self.observe(key, Kind::Provider, move |node, view, now| {
-            let live = view.records().filter(|record| {
-                is_live(record, now) && !node.inner.policy.denied().has_record(record)
-            });
-            let mut providers: Vec<_> =
-                live.filter_map(|record| node.provider_of(record)).collect();
+        let choose = move |node: &Self, records: Vec<&Record>| {
+            let mut providers = Vec::from_iter(
+                records
+                    .into_iter()
+                    .filter_map(|record| node.provider_of(record)),
+            );
             providers.sort_by_cached_key(|provider| rank(&order, provider.id));
             providers.truncate(count);
-            Some(providers)
-        });
+            providers
+        };
+        let identity = |provider: &Provider<A>| {
+            (
+                provider.id,
+                provider.address.clone(),
+                provider.payload.clone(),
+            )
+        };
+        self.watch_list(key, Kind::Provider, choose, identity)
+    }
+
+    /// Yields the items that `to_items` makes of the live records under a key, whenever the
+    /// `identity` of an item or the completeness of the list changes.
+    pub(super) fn watch_list<T: Send + 'static, I: PartialEq + Send + 'static>(
+        &self,
+        key: Key,
+        kind: Kind,
+        to_items: impl Fn(&Self, Vec<&Record>) -> Vec<T> + Send + 'static,
+        identity: fn(&T) -> I,
+    ) -> BoxStream<'static, Result<Listing<T>, NodeError>> {
         let mut last = None;
-        let changes = lists.try_filter(move |providers| {
-            let announced = |provider: &Provider<A>| {
-                (
-                    provider.id,
-                    (provider.address.clone(), provider.payload.clone()),
-                )
-            };
-            let now = Some(BTreeMap::from_iter(providers.iter().map(announced)));
-            ready(std::mem::replace(&mut last, now) != last)
-        });
-        changes.boxed()
+        self.observe(key, kind, move |node, view, now| {
+            let live = Vec::from_iter(view.records().filter(|record| record.is_live(now)));
+            let count = live.len();
+            let items = to_items(node, live);
+            let is_complete = view.is_complete && items.len() == count;
+            let state = Some((Vec::from_iter(items.iter().map(identity)), is_complete));
+            if state == last {
+                return None;
+            }
+            last = state;
+            Some(Listing { items, is_complete })
+        })
     }
 
     /// Watches the mutable record with this key ([`mutable_key`](crate::mutable_key) of an owner
-    /// and a salt): reports the current version, then each newer one, deletions included. A version
+    /// and a salt): reports the current version, then each newer one, deletions and expiries. A version
     /// that is only signed again with another expiry is no change.
     ///
     /// The record need not exist yet. A request waits at three of its holders, and the first holder
@@ -188,30 +228,30 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// ```
     #[must_use]
     pub fn watch(&self, key: Key, options: WatchOptions) -> Watch {
-        let mut last: Option<Record> = None;
-        let version = |record: &Record| (record.seq(), record.is_tombstone(), record.value());
-        Watch(self.observe(key, Kind::Mutable, move |node, view, now| {
-            // A later read through this node must not return an older version.
-            let record = node.remember(key, view.records().next().cloned())?;
-            let is_new = match &last {
-                Some(last) if view.is_obsolete(last, now) => version(&record) != version(last),
-                Some(last) => version(&record) > version(last),
-                None => record.seq() > options.after,
-            };
-            if !is_new || node.inner.policy.admit(&record).is_err() {
-                return None;
+        self.watch_slot(Slot::new(key, Kind::Mutable), options, |value| value)
+    }
+
+    /// Watches a record without subkeys.
+    pub(super) fn watch_slot<T: Send + 'static>(
+        &self,
+        slot: Slot,
+        options: WatchOptions,
+        convert: fn(MutableValue) -> T,
+    ) -> Watch<T> {
+        let mut reported = Reported::Before(options.after);
+        Watch(self.observe(slot.key, slot.kind, move |node, view, now| {
+            let record = view.records().next().filter(|record| record.expiry() > now);
+            if let Some(record) = record {
+                // A later read through this node must not return an older version.
+                node.remember(slot, Some(record.clone()));
             }
             let (holders, stats) = view.read?;
-            let change = Change::of(
-                &NewestVersion {
-                    record: Some(record.clone()),
-                    holders: holders.max(1),
-                    stats,
-                },
-                now,
-            )?;
-            last = Some(record);
-            Some(change)
+            let newest = NewestVersion {
+                record: record.cloned(),
+                holders: holders.max(1),
+                stats,
+            };
+            Some(reported.update(newest, now)?.map(convert))
         }))
     }
 
@@ -236,6 +276,41 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 }
 
+/// What the consumer of a watch knows about its record.
+enum Reported {
+    /// The versions up to this one, from before the watch.
+    Before(u64),
+    /// This value or deletion.
+    Version(Record),
+    /// The record has no value.
+    Expired,
+}
+
+impl Reported {
+    /// Returns the change to the newest version, if the consumer does not know it.
+    fn update(&mut self, newest: NewestVersion, now: UnixTime) -> Option<Change> {
+        let Some(change) = Change::of(&newest, now) else {
+            let known = match std::mem::replace(self, Self::Expired) {
+                Self::Before(seq) if seq > 0 => seq,
+                Self::Version(record) if !record.is_tombstone() => record.seq(),
+                _ => return None,
+            };
+            let seq = newest.record.map_or(known, |ended| ended.seq());
+            return Some(Change::Expired { seq });
+        };
+        let record = newest.record?;
+        let is_new = match self {
+            Self::Before(seq) => record.seq() > *seq || *seq == 0,
+            Self::Version(known) => version_order(&record, known).is_ne(),
+            Self::Expired => true,
+        };
+        if is_new {
+            *self = Self::Version(record);
+        }
+        is_new.then_some(change)
+    }
+}
+
 /// The position of a node in the random order that `seed` selects. Peers cannot predict it.
 fn rank(seed: &[u8; 32], id: NodeId) -> [u8; 32] {
     blake3::keyed_hash(seed, &id.to_bytes()).into()
@@ -252,7 +327,7 @@ struct Observer<A> {
 
 impl<A: kad_net::WireAddress> Observer<A> {
     fn start(node: Node<A>, key: Key, kind: Kind) -> Self {
-        let (sender, view) = watch::channel(View::new(key, kind, node.rules().max_lifetime));
+        let (sender, view) = watch::channel(View::new(key, kind));
         let (error_sender, errors) = mpsc::channel(1);
         let refreshing = Refresher::new(node.clone(), sender).run(error_sender);
         let task = TaskGuard::spawn(node.tasks().finite("watch", refreshing.map(drop)));
@@ -283,7 +358,7 @@ impl<A: kad_net::WireAddress> Observer<A> {
             let now = self.node.now();
             self.next_expiry = view
                 .records()
-                .map(|record| record.expiry())
+                .map(|record| record.end())
                 .filter(|expiry| *expiry > now)
                 .min();
             if let Some(item) = view.read.and_then(|_| report(&self.node, &view, now)) {

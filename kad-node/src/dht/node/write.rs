@@ -1,17 +1,24 @@
 //! Writes of single records: their options, and when they count as successful.
 
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kad_core::outcome::Votes;
-use kad_core::raw::{Command, MAX_RECORD, QueryStats, ReplicaClass, Slot};
-use kad_core::record::MIN_PINNED_LIFETIME;
-use kad_core::{Key, Kind, QueryError, QueryId, Record, UnixTime, Verdict, outcome};
-use tokio::sync::oneshot;
+use kad_core::raw::{Command, MAX_RECORD, QueryStats, ReplicaClass, Slot, Source};
+use kad_core::record::{MIN_PINNED_LIFETIME, is_renewable};
+use kad_core::{Key, Kind, QueryError, QueryId, Record, RecordError, UnixTime, Verdict, outcome};
+use kad_net::WireAddress;
+use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, oneshot};
 
 use super::{CopyCount, DEFAULT_LIFETIME, Node, Stored};
 use crate::NodeError;
 use crate::dht::engine::driver::DriverCommand;
-use crate::dht::storage::slot;
+
+/// Records that a call holds in memory at once. Small ones take about 8 MiB with their keys and
+/// signatures.
+pub(super) const MAX_BUFFERED: usize = 16_384;
 
 /// Options of a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,8 +31,14 @@ pub struct PutOptions {
     pub ttl: Duration,
     /// Whether to pin the record: this node keeps a copy and republishes it before it expires.
     /// Default false. If it cannot, the put fails with [`NodeError::StoreFull`] or
-    /// [`NodeError::NotPinned`], even if other nodes have stored the record. With a `ttl` below
+    /// [`NodeError::NotPinned`] as its [reason](NodeError::reason), even if other nodes have stored the
+    /// record. With a `ttl` below
     /// 10 s the put fails with [`NodeError::LifetimeTooShort`], and nothing is stored.
+    ///
+    /// The node renews immutable values, records of its own key and of its
+    /// [signers](crate::Builder::signer), and typed records whose type returns
+    /// [fresh values](crate::RecordType::renew). A put that should pin another record fails with
+    /// [`NodeError::NotRenewable`]. A put that fails adds no pin, and ends none.
     pub pin: bool,
     /// The nodes that must acknowledge the record. Default `None`: the put needs more than half of
     /// the [wanted copies](CopyCount::wanted), and a deletion or a withdrawal needs one copy.
@@ -97,30 +110,148 @@ impl PutOptions {
     }
 }
 
-impl<A: kad_net::WireAddress> Node<A> {
+/// A lock for each record with versions that is being written.
+#[derive(Default)]
+pub(in crate::dht) struct RecordLocks(AsyncMutex<HashMap<Slot, Weak<AsyncMutex<()>>>>);
+
+impl RecordLocks {
+    /// Waits until no other task writes this record.
+    pub(super) async fn lock(&self, slot: Slot) -> OwnedMutexGuard<()> {
+        let mut locks = self.0.lock().await;
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock = locks.get(&slot).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(slot, Arc::downgrade(&lock));
+        drop(locks);
+        lock.lock_owned().await
+    }
+}
+
+/// A write that has passed this node's checks, and whose record is sent next.
+pub(super) struct PendingWrite<'a, A> {
+    node: &'a Node<A>,
+    slot: Slot,
+    /// Whether the write pins a record that was not pinned.
+    adds_pin: bool,
+}
+
+impl<A: WireAddress> PendingWrite<'_, A> {
+    /// Takes the result of the write. After a failure, it ends the pin that the write has added, and
+    /// marks the error of a record with versions as unconfirmed.
+    pub(super) async fn finish<T>(&self, result: Result<T, NodeError>) -> Result<T, NodeError> {
+        let Err(error) = result else {
+            return result;
+        };
+        if self.adds_pin
+            && let Err(error) = self.node.inner.storage.unpin(vec![self.slot]).await
+        {
+            tracing::debug!(key = %self.slot.key, %error, "the pin of a failed write could not be ended");
+        }
+        match self.slot.kind {
+            Kind::Immutable => Err(error),
+            _ => Err(error.unconfirmed()),
+        }
+    }
+}
+
+impl<A: WireAddress> Node<A> {
     /// Stores a complete record, for example a record that another program has signed. Its own
-    /// expiry applies instead of [`PutOptions::ttl`], and only its signer can renew it.
+    /// expiry applies instead of [`PutOptions::ttl`].
     ///
     /// # Errors
     /// As for [`put_mutable`](Self::put_mutable).
     pub async fn store(&self, record: Record, options: PutOptions) -> Result<Stored<A>, NodeError> {
-        self.write(&record, None, options).await?.check()
+        let _guard = match record.kind() {
+            Kind::Immutable => None,
+            _ => Some(self.begin_write(record.slot()).await?),
+        };
+        self.publish(&record, options).await
     }
 
-    /// Sends a record to the closest nodes, and returns their verdicts unchecked.
-    pub(super) async fn write(
+    /// Waits until no other task writes a record with versions, and counts a version unless holders
+    /// would refuse it for its rate. So the caller signs no version that only some holders store.
+    pub(super) async fn begin_write(&self, slot: Slot) -> Result<OwnedMutexGuard<()>, NodeError> {
+        let guard = self.inner.record_locks.lock(slot).await;
+        let now = kad_core::Instant::ZERO + self.inner.started.elapsed();
+        let mut limits = self.inner.write_limits.lock();
+        if limits.available(&slot, Source::UNKNOWN, now) == 0 {
+            return Err(NodeError::RateLimited);
+        }
+        limits.record(slot, Source::UNKNOWN, now);
+        Ok(guard)
+    }
+
+    /// Checks, sends and judges the write of one record.
+    pub(super) async fn publish(
         &self,
         record: &Record,
-        expected: Option<u64>,
         options: PutOptions,
-    ) -> Result<WriteOutcome<A>, NodeError> {
-        options.check()?;
-        self.inner.policy.admit(record)?;
+    ) -> Result<Stored<A>, NodeError> {
+        let pending = self.prepare_write(record, options).await?;
+        let written = self.send_write(record, None, options).await;
+        pending.finish(written.and_then(WriteOutcome::check)).await
+    }
+
+    /// Runs the checks of this node. After an error, nothing was written.
+    pub(super) async fn prepare_write(
+        &self,
+        record: &Record,
+        options: PutOptions,
+    ) -> Result<PendingWrite<'_, A>, NodeError> {
+        let pending = self.check_record(record, options).await?;
         if options.min_copies.is_none() {
             for application in &self.inner.applications {
                 application.before_write(self).await?;
             }
         }
+        Ok(pending)
+    }
+
+    /// The checks of [`prepare_write`](Self::prepare_write) that depend on the record.
+    pub(super) async fn check_record(
+        &self,
+        record: &Record,
+        options: PutOptions,
+    ) -> Result<PendingWrite<'_, A>, NodeError> {
+        options.check()?;
+        let slot = record.slot();
+        let renews = options.pin && !record.is_tombstone();
+        if renews {
+            let now = self.now();
+            let start = record.issued().map_or(now, |issued| issued.min(now));
+            if record.kind() != Kind::Immutable {
+                options
+                    .ttl(Duration::from_secs(record.end().secs_since(start)))
+                    .check()?;
+            }
+            if !is_renewable(record, &self.inner.signers, &self.inner.rules, now) {
+                return Err(NodeError::NotRenewable);
+            }
+        }
+        self.inner.policy.check_write(record).await?;
+        Ok(PendingWrite {
+            node: self,
+            slot,
+            // If the store fails, the put of the pinned copy reports that.
+            adds_pin: renews && self.is_pinned(slot).await.is_ok_and(|is_pinned| !is_pinned),
+        })
+    }
+
+    /// Whether this node renews the record in a slot.
+    pub(super) async fn is_pinned(&self, slot: Slot) -> Result<bool, NodeError> {
+        if !self.inner.reader.may_hold(slot.key) {
+            return Ok(false);
+        }
+        let entry = self.read_store(move |reader| reader.entry(&slot)).await?;
+        Ok(entry.is_some_and(|entry| entry.is_pinned()))
+    }
+
+    /// Sends a record to the closest nodes, and returns their verdicts unchecked.
+    pub(super) async fn send_write(
+        &self,
+        record: &Record,
+        expected: Option<u64>,
+        options: PutOptions,
+    ) -> Result<WriteOutcome<A>, NodeError> {
         let config = &self.inner.config;
         let command = Command::Store {
             record: record.clone(),
@@ -157,8 +288,11 @@ impl<A: kad_net::WireAddress> Node<A> {
         query: QueryId,
         stats: QueryStats,
     ) -> WriteOutcome<A> {
+        let is_from_the_future =
+            |(_, verdict): &&(_, Verdict)| *verdict == Verdict::Refused(RecordError::FromTheFuture);
         WriteOutcome {
             votes: Votes::of(&outcome),
+            from_the_future: outcome.refused.iter().filter(is_from_the_future).count(),
             stored: Stored {
                 key: record.key(),
                 copies: self.count_copies(&outcome, record.replicas(), options),
@@ -166,7 +300,9 @@ impl<A: kad_net::WireAddress> Node<A> {
                 local: outcome.local,
                 refused: outcome.refused.len(),
                 seq: record.seq(),
-                expires: record.expiry(),
+                previous: None,
+                is_superseded: false,
+                expires: record.end(),
                 stats,
                 query,
             },
@@ -188,40 +324,22 @@ impl<A: kad_net::WireAddress> Node<A> {
         let configured = config
             .replicas(replicas)
             .min(config.replicas(options.wanted));
-        let mut count = CopyCount::new(outcome, self.network_kind(), configured);
-        // If copies are missing, all nodes were asked. The outcome has the refusals of the other
-        // nodes only.
-        if self.is_storing()
-            && !outcome.local
-            && count.subnets.is_none()
-            && count.copies < count.wanted
-        {
-            count.unreachable = count.unreachable.saturating_sub(1);
-            match self.store_error() {
-                Some(_) => count.failing += 1,
-                None => count.full += 1,
-            }
-        }
-        count
+        CopyCount::new(outcome, self.network_kind(), configured)
     }
 
-    /// Ends this node's pins under a key: of the value, of the mutable record, and of this node's
-    /// own announcement. The records are no longer renewed, and stay until they expire. Returns
-    /// their number. A record that a pinned file or a name needs stays pinned, and does not count.
+    /// Ends this node's pins of all kinds of record under a key. The records are no longer renewed,
+    /// and stay until they expire. Returns their number. A record that a pinned file or a name needs
+    /// stays pinned, and does not count.
+    ///
+    /// The key of a key-value pair or a typed record is the [`topic_key`](crate::topic_key) of its
+    /// chosen key.
     ///
     /// # Errors
     /// [`NodeError::Store`]; it works on a full disk.
     pub async fn unpin(&self, key: Key) -> Result<usize, NodeError> {
-        let announcement = Slot {
-            key,
-            kind: Kind::Provider,
-            provider: self.id(),
-        };
-        let slots = vec![
-            slot(key, Kind::Immutable),
-            slot(key, Kind::Mutable),
-            announcement,
-        ];
+        let slots = self
+            .read_store(move |reader| pinned_slots(reader, key))
+            .await?;
         self.inner.storage.unpin(slots).await
     }
 
@@ -239,10 +357,25 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 }
 
+fn pinned_slots(reader: &Reader, key: Key) -> Result<Vec<Slot>, StoreError> {
+    let mut slots = Vec::new();
+    let mut scan = Scan::keys(key, key, MAX_PAGE_RECORDS).own();
+    loop {
+        let (entries, next) = reader.entries(&scan)?;
+        slots.extend(entries.into_iter().map(|(slot, _)| slot));
+        match next {
+            Some(next) => scan = scan.after(next),
+            None => return Ok(slots),
+        }
+    }
+}
+
 /// The verdicts on a write, before they are checked.
 pub(super) struct WriteOutcome<A> {
     pub(super) stored: Stored<A>,
     pub(super) votes: Votes,
+    /// The nodes for whose clocks the record is too far ahead.
+    pub(super) from_the_future: usize,
     /// The acknowledgements that the write needs, if not more than half of the wanted copies.
     min_copies: Option<usize>,
     /// The verdict of this node's store, if the record was to be pinned.
@@ -259,14 +392,24 @@ impl<A> WriteOutcome<A> {
         }
     }
 
+    /// Whether a holder, or the store of this node, has reported a newer version.
+    pub(super) fn has_newer_version(&self) -> bool {
+        self.votes.reported_version.is_some() || matches!(self.pinned, Some(Verdict::Stale { .. }))
+    }
+
+    /// The result of a write that a concurrent write has replaced. The holders of that write count as
+    /// copies.
+    pub(super) fn superseded(mut self) -> Stored<A> {
+        self.stored.copies.add_superseded(self.votes.reports);
+        self.stored.is_superseded = true;
+        self.stored
+    }
+
     /// Fails if the record has too few copies or fewer than `quorum`, or if this node could not pin
     /// it.
     pub(super) fn check_copies(self, quorum: usize) -> Result<Stored<A>, NodeError> {
         if self.votes.is_rate_limited() {
-            return Err(NodeError::RateLimited {
-                acknowledged: self.votes.acknowledged,
-                refused: self.votes.rate_limited,
-            });
+            return Err(NodeError::RateLimited);
         }
         self.pinned.map_or(Ok(()), check_pinned)?;
         self.stored
@@ -281,7 +424,7 @@ impl<A> WriteOutcome<A> {
 fn check_pinned(verdict: Verdict) -> Result<(), NodeError> {
     match verdict {
         Verdict::Stored | Verdict::Unchanged => Ok(()),
-        Verdict::Full => Err(NodeError::StoreFull),
+        Verdict::Full | Verdict::KeyFull => Err(NodeError::StoreFull),
         Verdict::Stale { current } | Verdict::Conflict { current } => {
             Err(NodeError::Conflict { current })
         }

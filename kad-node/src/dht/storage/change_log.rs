@@ -1,4 +1,4 @@
-//! The slots of the signed records that were stored last, in memory, for watches.
+//! The slots of the records with versions that were stored last, in memory, for watches.
 
 use std::collections::VecDeque;
 
@@ -52,13 +52,12 @@ mod tests {
     use kad_core::{Key, Kind};
 
     use super::*;
-    use crate::dht::storage::slot;
 
     #[test]
     fn a_cursor_is_valid_only_while_the_log_has_all_later_slots() {
         let mut log = ChangeLog::new(&Environment::default());
         let first = log.end();
-        (0..=MAX_SLOTS).for_each(|_| log.push(slot(Key::default(), Kind::Mutable)));
+        (0..=MAX_SLOTS).for_each(|_| log.push(Slot::new(Key::default(), Kind::Mutable)));
         let counts = [
             first,
             first + 1,

@@ -28,7 +28,7 @@ pub(in crate::dht) async fn purge(
     reader: &Reader,
     denied: Arc<DenyList>,
     hooks: &AllStoreHooks,
-    rules: Rules,
+    rules: &Rules,
     environment: &Environment,
 ) -> Result<u64, NodeError> {
     if denied.is_empty() {
@@ -42,6 +42,7 @@ pub(in crate::dht) async fn purge(
         let hook = hook.clone();
         let reader = reader.clone();
         let denied = denied.clone();
+        let rules = rules.clone();
         let find_parts = move || hook.parts_of_denied(&reader, &denied, &rules);
         let parts = environment.blocking(find_parts).await??;
         for page in parts.chunks(PAGE_SIZE) {
@@ -81,16 +82,16 @@ fn denied_page(
     Ok((slots, next.map(|next| scan.after(next))))
 }
 
-/// Whether the record in a slot is on the deny list. Only mutable records are read, because their
-/// keys do not contain the publisher.
+/// Whether the record in a slot is on the deny list. Only mutable records and key-value pairs are
+/// read, because their slots do not contain the publisher.
 fn is_denied(denied: &DenyList, reader: &Reader, slot: &Slot) -> Result<bool, StoreError> {
     let is_signed_by_denied = match slot.kind {
-        Kind::Provider => denied.contains_publisher(slot.provider),
-        Kind::Mutable if denied.has_publishers() => match reader.get(slot) {
+        Kind::Provider => denied.contains_publisher(slot.subkey.to_node_id()),
+        Kind::Mutable | Kind::KeyValue if denied.has_publishers() => match reader.get(slot) {
             Err(StoreError::Corrupt { .. }) => false,
             stored => stored?.is_some_and(|stored| denied.has(slot.key, &stored.raw)),
         },
-        Kind::Immutable | Kind::Mutable => false,
+        Kind::Immutable | Kind::Mutable | Kind::KeyValue | Kind::Application(_) => false,
     };
     Ok(is_signed_by_denied || denied.contains_key(slot.key))
 }

@@ -12,10 +12,9 @@ use kad_core::{
 use kad_store::{Limits, MemoryBackend, Reader};
 
 use super::*;
+use crate::DenyList;
 use crate::dht::storage::hooks::StoreHooks;
-use crate::dht::storage::policy::OptionalValidator;
 use crate::observed::{Call, Observed};
-use crate::{DenyList, Validator};
 
 fn rules() -> Rules {
     let parameters = Parameters::default();
@@ -34,17 +33,12 @@ fn version(owner: u8, seq: u64, value: &[u8]) -> Record {
     Record::mutable(&Keypair::from_secret(&[owner; 32]), &version, &rules(), now).unwrap()
 }
 
-/// Never replaces a record with the value "final".
-struct Final;
-
-impl Validator for Final {
-    fn may_replace(&self, held: &Record, _: &Record) -> bool {
-        held.value() != "final"
-    }
-}
-
-fn policy(validator: OptionalValidator) -> Arc<Policy> {
-    Arc::new(Policy::new(rules(), validator, DenyList::default()))
+fn policy() -> Arc<Policy> {
+    Arc::new(Policy::new::<std::net::SocketAddr>(
+        None,
+        DenyList::default(),
+        false,
+    ))
 }
 
 fn start(store: Store, policy: Arc<Policy>, hooks: AllStoreHooks) -> Storage {
@@ -59,15 +53,15 @@ fn start(store: Store, policy: Arc<Policy>, hooks: AllStoreHooks) -> Storage {
     Storage::start(parts, &Tasks::default())
 }
 
-fn storage(validator: OptionalValidator) -> (Storage, Reader, Arc<Policy>) {
+fn storage() -> (Storage, Reader, Arc<Policy>) {
     let store = Store::in_memory(Limits::default());
     let reader = store.reader();
-    let policy = policy(validator);
+    let policy = policy();
     (start(store, policy.clone(), Arc::default()), reader, policy)
 }
 
 pub(crate) fn in_memory() -> Storage {
-    storage(OptionalValidator::default()).0
+    storage().0
 }
 
 /// The verdicts on records of one write.
@@ -89,50 +83,19 @@ const UNPINNED: Origin = Origin::Peer(Source::UNKNOWN);
 const DENIED: Verdict = Verdict::Refused(RecordError::Denied);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_validator_chooses_between_versions_in_the_same_write() {
-    let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
-    let versions = [
-        version(1, 1, b"draft"),
-        version(1, 2, b"final"),
-        version(1, 3, b"more"),
-    ];
-    assert_eq!(
-        put(&storage, &versions, false),
-        [Verdict::Stored, Verdict::Stored, DENIED]
-    );
-    assert_eq!(put(&storage, &[version(1, 4, b"more")], false), [DENIED]);
-    assert_eq!(
-        put(&storage, &versions[..2], false),
-        [Verdict::Stale { current: 2 }, Verdict::Unchanged]
-    );
-    // The validator does not apply to own records.
-    assert_eq!(
-        put(&storage, &[version(1, 5, b"own")], true),
-        [Verdict::Stored]
-    );
-    storage.close().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn versions_in_the_same_write_share_one_flush_also_with_a_validator() {
-    let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
-    let mut versions: Vec<Record> = (1..=60).map(|seq| version(1, seq, b"draft")).collect();
-    versions.push(version(1, 61, b"final"));
-    versions.push(version(1, 62, b"more"));
-    let verdicts = put(&storage, &versions, false);
-    assert_eq!(
-        (&verdicts[..61], verdicts[61]),
-        (&[Verdict::Stored; 61][..], DENIED)
-    );
+async fn versions_in_the_same_write_share_one_flush() {
+    let (storage, ..) = storage();
+    let versions: Vec<Record> = (1..=60).map(|seq| version(1, seq, b"draft")).collect();
+    assert_eq!(put(&storage, &versions, false), [Verdict::Stored; 60]);
     assert_eq!(storage.stats().flushes, 1);
     storage.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
-    let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Final))));
-    let held = version(1, 1, b"final");
-    let newer = version(1, 2, b"more");
+async fn a_record_removed_before_the_flush_does_not_prevent_an_older_version() {
+    let (storage, ..) = storage();
+    let held = version(1, 2, b"final");
+    let older = version(1, 1, b"draft");
     assert_eq!(
         put(&storage, std::slice::from_ref(&held), false),
         [Verdict::Stored]
@@ -154,7 +117,7 @@ async fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
     };
     assert!(storage.send(Write::removal(remove, drop)));
     let (done, replies) = sync_channel(1);
-    let sent = storage.put(vec![newer.into()], UNPINNED, move |reply| {
+    let sent = storage.put(vec![older.into()], UNPINNED, move |reply| {
         done.send(reply).unwrap();
     });
     assert!(sent);
@@ -169,59 +132,8 @@ async fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_version_that_the_validator_refused_is_not_fetched_again_until_the_current_one_expires() {
-    let (storage, _, policy) = storage(OptionalValidator(Some(Arc::new(Final))));
-    let held = version(1, 1, b"final");
-    let newer = version(1, 2, b"more");
-    let other = version(2, 1, b"x");
-    assert_eq!(
-        put(&storage, std::slice::from_ref(&held), false),
-        [Verdict::Stored]
-    );
-    assert_eq!(put(&storage, std::slice::from_ref(&newer), false), [DENIED]);
-    let wanted = |now| {
-        let marks = [&newer, &other].map(|record| record.as_raw().mark());
-        match policy.filter_reply(StoreReply::Missing(marks.to_vec()), now) {
-            StoreReply::Missing(wanted) => marks.map(|mark| wanted.contains(&mark)),
-            reply => panic!("{reply:?}"),
-        }
-    };
-    assert_eq!(wanted(UnixTime::system()), [false, true]);
-    assert_eq!(wanted(held.expiry()), [true, true]);
-    storage.close().await;
-}
-
-/// A validator that panics.
-struct Panicking;
-
-impl Validator for Panicking {
-    fn may_replace(&self, _: &Record, _: &Record) -> bool {
-        panic!("it cannot choose")
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_panic_of_the_validator_refuses_one_record_and_the_writer_continues() {
-    let (storage, ..) = storage(OptionalValidator(Some(Arc::new(Panicking))));
-    let versions = [
-        version(1, 1, b"draft"),
-        version(1, 2, b"final"),
-        version(2, 1, b"x"),
-    ];
-    assert_eq!(
-        put(&storage, &versions, false),
-        [Verdict::Stored, DENIED, Verdict::Stored]
-    );
-    assert_eq!(
-        put(&storage, &[version(3, 1, b"y")], false),
-        [Verdict::Stored]
-    );
-    storage.close().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn without_a_validator_the_highest_sequence_number_wins() {
-    let (storage, ..) = storage(OptionalValidator::default());
+async fn the_highest_sequence_number_wins() {
+    let (storage, ..) = storage();
     let versions = [version(1, 2, b"final"), version(1, 3, b"more")];
     assert_eq!(put(&storage, &versions, false), [Verdict::Stored; 2]);
     storage.close().await;
@@ -230,16 +142,17 @@ async fn without_a_validator_the_highest_sequence_number_wins() {
 #[tokio::test(flavor = "multi_thread")]
 async fn purge_removes_exactly_the_records_on_the_new_deny_list_and_they_are_refused_from_then_on()
 {
-    let (storage, reader, policy) = storage(OptionalValidator::default());
+    let (storage, reader, policy) = storage();
     let environment = Environment::default();
     let hooks = AllStoreHooks::default();
+    let network_rules = rules();
     let purge = || {
         purge(
             &storage,
             &reader,
             policy.denied(),
             &hooks,
-            rules(),
+            &network_rules,
             &environment,
         )
     };
@@ -303,7 +216,7 @@ fn space(storage: &Storage) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_space_accounts_for_writes_that_are_still_queued() {
-    let (storage, ..) = storage(OptionalValidator::default());
+    let (storage, ..) = storage();
     assert_eq!(space(&storage), 990_000_000);
     assert!(storage.put(vec![version(1, 1, b"x").into()], UNPINNED, drop));
     assert_eq!(space(&storage), 990_000_000 - 2048);
@@ -327,7 +240,7 @@ async fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_t
     };
     let backend = Arc::default();
     let store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
-    let storage = start(store, policy(OptionalValidator(None)), Arc::default());
+    let storage = start(store, policy(), Arc::default());
     let takes = |number: u8| {
         let (done, replies) = sync_channel(1);
         let entries = vec![version(number, 1, b"value").into()];
@@ -383,7 +296,7 @@ async fn a_check_that_finds_damage_marks_the_store_as_failing_and_is_repeated_af
     };
     let backend = Arc::default();
     let store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
-    let storage = start(store, policy(OptionalValidator(None)), Arc::default());
+    let storage = start(store, policy(), Arc::default());
     storage.on_read_error(damage());
 
     // The checks are after 0, 2, 6, 14 and 24 seconds.
@@ -397,7 +310,7 @@ async fn a_check_that_finds_damage_marks_the_store_as_failing_and_is_repeated_af
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_queue_is_bounded_in_bytes() {
-    let (storage, ..) = storage(OptionalValidator::default());
+    let (storage, ..) = storage();
     let (open, opened) = sync_channel::<()>(0);
     assert!(storage.space(Source::UNKNOWN, move |_| opened.recv().unwrap()));
     let record = version(1, 1, &[0; 60_000]);
@@ -442,11 +355,7 @@ async fn only_the_store_of_a_closed_network_takes_shared_entries_and_also_when_i
         max_bytes: 1,
         ..Limits::default()
     });
-    let full = start(
-        store.with_shared_set(),
-        policy(OptionalValidator::default()),
-        Arc::default(),
-    );
+    let full = start(store.with_shared_set(), policy(), Arc::default());
     assert_eq!(
         put(&full, &records, false),
         [Verdict::Stored, Verdict::Full]
@@ -467,7 +376,7 @@ async fn expired_records_stay_while_any_application_forbids_their_deletion() {
     let store = Store::in_memory(Limits::default());
     let reader = store.reader();
     let hooks = guards.iter().map(|guard| guard.clone() as _).collect();
-    let storage = start(store, policy(OptionalValidator::default()), hooks);
+    let storage = start(store, policy(), hooks);
     let record = value(Content::PLAIN, b"data");
     put(&storage, std::slice::from_ref(&record), false);
     for may_delete in [[false, true], [true, false], [true, true]] {

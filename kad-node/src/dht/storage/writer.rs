@@ -2,13 +2,13 @@
 
 mod upkeep;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::raw::{MAX_RECORD, Origin, RawRecord, Slot, Source, StoreEntry, StoreReply};
-use kad_core::{Key, Kind, RecordError, UnixTime, Verdict};
+use kad_core::raw::{MAX_RECORD, Origin, Slot, Source, StoreEntry, StoreReply};
+use kad_core::{Key, Kind, Record, RecordError, UnixTime, Verdict};
 use kad_store::{Prefetch, Put, Reader, Store, StoreError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
@@ -82,9 +82,9 @@ pub(super) struct Writer {
     pub(super) health: Arc<Health>,
     /// The updates of rows and the rebuilds of the store that were reported as changes of rows.
     reported_rows: (u64, u64),
-    /// Signed records stored since the last flush, which `reader` does not see. The store flushes
+    /// The slots that watches learn of after the next flush. The store flushes
     /// after [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS) slots, which limits its size.
-    unflushed: BTreeMap<Slot, RawRecord>,
+    unflushed: BTreeSet<Slot>,
     pub(super) change_log: watch::Sender<ChangeLog>,
     undeletable: BTreeSet<Slot>,
     /// Writes that are answered after the next flush.
@@ -107,7 +107,7 @@ impl Writer {
             hooks: parts.hooks,
             health: Arc::new(Health::new(parts.calls)),
             reported_rows: (0, 0),
-            unflushed: BTreeMap::new(),
+            unflushed: BTreeSet::new(),
             change_log: watch::Sender::new(ChangeLog::new(&parts.environment)),
             environment: parts.environment,
             undeletable: BTreeSet::new(),
@@ -283,13 +283,18 @@ impl Writer {
                 expected: entry.expected,
                 origin,
             };
-            if !self.admits(&put) {
+            // The deny list may have changed since the record was accepted, and own records are
+            // republished unchecked.
+            if self.policy.denied().has_record(record) {
                 verdicts.push(Verdict::Refused(RecordError::Denied));
                 continue;
             }
+            let had_overflow = self.has_overflow(record);
             let verdict = self.write(&mut verdicts, |store| put_with_hooks(store, &hooks, put));
-            if verdict == Verdict::Stored {
-                self.track_change(record.slot(), record.as_raw());
+            // Watchers also learn that their key has begun to overflow.
+            let is_news = verdict == Verdict::Stored || !had_overflow && self.has_overflow(record);
+            if is_news && record.kind() != Kind::Immutable {
+                self.unflushed.insert(record.slot());
             }
         }
         StoreReply::Put(verdicts)
@@ -353,42 +358,9 @@ impl Writer {
         verdict
     }
 
-    fn admits(&self, put: &Put<'_>) -> bool {
-        // The deny list may have changed since the record was accepted, and own records are
-        // republished unchecked.
-        if self.policy.denied().has_record(put.record) {
-            return false;
-        }
-        let slot = put.record.slot();
-        let stored = || match self.unflushed.get(&slot) {
-            Some(unflushed) => Some(unflushed.clone()),
-            None => self
-                .reader
-                .get(&slot)
-                .ok()
-                .flatten()
-                .map(|stored| stored.raw),
-        };
-        // The validator does not apply to the application's own records.
-        if matches!(put.origin, Origin::Peer(_))
-            && let Err(until) = self
-                .policy
-                .may_replace(stored, put.record, self.environment.now())
-        {
-            // Otherwise each comparison with a holder of this version would fetch it again. If the
-            // current record is removed earlier, this version returns with a STORE request or a
-            // comparison after `until`.
-            self.policy.mark_refused(put.record, until);
-            return false;
-        }
-        true
-    }
-
-    fn track_change(&mut self, slot: Slot, record: &RawRecord) {
-        // Immutable records have a single version.
-        if slot.kind != Kind::Immutable {
-            self.unflushed.insert(slot, record.clone());
-        }
+    fn has_overflow(&self, record: &Record) -> bool {
+        self.reader
+            .has_overflow(record.key(), record.kind(), self.environment.now())
     }
 
     pub(super) fn expire(&mut self, now: UnixTime, limit: usize) -> Result<StoreReply, StoreError> {
@@ -412,6 +384,21 @@ impl Writer {
             self.on_lost(slot)?;
         }
         Ok(())
+    }
+
+    /// Removes the records that still have these marks and no pin, and returns their number.
+    pub(super) fn remove_unpinned(&mut self, records: &[(Slot, u128)]) -> Result<u64, StoreError> {
+        let mut slots = Vec::new();
+        for (slot, mark) in records {
+            let entry = self.reader.entry(slot)?;
+            if entry.is_some_and(|entry| {
+                entry.mark == *mark && entry.own.is_none() && !entry.is_retained
+            }) {
+                slots.push(*slot);
+            }
+        }
+        self.remove(&slots)?;
+        Ok(slots.len() as u64)
     }
 
     /// Ends a pin unless an application needs the record. Returns whether the pin has ended.
@@ -495,7 +482,7 @@ impl Writer {
         self.update_stats();
         if flushed && !self.unflushed.is_empty() {
             self.change_log
-                .send_modify(|log| self.unflushed.keys().for_each(|slot| log.push(*slot)));
+                .send_modify(|log| self.unflushed.iter().for_each(|slot| log.push(*slot)));
         }
         self.unflushed.clear();
         self.hooks.iter().for_each(|hook| hook.on_flushed());
@@ -583,8 +570,15 @@ fn put_with_hooks(
     }
     // This fails if the batch has no space for rows, which belong in the commit of their record.
     store.update_meta(|_| Ok(()))?;
+    let slot = put.record.slot();
+    let was_pinned_pair = slot.kind == Kind::KeyValue && store.is_pinned(&slot)?;
     let verdict = store.put(put)?;
+    // A newer version ends the pin of a key-value pair.
+    let has_lost_pin = was_pinned_pair && !store.is_pinned(&slot)?;
     for hook in hooks.iter() {
+        if has_lost_pin {
+            store.update_meta(|meta| hook.on_unpin(meta, &slot))?;
+        }
         hook.after_put(store, put, verdict)?;
     }
     Ok(verdict)

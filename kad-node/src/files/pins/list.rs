@@ -32,10 +32,10 @@ pub struct Pin {
     pub key: Key,
     /// What is pinned.
     pub kind: PinKind,
-    /// The label of a file, the name of a version with its owner, or the salt of a record. May be
-    /// empty.
+    /// The label of a file, the name of a version with its owner, the salt of a mutable record, or the key
+    /// that a writer has chosen. May be empty.
     pub label: String,
-    /// The sequence number of a version or of a mutable record.
+    /// The sequence number of a version, a mutable record or a key-value pair.
     pub seq: Option<u64>,
     /// When the pin was added.
     pub since: UnixTime,
@@ -57,6 +57,10 @@ pub enum PinKind {
     Record,
     /// A provider record.
     Announcement,
+    /// A key-value pair.
+    Pair,
+    /// A record of an application's [type](crate::RecordType).
+    Typed,
 }
 
 /// The progress of a [`Pin`].
@@ -318,6 +322,8 @@ fn describe(meta: &Meta<'_>, transfers: &State, key: Key, row: PinRow) -> Result
         Reason::Name(name) => (PinKind::Version, name.to_string()),
         Reason::Record(salt) => (PinKind::Record, salt),
         Reason::Announcement(_) => (PinKind::Announcement, String::new()),
+        Reason::Pair(name) => (PinKind::Pair, name),
+        Reason::Typed { name, .. } => (PinKind::Typed, name),
     };
     let seq = row.seq;
     let since = UnixTime::from_secs(row.since);

@@ -198,7 +198,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let seq = match node.read_mutable(key).await {
             Ok(Some(Change::Written(current))) if current.value == value => current.seq,
             Ok(Some(current)) => current.seq().saturating_add(1),
-            Ok(None) | Err(NodeError::Query(QueryError::NoContacts)) => 1,
+            Ok(None) | Err(NodeError::Query(QueryError::NoContacts)) => self.next_seq(name).await?,
             Err(error) => return Err(error.into()),
         };
         let version = VersionRow {
@@ -232,6 +232,13 @@ impl<'a, A: WireAddress> Names<'a, A> {
             source,
         })?;
         Ok(self.version(name, version))
+    }
+
+    /// The number after the latest version in this node's table.
+    async fn next_seq(self, name: &Name) -> Result<u64, NodeError> {
+        let row = self.row(name).await?;
+        let latest = row.and_then(|row| row.latest().map(|version| version.seq));
+        Ok(latest.unwrap_or(0).saturating_add(1))
     }
 
     /// Makes the pins of this node's own name agree with its record: after an interrupted write, or
@@ -352,7 +359,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
     }
 
     /// The current version of a name, once it has one, and then its changes; `None` means that the
-    /// name was removed. Versions that follow each other quickly may be skipped. Errors are those
+    /// name was removed, or has expired. Versions that follow each other quickly may be skipped. Errors are those
     /// of [`Node::watch`].
     #[must_use]
     pub fn watch(self, name: &Name) -> BoxStream<'static, Result<Option<Version>, NodeError>> {
@@ -363,13 +370,13 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let changes = self
             .node
             .watch(name.key(self.node.id()), WatchOptions::default());
-        let version = move |change| match change {
+        let version = move |change: Change| match change {
             Change::Written(record) => Some(Version {
                 name: name.clone(),
                 seq: record.seq,
                 key: file_of(&record.value)?,
             }),
-            Change::Deleted { .. } => None,
+            Change::Deleted { .. } | Change::Expired { .. } => None,
         };
         changes.map_ok(version).boxed()
     }
@@ -402,12 +409,16 @@ impl<'a, A: WireAddress> Names<'a, A> {
             return self.unpin(name).await;
         }
         let _guard = node.files_state().naming.lock().await;
+        // Without a number, the deletion would have the clock as its version, and so would all later
+        // versions of the name.
+        let published = self.read(name).await.map_or(0, |version| version.seq);
+        let seq = self.next_seq(name).await?.max(published.saturating_add(1));
         node.pins().stop_renewing_record(name).await?;
         let unpinned = self.unpin(name).await?;
         let deleted = node.delete_mutable(
             node.keypair(),
             name.salt().as_bytes(),
-            MutableOptions::default(),
+            MutableOptions::default().seq(seq),
         );
         if let Err(error) = deleted.await {
             tracing::warn!(%name, %error, "a removed name could not be deleted at other nodes, and will expire there");
@@ -531,7 +542,7 @@ fn row_or_new(meta: &Meta<'_>, key: Key, name: Name) -> Result<NameRow, StoreErr
 }
 
 /// Whether a follower changes to a version that it has found. A holder cannot roll a name back, but
-/// an owner whose record has expired begins again at version 1.
+/// a name whose deletion has expired begins again at version 1.
 fn replaces(found: VersionRow, known: VersionRow, now: UnixTime) -> bool {
     found.seq > known.seq || found.file != known.file && known.expires <= now.as_secs()
 }

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::stream::{self, Stream, TryStreamExt as _};
-use kad_core::raw::NetworkKind;
 use kad_core::{Key, UnixTime};
 use kad_net::WireAddress;
 use serde::Serialize;
@@ -350,7 +349,7 @@ async fn count_copies<A: WireAddress>(node: &Node<A>) -> Infallible {
             continue;
         };
         let began = Instant::now();
-        let is_compared = node.is_storing() && node.network_kind() == NetworkKind::Own;
+        let is_compared = node.is_storing() && node.network_kind().is_trusted();
         if !is_compared {
             // The next count makes up for a failure.
             let _ = node.count(true).await;

@@ -4,8 +4,8 @@ use kad_core::{Key, Kind, UnixTime};
 use kad_store::{Meta, Prefetch, Store, StoreError};
 
 use super::PAGE_SIZE;
-use crate::dht::slot;
 use crate::table::Table;
+use kad_core::raw::Slot;
 
 /// The id of a lease: random for an upload, and otherwise from [`new_id`].
 pub(crate) type LeaseId = Key;
@@ -95,7 +95,7 @@ pub(crate) fn release_page(
             == 1
         {
             store.end_retention(record, expiry)?;
-            freed += store.unpin(&slot(record, Kind::Immutable), keep)?;
+            freed += store.unpin(&Slot::new(record, Kind::Immutable), keep)?;
         }
     }
     store.update_meta(|meta| {

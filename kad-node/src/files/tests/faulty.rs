@@ -174,6 +174,8 @@ impl ChunkStore for Map {
         }
         Ok(Stored {
             key,
+            previous: None,
+            is_superseded: false,
             copies: copies(1),
             holders: Vec::new(),
             local: true,

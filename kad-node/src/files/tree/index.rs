@@ -153,7 +153,7 @@ impl Index {
             } else {
                 0
             },
-            format.replicas as u8,
+            format.replicas.to_u8(),
         ]);
         bytes.extend(format.commitment.iter().flat_map(|commitment| commitment.0));
         bytes.extend(keys);

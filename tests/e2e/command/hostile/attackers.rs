@@ -80,6 +80,7 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
                 peer_record: None,
             },
             Request::FindValue(_) => Response::Values {
+                is_partial: false,
                 found: Vec::new(),
                 next: None,
                 closer,
@@ -149,7 +150,7 @@ impl Clients {
         number: u64,
         to: &Contact<QuicAddress>,
     ) -> Result<quinn::Connection, quinn::ConnectionError> {
-        let mut config = nodes::client(Some(&key(number)), &format!("nkad/9/{}", network()));
+        let mut config = nodes::client(Some(&key(number)), &format!("nkad/10/{}", network()));
         config.transport_config(self.transport.clone());
         let address = kad_net::WireAddress::sockets(&to.address)[0];
         self.endpoint

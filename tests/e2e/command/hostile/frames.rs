@@ -65,7 +65,7 @@ async fn malformed_frames_are_refused_with_a_reason() {
         assert_eq!(refused(&frame).await, Rejection::Malformed, "{why}");
     }
     assert_eq!(
-        refused(&compare(&[vec![0, 3, 3, 0]])).await,
+        refused(&compare(&[vec![0, 3, 4, 0]])).await,
         Rejection::Unsupported,
         "an unknown class of replicas"
     );
@@ -176,7 +176,7 @@ async fn nodes_of_other_networks_and_false_identities_fail_the_handshake() {
     for unknown in [
         Plain::new(
             None,
-            &format!("nkad/9/{}", daemon.started["network"].as_str().unwrap()),
+            &format!("nkad/10/{}", daemon.started["network"].as_str().unwrap()),
         ),
         Plain::new(Some(&key(3)), "h3"),
     ] {

@@ -42,6 +42,7 @@ const OWNER: u64 = 31;
 
 fn values(found: Vec<Found>, closer: Vec<Contact<QuicAddress>>) -> Bytes {
     encoded(&Response::Values {
+        is_partial: false,
         found,
         next: None,
         closer,
@@ -174,6 +175,7 @@ async fn holder() -> Node {
     let records = [value(TRUTH), version(OWNER, TRUTH, now(), &rules())];
     let entries = records
         .map(|record| StoreEntry {
+            refused_key: None,
             record: Ok(record),
             expected: None,
         })

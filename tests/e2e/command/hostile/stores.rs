@@ -37,6 +37,7 @@ fn version(
 
 fn entry(record: Record) -> StoreEntry {
     StoreEntry {
+        refused_key: None,
         record: Ok(record),
         expected: None,
     }
@@ -115,7 +116,7 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
     for (what, record, error) in cases {
         keys.push(record.key());
         let asked = store(vec![entry(record)]);
-        let sent = Codec::new(rules, Scope::Any)
+        let sent = Codec::new(rules.clone(), Scope::Any)
             .encode_request(now, false, &asked)
             .unwrap();
         assert_eq!(
@@ -201,8 +202,10 @@ async fn oversized_and_malformed_records_are_refused_with_a_reason_and_counted()
         let parts = [
             &[1, 2, 0][..],
             public.as_bytes(),
+            &1_u64.to_be_bytes(),
             &issued,
             &expiry,
+            &[32],
             &[7; 32],
             &vec![9; payload],
             &[0; 64],
@@ -290,6 +293,7 @@ async fn older_versions_are_refused() {
     ] {
         let record = version(&owner, seq, now, DAY, &rules);
         let asked = store(vec![StoreEntry {
+            refused_key: None,
             record: Ok(record),
             expected,
         }]);

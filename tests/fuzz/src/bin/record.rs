@@ -7,8 +7,11 @@
 
 use kad_core::crypto::{Domain, SIGNATURE_BYTES, hash};
 use kad_core::raw::{MAX_VALUE, RawRecord};
-use kad_core::record::mutable_key;
-use kad_core::{Announcement, Key, Keypair, Kind, MutableVersion, Record, UnixTime};
+use kad_core::record::{MAX_CLOCK_SKEW, mutable_key};
+use kad_core::{
+    Announcement, Key, KeyValueVersion, Keypair, Kind, MutableVersion, Record, RecordTypeId,
+    UnixTime,
+};
 use kad_fuzz::frames::{self, NOW, rules};
 
 kad_fuzz::target!(seeds, check);
@@ -59,11 +62,10 @@ fn check(input: &[u8]) -> bool {
             (signed, Record::mutable(&author, &version, &rules(), NOW))
         }
         Kind::Provider => {
-            // The key precedes the payload.
-            let header = &bytes[..bytes.len() - SIGNATURE_BYTES - raw.value().len()];
-            let key = Key::from_bytes(*header.last_chunk().unwrap());
+            let key = raw.derive_key();
             let announcement = Announcement {
                 key,
+                seq: raw.seq(),
                 issued,
                 expiry,
                 payload: value,
@@ -73,10 +75,24 @@ fn check(input: &[u8]) -> bool {
                 Record::provider(&author, &announcement, &rules(), NOW),
             )
         }
+        Kind::KeyValue => {
+            let version = KeyValueVersion {
+                key: raw.name(),
+                seq: raw.seq(),
+                issued,
+                expiry,
+                end: raw.end(),
+                value,
+            };
+            let signed = sign(bytes, &author, raw.derive_key());
+            (signed, Record::key_value(&author, &version, &rules(), NOW))
+        }
+        Kind::Application(id) => return check_typed(raw, id),
     };
     assert_eq!(Record::verify(signed, &rules(), NOW), encoded);
     let Ok(record) = encoded else { return false };
-    assert!(NOW < expiry && expiry.secs_since(issued) <= rules().max_lifetime.as_secs());
+    assert!(NOW < expiry && expiry <= NOW + MAX_CLOCK_SKEW + rules().max_lifetime);
+    assert!(record.end().secs_since(issued) <= rules().max_lifetime.as_secs());
 
     let mut changed = record.as_bytes().to_vec();
     let bit = (record.mark() >> 96) as usize % (8 * changed.len());
@@ -84,6 +100,20 @@ fn check(input: &[u8]) -> bool {
     let changed =
         RawRecord::parse(changed.into(), expiry).and_then(|raw| Record::verify(raw, &rules(), NOW));
     assert!(!changed.is_ok_and(|changed| changed.slot() == record.slot()));
+    true
+}
+
+/// A valid typed record has the slot and the version that its type returns, and no later expiry than a
+/// writer with the greatest clock offset could give it.
+fn check_typed(raw: RawRecord, id: RecordTypeId) -> bool {
+    let Ok(record) = Record::verify(raw.clone(), &rules(), NOW) else {
+        return false;
+    };
+    let written =
+        Record::typed(id, raw.name(), raw.value(), &rules(), NOW + MAX_CLOCK_SKEW).unwrap();
+    assert_eq!(record.slot(), written.slot());
+    assert_eq!(record.seq(), written.seq());
+    assert!(NOW < record.expiry() && record.expiry() <= written.expiry());
     true
 }
 

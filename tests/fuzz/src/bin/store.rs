@@ -135,8 +135,15 @@ fn is_served(store: &mut Store, record: &Record) -> bool {
         after: None,
         want: Want::Record,
     };
-    let Ok(StoreReply::Found { found, .. }) = execute(store, StoreOp::Get { query }, &rules(), NOW)
-    else {
+    let Ok(StoreReply::Found { found, .. }) = execute(
+        store,
+        StoreOp::Get {
+            query,
+            for_application: false,
+        },
+        &rules(),
+        NOW,
+    ) else {
         return false;
     };
     for found in &found {

@@ -14,6 +14,8 @@ fn seeds() -> Vec<Vec<u8>> {
             filters: vec![Filter::new(record.kind(), record.key())],
         };
         let changes = Changes {
+            is_partial: true,
+            kinds: vec![kad_core::Kind::KeyValue],
             cursor: u64::MAX,
             depth: 3,
             records: vec![record.as_bytes().clone()],

@@ -101,8 +101,12 @@ fn run(setup: &Setup<'_>) -> Report {
         let replicas = Config::default().replicas(class);
         let stripes = CHUNKS.div_ceil(data);
         let copies = f64::from(CHUNKS + stripes * parity) * replicas as f64 / f64::from(CHUNKS);
-        let lost =
-            f64::from(stripes) * more_than(parity, data + parity, unreachable[class as usize]);
+        let lost = f64::from(stripes)
+            * more_than(
+                parity,
+                data + parity,
+                unreachable[usize::from(class.to_u8())],
+            );
         // The index nodes have all replicas.
         let indexes = if index == 0 { 0.0 } else { 2.0 };
         let nines = -(lost + indexes * unreachable[0])

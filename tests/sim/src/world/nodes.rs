@@ -51,6 +51,7 @@ impl Node {
     pub(super) fn store(&mut self, op: StoreOp, rules: &Rules, unix: UnixTime) -> StoreReply {
         match (&mut self.store, op) {
             (None, StoreOp::Get { .. }) => StoreReply::Found {
+                is_partial: false,
                 found: Vec::new(),
                 next: None,
             },

@@ -29,6 +29,8 @@ pub(crate) struct Watch<'a> {
     client: &'a Client,
     url: String,
     events: Events,
+    /// The `Last-Event-ID` of the next connection.
+    last_id: Option<u64>,
 }
 
 impl Events {
@@ -86,7 +88,13 @@ impl<'a> Watch<'a> {
             events: Events::open(client, &url).await?,
             client,
             url,
+            last_id: None,
         })
+    }
+
+    /// Sets the id of the event after which a restarted node continues.
+    pub(crate) const fn resume_after(&mut self, id: Option<u64>) {
+        self.last_id = id;
     }
 
     pub(crate) async fn next<T: DeserializeOwned>(&mut self, wanted: &str) -> Result<T, Failure> {
@@ -102,7 +110,11 @@ impl<'a> Watch<'a> {
     async fn reconnect(&self) -> Result<Events, Failure> {
         loop {
             sleep(RECONNECT_DELAY).await;
-            match Events::open(self.client, &self.url).await {
+            let request = self
+                .client
+                .get(&self.url)
+                .header("last-event-id", self.last_id);
+            match request.send().await.map(Events::of) {
                 Err(failure)
                     if matches!(failure.code(), Some(Code::NotRunning | Code::Unavailable)) => {}
                 opened => return opened,

@@ -112,7 +112,9 @@ pub(super) async fn select(client: &Client, selector: &str) -> Result<Vec<Pin>, 
             Code::NotPinned,
             format!("no pinned file has the key, label or name \"{selector}\""),
         )
-        .with_hint("'kad-node pin ls' lists all pins with their keys"));
+        .with_hint(
+            "'kad-node pin ls' lists all pins with their keys; 'kad-node kv rm' deletes a pair",
+        ));
     }
     Ok(found)
 }
@@ -167,6 +169,8 @@ pub(super) fn kind(pin: &Pin) -> String {
         PinKind::Version => format!("version {}", pin.version.unwrap_or_default()),
         PinKind::Record => "record".to_owned(),
         PinKind::Announcement => "announcement".to_owned(),
+        PinKind::Pair => "key-value".to_owned(),
+        PinKind::Typed => "typed record".to_owned(),
     }
 }
 

@@ -96,7 +96,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
         }
         None => {
             text += "\nunless another pin keeps them, the remaining copies expire and free their \
-                     space, usually within 24 hours";
+                     space, usually within 24 hours, or 7 days for pairs and records";
         }
     }
     Ok(Output::new(total, text))

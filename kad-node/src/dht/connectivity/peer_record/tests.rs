@@ -84,7 +84,7 @@ fn publisher(
     let (engine, join) = node.for_tasks();
     PeerRecordPublisher {
         keypair: node.keypair().clone(),
-        rules: *node.rules(),
+        rules: node.rules().clone(),
         environment: node.environment().clone(),
         reachability,
         join,

@@ -92,13 +92,14 @@ impl<T: Transport> Driver<T> {
         let storage = &self.parts.storage;
         // Set if the answer is known without the store, and if the store's queue is full.
         let immediate_reply = match op {
-            StoreOp::Get { query }
-                if !reader.may_hold(query.key) || self.parts.rpc.policy.denies_key(query.key) =>
-            {
-                let found = Vec::new();
-                let next = None;
-                Some(StoreReply::Found { found, next })
+            StoreOp::Get { query, .. } if self.parts.rpc.policy.denies_key(query.key) => {
+                Some(StoreReply::NOT_FOUND)
             }
+            StoreOp::Get { query, .. } if !reader.may_hold(query.key) => Some(StoreReply::Found {
+                found: Vec::new(),
+                next: None,
+                is_partial: reader.has_overflow(query.key, query.kind, now.unix),
+            }),
             // The state machine asks for these two each minute, which must not wake the store.
             StoreOp::Due(_) if storage.stats().pinned_bytes == 0 => {
                 Some(StoreReply::Due(Vec::new()))
@@ -201,6 +202,9 @@ impl<T: Transport> Driver<T> {
             }
             Event::ClockRecovered => {
                 tracing::info!("this machine's clock agrees with its contacts' clocks again");
+            }
+            Event::RepublishDue(ref record) => {
+                tracing::warn!(key = %record.key(), "a pinned record is not renewed, as this node lacks the key that has signed it");
             }
             Event::ContactRemoved(id) => tracing::debug!(%id, "contact removed"),
             Event::StoringNodeReplaced(ref old) => self.greet_successor(old.clone()),

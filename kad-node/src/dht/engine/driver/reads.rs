@@ -140,12 +140,20 @@ impl<T: Transport> Driver<T> {
     fn start_reading(&self, op: StoreOp, now: UnixTime) -> Reading {
         let reader = self.parts.reader.clone();
         let storage = self.parts.storage.clone();
-        let rules = *self.parts.rpc.codec.rules();
+        let rules = self.parts.rpc.codec.rules().clone();
         let policy = self.parts.rpc.policy.clone();
-        let owner = self.parts.keypair.clone();
+        let signers = self.parts.signers.clone();
         let environment = self.parts.rpc.environment.clone();
         let on_damage = on_damage(storage.clone());
-        let is_page = matches!(&op, StoreOp::Get { query } if query.kind == Kind::Provider);
+        let is_page = matches!(&op, StoreOp::Get { query, .. } if query.kind.has_subkeys());
+        let for_application = matches!(
+            op,
+            StoreOp::Get {
+                for_application: true,
+                ..
+            }
+        );
+        let validator = for_application.then(|| policy.clone());
         let limit = if is_page {
             &self.page_reads
         } else {
@@ -154,12 +162,11 @@ impl<T: Transport> Driver<T> {
         .clone();
         let read = async move {
             let permit = limit.acquire_owned().await;
-            let clock = environment.clone();
             environment
                 .blocking(move || {
                     let _permit = permit;
-                    let reply = answer::read(&reader, &op, Some(&owner), &rules, now, on_damage);
-                    reply.map(|reply| policy.filter_reply(reply, clock.now()))
+                    let reply = answer::read(&reader, &op, &signers, &rules, now, on_damage);
+                    reply.map(|reply| policy.filter_reply(reply))
                 })
                 .await
         };
@@ -167,7 +174,10 @@ impl<T: Transport> Driver<T> {
             let mut read = pin!(read);
             loop {
                 match timeout(SLOW_READ, &mut read).await {
-                    Ok(Ok(Ok(reply))) => return reply,
+                    Ok(Ok(Ok(reply))) => match validator {
+                        Some(policy) => return policy.filter_local_read(reply).await,
+                        None => return reply,
+                    },
                     Ok(Ok(Err(error))) => storage.on_read_error(error),
                     Ok(Err(error)) => tracing::error!(%error, "the store could not be read"),
                     Err(_) if storage.is_unresponsive() => {}

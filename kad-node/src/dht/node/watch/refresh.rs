@@ -2,14 +2,14 @@
 //! reads the records, so that no change falls between the read and the subscriptions. It repeats
 //! this *refresh* when a subscription ends.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
-
 use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::raw::{Event, QueryStats, Read, sort_holders};
-use kad_core::{Contact, Key, Kind, NodeId, QueryError};
+use kad_core::raw::{Event, Read, Slot, Source};
+use kad_core::{Contact, Key, Kind, NodeId};
 use kad_net::WireAddress;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::subscriptions::Subscription;
 use super::view::View;
 use crate::dht::connectivity::backoff::Backoff;
-use crate::{JoinState, Node, NodeError};
+use crate::{Decision, Node, NodeError, RecordOrigin};
 
 /// Holders at which a watch waits, including this node if it is known to be one. Two of them may be
 /// dead or withhold changes.
@@ -48,12 +48,15 @@ pub(super) struct Refresher<A> {
     nodes: usize,
     /// The holder whose subscription has ended last.
     failed: Option<NodeId>,
+    /// Changes when the records of the view have to be validated again.
+    policy_changes: watch::Receiver<()>,
 }
 
 impl<A: WireAddress> Refresher<A> {
     pub(super) fn new(node: Node<A>, view: watch::Sender<View>) -> Self {
         let key = view.borrow().key;
         Self {
+            policy_changes: node.inner.policy.changes(),
             node,
             key,
             view,
@@ -85,13 +88,18 @@ impl<A: WireAddress> Refresher<A> {
             } else if self.remote.is_empty() && !self.is_holder() {
                 self.warn();
                 interval = pause;
+            } else if !self.view.borrow().is_complete {
+                // The holders with the subscriptions lack records, or the validator has postponed some.
+                interval = pause;
             } else if self.remote.len() < most_holders {
                 // A holder that restarts causes no event. It is looked for at doubling intervals.
                 interval = interval.min(complete_at.elapsed());
             }
+            let mut policy_changes = self.policy_changes.clone();
             tokio::select! {
                 () = sleep(interval) => {}
                 () = self.holders_changed(events) => {}
+                Ok(()) = policy_changes.changed() => pause = Duration::ZERO,
             }
             if self.remote.len() == most_holders {
                 complete_at = Instant::now();
@@ -111,15 +119,16 @@ impl<A: WireAddress> Refresher<A> {
     }
 
     async fn refresh(&mut self) -> Result<(), NodeError> {
+        self.revalidate().await;
         let node = self.node.clone();
         let _turn = node.inner.subscriptions.refreshes.acquire().await;
         let (local, closest) = tokio::join!(
             Subscription::start(&node, node.local(), &self.view),
-            node.closest(self.key)
+            node.closest_holders(self.key)
         );
         self.local = local;
         // If the lookup has failed, so does the read, unless this node has the records.
-        let closest = closest.map(|closest| closest.contacts).unwrap_or_default();
+        let closest = closest.unwrap_or_default();
         self.nodes = closest.len();
         let candidates = self.by_preference(closest);
         let mut remote = Vec::new();
@@ -135,13 +144,33 @@ impl<A: WireAddress> Refresher<A> {
         self.read().await
     }
 
+    /// Removes the refused records from the view, if the deny list or the validator's state has changed.
+    async fn revalidate(&mut self) {
+        if !self.policy_changes.borrow_and_update().has_changed() {
+            return;
+        }
+        let records = Vec::from_iter(self.view.borrow().records().cloned());
+        let decisions = self
+            .node
+            .inner
+            .policy
+            .decide_all(&records, RecordOrigin::Local)
+            .await;
+        self.view.send_modify(|view| {
+            for (record, decision) in records.iter().zip(decisions) {
+                if matches!(decision, Decision::Refuse(_)) {
+                    view.remove_refused(record);
+                }
+            }
+        });
+    }
+
     /// The first half of the holders stay holders when some nodes join. The choice among them is
     /// random, which spreads the watchers of a key, and gives the closest ids no power over all of
-    /// them.
+    /// them. In an open network, each subnet has one node before any subnet has two.
     fn by_preference(&self, mut holders: Vec<Contact<A>>) -> Vec<Contact<A>> {
         let node = &self.node.inner;
         let order = node.environment.random();
-        sort_holders(&mut holders, self.key, node.network_kind);
         let first = node.config.k.div_ceil(2).min(holders.len());
         holders[..first].sort_by_cached_key(|holder| {
             (
@@ -149,6 +178,11 @@ impl<A: WireAddress> Refresher<A> {
                 super::rank(&order, holder.id),
             )
         });
+        let mut subnets = BTreeSet::new();
+        let (mut holders, repeated): (Vec<_>, Vec<_>) = holders.into_iter().partition(|holder| {
+            node.network_kind.is_trusted() || subnets.insert(Source::of(holder))
+        });
+        holders.extend(repeated);
         holders.sort_by_key(|holder| Some(holder.id) == self.failed);
         holders
     }
@@ -156,25 +190,32 @@ impl<A: WireAddress> Refresher<A> {
     /// Asks all holders, as a write in progress may have reached only those with the subscriptions.
     async fn read(&self) -> Result<(), NodeError> {
         let kind = self.view.borrow().kind;
-        let read = if kind == Kind::Provider {
-            Read::Providers(usize::MAX)
-        } else {
-            Read::Quorum(usize::MAX)
-        };
-        let (records, read) = match self.node.find(self.key, kind, read).await {
-            Ok((found, stats)) => (
+        let (records, read, is_complete) = if kind.has_subkeys() {
+            let read = match kind {
+                Kind::Provider => Read::Providers(usize::MAX),
+                _ => Read::Quorum(usize::MAX),
+            };
+            let (found, stats) = self.node.find_or_alone(self.key, kind, read).await?;
+            let read = (found.holders.len(), stats);
+            (
                 [found.records, found.withdrawals].concat(),
-                (found.holders.len(), stats),
-            ),
-            Err(NodeError::Query(QueryError::NoContacts))
-                if self.node.join_state() == JoinState::Alone =>
-            {
-                (Vec::new(), (0, QueryStats::default()))
-            }
-            Err(error) => return Err(error),
+                read,
+                found.is_complete,
+            )
+        } else {
+            let newest = self
+                .node
+                .newest_or_alone(Slot::new(self.key, kind), usize::MAX)
+                .await?;
+            (
+                Vec::from_iter(newest.record),
+                (newest.holders, newest.stats),
+                true,
+            )
         };
         self.view.send_modify(|view| {
             view.read = Some(read);
+            view.is_complete = is_complete;
             for record in &records {
                 view.merge(record, None, self.node.now());
             }

@@ -17,9 +17,9 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::view::View;
-use crate::Node;
 use crate::dht::engine::watchers::ChangeFeed;
 use crate::dht::tasks::TaskGuard;
+use crate::{Decision, Node, RecordOrigin};
 
 /// Watches that look up their holders and read at a time, so that other queries need not wait.
 /// Further watches wait.
@@ -134,7 +134,7 @@ fn running(session: &Weak<Session>) -> Option<Arc<Session>> {
 
 impl Subscription {
     /// Subscribes to all that a holder, which may be this node, stores after the return of this
-    /// call. `None` if the holder refuses or does not answer, or at a limit of this node.
+    /// call. `None` if the holder refuses, lacks the kind or does not answer, or at a limit of this node.
     pub(super) async fn start<A: WireAddress>(
         node: &Node<A>,
         holder: &Contact<A>,
@@ -180,8 +180,15 @@ impl<A: WireAddress> Requester<A> {
         let Changes {
             mut cursor,
             mut depth,
+            kinds,
             ..
         } = self.ask(Watch::default()).await?;
+        // A holder stores no records of an optional kind that it lacks.
+        let is_local = self.holder.id == self.node.id();
+        let may_hold = |subscriber: &Subscriber| {
+            let kind = subscriber.view.borrow().kind;
+            is_local || kind.replicas().optional_kind().is_none() || kinds.contains(&kind)
+        };
         // A new subscriber replaces the waiting request, but not before an immediate answer could
         // have arrived. Otherwise a steady arrival of subscribers would keep all answers out.
         let patience = began.elapsed() + MIN_INTERVAL;
@@ -189,6 +196,7 @@ impl<A: WireAddress> Requester<A> {
         let mut arrived = Vec::from_iter(arrivals.recv().await);
         while useless_answers < MAX_USELESS_ANSWERS {
             arrived.extend(std::iter::from_fn(|| arrivals.try_recv().ok()));
+            arrived.retain(may_hold);
             self.update_subscribers(std::mem::take(&mut arrived), depth);
             let sent = Instant::now();
             let filters = self.subscribers.keys().copied().collect();
@@ -206,7 +214,10 @@ impl<A: WireAddress> Requester<A> {
                     let changes = changes?;
                     cursor = changes.cursor;
                     depth = changes.depth;
-                    let is_useful = self.deliver(changes.records) || sent.elapsed() > MAX_WAIT / 2;
+                    if changes.is_partial {
+                        self.end_complete_lists();
+                    }
+                    let is_useful = self.deliver(changes.records).await || sent.elapsed() > MAX_WAIT / 2;
                     useless_answers = if is_useful { 0 } else { useless_answers + 1 };
                     sleep_until(sent + MIN_INTERVAL).await;
                 }
@@ -254,25 +265,49 @@ impl<A: WireAddress> Requester<A> {
             .map_err(|error| error.to_string())
     }
 
-    /// Merges the valid records into their views. Returns whether one of these views has changed
+    /// Ends the subscriptions of lists that count as complete, as the holder has no space under one
+    /// of their keys. Their watches then read again.
+    fn end_complete_lists(&mut self) {
+        for subscribers in self.subscribers.values_mut() {
+            subscribers.retain(|subscriber| {
+                !subscriber.view.send_if_modified(|view| {
+                    view.kind.has_subkeys() && std::mem::replace(&mut view.is_complete, false)
+                })
+            });
+        }
+    }
+
+    /// Merges the accepted records into their views. Returns whether one of these views has changed
     /// since this holder's previous record, as another holder may have been faster with the same
     /// news.
-    fn deliver(&mut self, records: Vec<Bytes>) -> bool {
+    async fn deliver(&mut self, records: Vec<Bytes>) -> bool {
         let node = &self.node.inner;
         let now = self.node.now();
-        let mut has_news = false;
         let verify =
             |bytes| Record::verify(RawRecord::parse(bytes, now).ok()?, &node.rules, now).ok();
-        for record in records
-            .into_iter()
-            .filter_map(verify)
-            .filter(|record| node.policy.admit(record).is_ok())
-        {
-            let subscribers = self
-                .subscribers
-                .get_mut(&Filter::new(record.kind(), record.key()));
-            for Subscriber { view, revision, .. } in subscribers.into_iter().flatten() {
-                view.send_if_modified(|view| view.merge(&record, Some(self.holder.id), now));
+        let records = Vec::from_iter(records.into_iter().filter_map(verify));
+        let origin = if self.holder.id == node.local.id {
+            RecordOrigin::Local
+        } else {
+            RecordOrigin::Holder(self.holder.id)
+        };
+        let decisions = node.policy.decide_all(&records, origin).await;
+        let mut has_news = false;
+        for (record, decision) in records.iter().zip(decisions) {
+            let filter = Filter::new(record.kind(), record.key());
+            match decision {
+                Decision::Accept => {}
+                Decision::Refuse(_) => continue,
+                // The watches of the record read again, with growing pauses.
+                Decision::Later => {
+                    self.subscribers.remove(&filter);
+                    continue;
+                }
+            }
+            for Subscriber { view, revision, .. } in
+                self.subscribers.get_mut(&filter).into_iter().flatten()
+            {
+                view.send_if_modified(|view| view.merge(record, Some(self.holder.id), now));
                 let current = view.borrow().revision;
                 has_news |= std::mem::replace(revision, current) < current;
             }

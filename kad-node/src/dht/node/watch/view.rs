@@ -1,50 +1,55 @@
 //! The newest records that a watch has seen under its key.
 //!
-//! Reads and holders only add to a view, and the greater version wins. So the order of arrival does
-//! not matter, and a holder cannot bring back an old version or a provider that has withdrawn.
+//! Reads and holders only add to a view, and the greater version wins until it expires. So the order
+//! of arrival does not matter, and a holder cannot bring back an old version or a provider that has
+//! withdrawn.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use kad_core::raw::QueryStats;
 use kad_core::record::precedence;
-use kad_core::{Key, Kind, NodeId, Record, UnixTime};
+use kad_core::{Key, Kind, NodeId, Record, Subkey, UnixTime};
 
-/// Providers that one holder may add to a view: four times what it stores by default.
+/// Subkeys that one holder may add to a view: four times what it stores by default.
 const MAX_PER_HOLDER: usize = 1024;
 
-/// Providers in a view. At either limit, expired and withdrawn providers give way; then new
-/// providers are ignored.
-const MAX_PROVIDERS: usize = 4 * MAX_PER_HOLDER;
+/// Subkeys in a view. At any limit, expired records and withdrawals give way; then new subkeys are
+/// ignored.
+const MAX_SUBKEYS: usize = 4 * MAX_PER_HOLDER;
+
+/// Bytes of the records in a view: 32 MiB, twice what a read collects.
+const MAX_BYTES: usize = 32 << 20;
 
 pub(super) struct View {
     pub(super) key: Key,
     pub(super) kind: Kind,
-    max_lifetime: Duration,
-    /// By provider, with the holder that has added the provider; `None` for a read. A mutable
-    /// record has one entry.
-    records: BTreeMap<NodeId, (Record, Option<NodeId>)>,
+    /// By subkey, with the holder that has added the subkey; `None` for a read.
+    records: BTreeMap<Subkey, (Record, Option<NodeId>)>,
+    bytes: usize,
     /// The number of changes so far.
     pub(super) revision: u64,
-    /// The holders and the cost of the latest read. The view is incomplete before the first read.
+    /// The holders and the cost of the latest read; `None` before the first read.
     pub(super) read: Option<(usize, QueryStats)>,
+    /// Whether the latest read was complete, and no record was missed since.
+    pub(super) is_complete: bool,
     has_warned: bool,
 }
 
 impl View {
-    pub(super) const fn new(key: Key, kind: Kind, max_lifetime: Duration) -> Self {
+    pub(super) const fn new(key: Key, kind: Kind) -> Self {
         Self {
             key,
             kind,
-            max_lifetime,
             records: BTreeMap::new(),
+            bytes: 0,
             revision: 0,
             read: None,
+            is_complete: false,
             has_warned: false,
         }
     }
 
-    /// Includes tombstones and expired records.
+    /// In the order of their subkeys. Includes tombstones and expired records.
     pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
         self.records.values().map(|(record, _)| record)
     }
@@ -55,54 +60,67 @@ impl View {
         if (slot.key, slot.kind) != (self.key, self.kind) {
             return false;
         }
-        if let Some((held, added_by)) = self.records.get(&slot.provider) {
-            if !self.is_obsolete(held, now) && precedence(record.as_raw(), held.as_raw()).is_le() {
-                return false;
-            }
-            self.records
-                .insert(slot.provider, (record.clone(), *added_by));
-        } else if self.make_space(holder, now) {
-            self.records.insert(slot.provider, (record.clone(), holder));
-        } else {
+        if let Some((held, _)) = self.records.get(&slot.subkey)
+            && held.expiry() > now
+            && precedence(record, held).is_le()
+        {
             return false;
         }
+        if !self.has_space(record, holder) {
+            self.remove_ended(holder, now);
+        }
+        if !self.has_space(record, holder) {
+            if !std::mem::replace(&mut self.has_warned, true) {
+                tracing::warn!(key = %self.key, records = self.records.len(), "a watched key has too many records; further records are ignored");
+            }
+            return std::mem::replace(&mut self.is_complete, false);
+        }
+        let added_by = self.remove(slot.subkey).unwrap_or(holder);
+        self.bytes += record.as_bytes().len();
+        self.records.insert(slot.subkey, (record.clone(), added_by));
         self.revision += 1;
         true
     }
 
-    /// Whether neither this version nor an older version can be valid any more. The owner may then
-    /// begin again at 1.
-    pub(super) fn is_obsolete(&self, record: &Record, now: UnixTime) -> bool {
-        record
-            .issued()
-            .is_some_and(|issued| issued + self.max_lifetime <= now)
+    /// Removes a record that this node no longer accepts, unless it was replaced meanwhile.
+    pub(super) fn remove_refused(&mut self, record: &Record) {
+        let subkey = record.subkey();
+        if self
+            .records
+            .get(&subkey)
+            .is_some_and(|(held, _)| held == record)
+        {
+            self.remove(subkey);
+        }
     }
 
-    fn make_space(&mut self, holder: Option<NodeId>, now: UnixTime) -> bool {
-        if self.has_space(holder) {
-            return true;
-        }
+    /// Returns the holder that had added the subkey.
+    fn remove(&mut self, subkey: Subkey) -> Option<Option<NodeId>> {
+        let (record, added_by) = self.records.remove(&subkey)?;
+        self.bytes -= record.as_bytes().len();
+        Some(added_by)
+    }
+
+    fn remove_ended(&mut self, holder: Option<NodeId>, now: UnixTime) {
         // A holder must not be able to displace the withdrawals that other holders have reported.
-        let is_full = self.records.len() >= MAX_PROVIDERS;
+        let is_full = self.records.len() >= MAX_SUBKEYS;
         self.records.retain(|_, (record, added_by)| {
-            is_live(record, now) || !is_full && *added_by != holder
+            record.is_live(now) || record.is_tombstone() && !is_full && *added_by != holder
         });
-        let has_space = self.has_space(holder);
-        if !has_space && !std::mem::replace(&mut self.has_warned, true) {
-            tracing::warn!(key = %self.key, providers = self.records.len(), "a watched key has too many providers; further providers are ignored");
-        }
-        has_space
+        self.bytes = self.records().map(|record| record.as_bytes().len()).sum();
     }
 
-    fn has_space(&self, holder: Option<NodeId>) -> bool {
+    fn has_space(&self, record: &Record, holder: Option<NodeId>) -> bool {
+        let bytes = self.bytes + record.as_bytes().len();
+        if let Some((held, _)) = self.records.get(&record.subkey()) {
+            return bytes - held.as_bytes().len() <= MAX_BYTES;
+        }
         let added = self
             .records
             .values()
             .filter(|(_, added_by)| *added_by == holder);
-        self.records.len() < MAX_PROVIDERS && (holder.is_none() || added.count() < MAX_PER_HOLDER)
+        bytes <= MAX_BYTES
+            && self.records.len() < MAX_SUBKEYS
+            && (holder.is_none() || added.count() < MAX_PER_HOLDER)
     }
-}
-
-pub(super) fn is_live(record: &Record, now: UnixTime) -> bool {
-    !record.is_tombstone() && record.expiry() > now
 }

@@ -1,7 +1,10 @@
+use std::net::SocketAddr;
+
 use kad_core::raw::DueRecord;
-use kad_core::{Duration, Keypair, MutableVersion, NetworkId, Parameters};
+use kad_core::{Duration, Keypair, MutableVersion, NetworkId, Parameters, Rules, UnixTime};
 
 use super::*;
+use crate::{VALIDATION_DEADLINE, Validator};
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
@@ -21,32 +24,33 @@ fn version(owner: u8, seq: u64, value: &[u8]) -> Record {
     Record::mutable(&Keypair::from_secret(&[owner; 32]), &version, &rules(), NOW).unwrap()
 }
 
-/// Accepts only short values, and keeps the value "final".
+const PEER: NodeId = NodeId::from_limbs([7; 4]);
+
+/// Accepts short values, and misbehaves for some words.
 struct Short;
 
 impl Validator for Short {
-    fn admit(&self, record: &Record) -> Result<(), Refusal> {
-        match record.value().len() {
-            0..10 => Ok(()),
-            _ => Err(Refusal::new("too long")),
+    async fn validate(&self, entry: &Entry, _: RecordOrigin) -> Decision {
+        match &entry.value[..] {
+            b"later" => Decision::Later,
+            b"panic" => panic!("the validator fails"),
+            b"hang" => std::future::pending().await,
+            value if value.len() < 10 => Decision::Accept,
+            _ => Decision::refuse("too long"),
         }
-    }
-
-    fn may_replace(&self, held: &Record, _: &Record) -> bool {
-        held.value() != "final"
     }
 }
 
 fn policy(denied: &str) -> Policy {
-    Policy::new(
-        rules(),
-        OptionalValidator(Some(Arc::new(Short))),
+    Policy::new::<SocketAddr>(
+        Some(GuardedValidator::new(Short)),
         denied.parse().unwrap(),
+        false,
     )
 }
 
-#[test]
-fn refused_records_are_removed_from_a_store_request() {
+#[tokio::test]
+async fn refused_records_are_removed_from_a_store_request() {
     let policy = policy(&format!("key {}", version(3, 1, b"x").key()));
     let entries = [
         version(1, 1, b"fine"),
@@ -56,7 +60,7 @@ fn refused_records_are_removed_from_a_store_request() {
     let request = Request::Store {
         entries: entries.iter().cloned().map(Into::into).collect(),
     };
-    let Request::Store { entries: filtered } = policy.filter_request(request) else {
+    let Request::Store { entries: filtered } = policy.filter_request(request, PEER).await else {
         panic!("it is another request now")
     };
     assert_eq!(filtered[0].record, Ok(entries[0].clone()));
@@ -64,8 +68,8 @@ fn refused_records_are_removed_from_a_store_request() {
     assert_eq!(filtered[2].record, Err(RecordError::Denied));
 }
 
-#[test]
-fn refused_records_are_removed_from_responses() {
+#[tokio::test]
+async fn refused_records_are_removed_from_responses() {
     let policy = policy(&format!(
         "publisher {}",
         Keypair::from_secret(&[3; 32]).public()
@@ -75,11 +79,12 @@ fn refused_records_are_removed_from_responses() {
     let denied = version(3, 1, b"x");
     let all = [&fine, &long, &denied];
     let values = Response::<u32>::Values {
+        is_partial: false,
         found: all.into_iter().cloned().map(Found::Record).collect(),
         next: None,
         closer: Vec::new(),
     };
-    let Response::Values { found, .. } = policy.filter_response(values) else {
+    let Response::Values { found, .. } = policy.filter_response(values, PEER).await else {
         panic!("it is another answer now")
     };
     assert_eq!(found, [Found::Record(fine.clone())]);
@@ -87,7 +92,7 @@ fn refused_records_are_removed_from_responses() {
         records: all.into_iter().cloned().collect(),
     };
     assert_eq!(
-        policy.filter_response(fetched),
+        policy.filter_response(fetched, PEER).await,
         Response::Fetched {
             records: vec![fine.clone()]
         }
@@ -100,11 +105,11 @@ fn refused_records_are_removed_from_responses() {
         other => panic!("{other:?}"),
     };
     assert_eq!(
-        wanted(policy.filter_reply(missing(), NOW)),
+        wanted(policy.filter_reply(missing())),
         [fine.as_raw().mark()]
     );
     policy.set_deny_list(DenyList::default());
-    assert_eq!(wanted(policy.filter_reply(missing(), NOW)).len(), 3);
+    assert_eq!(wanted(policy.filter_reply(missing())).len(), 3);
 }
 
 #[test]
@@ -114,10 +119,11 @@ fn denied_records_still_in_the_store_are_neither_returned_nor_published() {
     let policy = policy(&format!("key {}", denied.key()));
     let records = vec![fine.clone(), denied.clone()];
     let found = StoreReply::Found {
+        is_partial: false,
         found: records.iter().cloned().map(Found::Record).collect(),
         next: None,
     };
-    let found = policy.filter_reply(found, NOW);
+    let found = policy.filter_reply(found);
     assert!(
         matches!(found, StoreReply::Found { found, .. } if found == [Found::Record(fine.clone())])
     );
@@ -125,82 +131,64 @@ fn denied_records_still_in_the_store_are_neither_returned_nor_published() {
         record: Pinned::Record(record.clone()),
         due: NOW,
     };
-    let due = policy.filter_reply(StoreReply::Due(records.iter().map(due).collect()), NOW);
+    let due = policy.filter_reply(StoreReply::Due(records.iter().map(due).collect()));
     assert!(
         matches!(due, StoreReply::Due(due) if due.len() == 1 && due[0].record.key() == fine.key())
     );
-    let fetched = policy.filter_reply(
-        StoreReply::Fetched {
-            records,
-            more: false,
-        },
-        NOW,
-    );
+    let fetched = policy.filter_reply(StoreReply::Fetched {
+        records,
+        more: false,
+    });
     assert!(matches!(fetched, StoreReply::Fetched { records, .. } if records == [fine]));
     assert!(policy.denies_key(denied.key()));
 }
 
-#[test]
-fn a_validator_chooses_only_between_a_valid_record_and_a_newer_version() {
+#[tokio::test(start_paused = true)]
+async fn a_panic_and_a_timeout_postpone_a_record_which_is_fetched_again() {
     let policy = policy("");
-    let later = NOW + Duration::from_secs(3600);
-    let may =
-        |held: &Record, new: &Record| policy.may_replace(|| Some(held.as_raw().clone()), new, NOW);
-    assert_eq!(
-        may(&version(1, 1, b"draft"), &version(1, 2, b"final")),
-        Ok(())
-    );
-    assert_eq!(
-        may(&version(1, 2, b"final"), &version(1, 3, b"more")),
-        Err(later)
-    );
-    // The validator is not asked about an older version, which the network's rules refuse.
-    assert_eq!(
-        may(&version(1, 2, b"final"), &version(1, 1, b"draft")),
-        Ok(())
-    );
-    assert_eq!(
-        policy.may_replace(|| None, &version(1, 1, b"x"), NOW),
-        Ok(())
-    );
-    // An expired record may be replaced.
-    let ended = || Some(version(1, 2, b"final").as_raw().clone());
-    assert_eq!(
-        policy.may_replace(ended, &version(1, 3, b"x"), later),
-        Ok(())
-    );
-}
+    let mut postponed = policy.postponed();
+    for value in [&b"later"[..], b"panic", b"hang"] {
+        let record = version(1, 1, value);
+        assert!(matches!(
+            policy.check_write(&record).await,
+            Err(NodeError::Undecided)
+        ));
+        assert!(!postponed.has_changed().unwrap());
 
-/// Panics for all values except "fine".
-struct Panicking;
-
-impl Validator for Panicking {
-    fn admit(&self, record: &Record) -> Result<(), Refusal> {
-        assert_eq!(record.value(), "fine", "another value");
-        Ok(())
-    }
-
-    fn may_replace(&self, _: &Record, new: &Record) -> bool {
-        new.value() == "fine" || panic!("another value")
+        let records = vec![record.clone(); 64];
+        let began = tokio::time::Instant::now();
+        let fetched = policy
+            .filter_response(Response::<u32>::Fetched { records }, PEER)
+            .await;
+        assert!(
+            began.elapsed() <= VALIDATION_DEADLINE,
+            "the records share one deadline"
+        );
+        assert_eq!(
+            fetched,
+            Response::Fetched {
+                records: Vec::new()
+            }
+        );
+        postponed.changed().await.unwrap();
+        let missing = policy.filter_reply(StoreReply::Missing(vec![record.mark()]));
+        assert!(matches!(missing, StoreReply::Missing(marks) if marks.len() == 1));
     }
 }
 
-#[test]
-fn a_panic_of_the_validator_is_a_refusal() {
-    let policy = Policy::new(
-        rules(),
-        OptionalValidator(Some(Arc::new(Panicking))),
-        DenyList::default(),
-    );
-    let fine = version(1, 3, b"fine");
-    let held = version(1, 1, b"x");
-    let newer = version(1, 2, b"y");
-    for _ in 0..2 {
-        let refusal = policy.admit(&newer).unwrap_err();
-        assert!(refusal.to_string().contains("panicked"), "{refusal}");
-        assert_eq!(policy.admit(&fine), Ok(()));
-        let may = |new: &Record| policy.may_replace(|| Some(held.as_raw().clone()), new, NOW);
-        assert_eq!((may(&newer), may(&fine)), (Err(held.expiry()), Ok(())));
+#[tokio::test]
+async fn only_a_member_takes_an_entry_of_the_shared_set_past_the_validator() {
+    let expiry = NOW + Duration::from_secs(60);
+    let entry =
+        Record::with_content(Content::SHARED, b"much too long", expiry, &rules(), NOW).unwrap();
+    for is_member in [false, true] {
+        let policy = Policy::new::<SocketAddr>(
+            Some(GuardedValidator::new(Short)),
+            DenyList::default(),
+            is_member,
+        );
+        let decision = policy.decide(&entry, RecordOrigin::Holder(PEER)).await;
+        assert_eq!(decision == Decision::Accept, is_member);
     }
 }
 
@@ -208,15 +196,12 @@ fn a_panic_of_the_validator_is_a_refusal() {
 fn refused_records_are_remembered_up_to_a_limit() {
     let mut refused = RefusedRecords::default();
     for mark in (0..2 * MAX_REFUSED as u128).flat_map(|mark| [mark, mark]) {
-        refused.insert(mark, FOREVER);
+        refused.insert(mark);
     }
     assert_eq!(
         (refused.marks.len(), refused.order.len()),
         (MAX_REFUSED, MAX_REFUSED)
     );
     let last = 2 * MAX_REFUSED as u128 - 1;
-    assert!(!refused.has(0, NOW) && refused.has(last, NOW));
-    // The latest time counts.
-    refused.insert(last, NOW);
-    assert!(!refused.has(last, NOW));
+    assert!(!refused.marks.contains(&0) && refused.marks.contains(&last));
 }

@@ -1,0 +1,102 @@
+//! Data availability sampling, as in Avail: any node that has a block stores its cells under
+//! `block:row:column`, and light clients read single cells. A third of the nodes run without the
+//! type. They route the lookups, and hold no cells.
+//!
+//! `cargo run --release -p kad-node --example cells`
+
+#![allow(clippy::print_stdout)] // Examples print their results.
+
+use std::error::Error;
+use std::time::{Duration, Instant};
+
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use kad_node::{
+    Checked, Node, NodeError, PutOptions, RecordType, RecordTypeId, UnixTime, WireAddress,
+};
+
+/// The rows and the columns of a block, which has 10,000 cells.
+const SIDE: u32 = 100;
+
+const LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+/// A cell has 32 bytes of data, and a proof of 32 bytes.
+pub(crate) struct Cell;
+
+/// Stands for the proof that a cell belongs to its block, such as a KZG opening.
+fn proof(key: &[u8], data: &[u8]) -> [u8; 32] {
+    blake3::hash(&[key, data].concat()).into()
+}
+
+impl RecordType for Cell {
+    const ID: RecordTypeId = RecordTypeId::new(17);
+
+    fn check(&self, key: &[u8], value: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
+        let numbers = str::from_utf8(key)
+            .unwrap_or_default()
+            .split(':')
+            .map(str::parse::<u32>);
+        if !matches!(Vec::from_iter(numbers)[..], [Ok(_), Ok(..SIDE), Ok(..SIDE)]) {
+            return Err("the key must be block:row:column");
+        }
+        match value.split_at_checked(32) {
+            Some((data, given)) if given == proof(key, data) => Ok(Checked::until(now + LIFETIME)),
+            _ => Err("the proof is wrong"),
+        }
+    }
+}
+
+/// The keys and values of the cells of a block.
+pub(crate) fn cells(block: u32) -> impl Iterator<Item = (String, Vec<u8>)> {
+    (0..SIDE * SIDE).map(move |index| {
+        let key = format!("{block}:{}:{}", index / SIDE, index % SIDE);
+        let data = *blake3::hash(key.as_bytes()).as_bytes();
+        let value = [data, proof(key.as_bytes(), &data)].concat();
+        (key, value)
+    })
+}
+
+/// Stores the cells of a block, and returns how many of them have failed.
+pub(crate) async fn publish(node: &Node<impl WireAddress>, block: u32) -> Result<u64, NodeError> {
+    let report = node
+        .records::<Cell>()
+        .put_many(cells(block), PutOptions::default(), drop)
+        .await?;
+    Ok(report.failed)
+}
+
+/// Reads each cell of a block, and returns how many of them were found.
+pub(crate) async fn sample(node: &Node<impl WireAddress>, block: u32) -> Result<usize, NodeError> {
+    let reads = stream::iter(cells(block)).map(async |(key, value)| {
+        let found = node.records::<Cell>().get(key).await?;
+        Ok(found.iter().any(|entry| entry.value == value))
+    });
+    let count = async |count, is_found| Ok(count + usize::from(is_found));
+    reads.buffer_unordered(32).try_fold(0, count).await
+}
+
+#[tokio::main]
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
+    let plain = Node::builder().listen("127.0.0.1:0".parse()?);
+    let mut nodes = vec![plain.clone().spawn().await?];
+    let known = nodes[0].local().address.sockets()[0];
+    for number in 1..6 {
+        let mut builder = plain.clone().bootstrap(known);
+        if number % 3 != 0 {
+            builder = builder.record_type(Cell);
+        }
+        let node = builder.spawn().await?;
+        node.joined().await?;
+        nodes.push(node);
+    }
+
+    let began = Instant::now();
+    let failed = publish(&nodes[1], 7).await?;
+    println!(
+        "stored a block in {:.1?}; {failed} cells have failed",
+        began.elapsed()
+    );
+    let found = sample(&nodes[5], 7).await?;
+    println!("found {found} cells after {:.1?}", began.elapsed());
+    assert_eq!(found, cells(7).count());
+    Ok(())
+}

@@ -1,0 +1,53 @@
+"""Key-value pairs."""
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+from ._http import Client, segment
+from ._types import Lifetime, Record, Written, parse, read_record
+
+
+class Pairs:
+    """The calls of `Node` for key-value pairs. A key has 1 to 1,024 bytes; a text counts as its UTF-8."""
+
+    _client: Client
+
+    async def kv_put(
+        self,
+        key: str | bytes,
+        value: str | bytes,
+        *,
+        ttl: Lifetime | None = None,
+        renew: bool = False,
+        min_copies: int | None = None,
+    ) -> Written:
+        """Stores up to 64 KiB under a key. Any node may write any key, and the last write wins.
+
+        Args:
+            ttl: Lets the value expire, in seconds or as a text such as "24h". By default the node renews it until a
+                node overwrites or deletes it.
+            renew: Renews it despite `ttl`, which then is the time for which it outlasts the node.
+            min_copies: The nodes that must acknowledge; by default more than half of the wanted copies.
+
+        Raises:
+            Unavailable: If too few nodes have answered, or the key is rewritten too often; see `may_spread`.
+        """
+        body = value.encode() if isinstance(value, str) else value
+        query = dict(ttl=ttl, renew=renew, min_copies=min_copies)
+        return parse(Written, await self._client.json("PUT", f"/v1/kv/{segment(key)}", query, body))
+
+    async def kv_get(self, key: str | bytes) -> Record:
+        """Reads the value of a key, with its `writer`. Raises `NotFound`, also after a deletion or an expiry."""
+        async with self._client.call("GET", f"/v1/kv/{segment(key)}") as exchange:
+            return read_record(exchange.headers, exchange.version, await exchange.read())
+
+    async def kv_delete(self, key: str | bytes) -> Written:
+        """Deletes the value of a key, whichever node has written it. `previous` is None if there was no value."""
+        return parse(Written, await self._client.json("DELETE", f"/v1/kv/{segment(key)}"))
+
+    async def kv_watch(self, key: str | bytes, *, after: int = 0) -> AsyncGenerator[Record, None]:
+        """Yields the current value of a key and each change, deletion and expiry, as `watch` does for a record."""
+        route = f"/v1/watch/kv/{segment(key)}"
+        async with aclosing(self._client.events("GET", route, headers={"Last-Event-ID": after})) as events:
+            async for event in events:
+                yield parse(Record, event)

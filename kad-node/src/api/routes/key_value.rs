@@ -1,0 +1,122 @@
+//! `/v1/kv`: key-value pairs. The entity tag of a pair is its version.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{FromRequestParts, MatchedPath, State};
+use axum::http::HeaderMap;
+use axum::http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
+use axum::http::request::Parts;
+use axum::response::{IntoResponse as _, Response};
+use futures::{StreamExt as _, TryStreamExt as _};
+use kad_core::record::{MAX_MUTABLE_VALUE, chosen_key};
+use percent_encoding::percent_decode_str;
+
+use super::records::{describe, etag, last_event_id, respond_with_events, respond_with_value};
+use crate::api::Api;
+use crate::api::extract::{Query, small_body};
+use crate::api::server::Connection;
+use crate::api::types::{Code, Problem, Record, WRITER_HEADER, WriteQuery, Written};
+use crate::{KvOptions, QuicAddress, Stored, WatchOptions};
+
+/// The key at the end of a path: any bytes, percent-encoded. Its slashes need not be encoded.
+pub(super) struct KeyPath(Vec<u8>);
+
+impl<S: Send + Sync> FromRequestParts<S> for KeyPath {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        // The extractor of axum accepts only UTF-8.
+        let route = MatchedPath::from_request_parts(parts, state)
+            .await
+            .map_err(Problem::invalid)?;
+        let prefix = route.as_str().trim_end_matches("{*key}");
+        let encoded = parts.uri.path().strip_prefix(prefix).unwrap_or_default();
+        Ok(Self(percent_decode_str(encoded).collect()))
+    }
+}
+
+pub(super) async fn get(
+    State(api): State<Api>,
+    KeyPath(key): KeyPath,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let Some(pair) = api.node.kv().get(&key).await? else {
+        let detail = "the key has no value: it was never written, was deleted, or has expired";
+        return Err(Problem::new(Code::NotFound, detail));
+    };
+    let response = respond_with_value(
+        &headers,
+        chosen_key(&key),
+        pair.version,
+        pair.expires,
+        pair.value,
+    );
+    Ok(([(WRITER_HEADER, pair.writer.to_string())], response).into_response())
+}
+
+pub(super) async fn watch(
+    State(api): State<Api>,
+    KeyPath(key): KeyPath,
+    connection: Connection,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let options = WatchOptions::default().after(last_event_id(&headers)?);
+    let changes = api.node.kv().watch(&key, options)?;
+    let key = chosen_key(&key);
+    let records = changes.map_ok(move |change| {
+        describe(key, change, |pair| Record {
+            writer: Some(pair.writer.to_string()),
+            ..Record::written(key, pair.version, &pair.value, Some(pair.expires))
+        })
+    });
+    respond_with_events(&api, connection, records.boxed())
+}
+
+pub(super) async fn put(
+    State(api): State<Api>,
+    KeyPath(key): KeyPath,
+    Query(query): Query<WriteQuery>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    check_unconditional(&headers)?;
+    let rules = api.node.rules();
+    let value = small_body(body, MAX_MUTABLE_VALUE.min(rules.max_value)).await?;
+    let put = api.write_options(&query, rules.max_lifetime).await?;
+    let options = KvOptions::default()
+        .ttl(put.ttl)
+        .renew(put.pin)
+        .min_copies(put.min_copies)
+        .wait_for_all(put.wait_for_all);
+    let stored = api.node.kv().put(&key, value, options).await?;
+    Ok(respond(&api, &key, &stored, put.pin))
+}
+
+pub(super) async fn delete(
+    State(api): State<Api>,
+    KeyPath(key): KeyPath,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    check_unconditional(&headers)?;
+    api.prepare_write().await?;
+    let stored = api.node.kv().delete(&key).await?;
+    Ok(respond(&api, &key, &stored, false))
+}
+
+/// A client must not take a write for a compare-and-swap.
+fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
+    if headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH) {
+        let problem =
+            Problem::invalid("a write of a key-value pair takes no condition: the last write wins");
+        return Err(problem.with_hint("use a signed record at /v1/records for a compare-and-swap"));
+    }
+    Ok(())
+}
+
+fn respond(api: &Api, key: &[u8], stored: &Stored<QuicAddress>, is_pinned: bool) -> Response {
+    let written = Written {
+        name: Some(String::from_utf8_lossy(key).into_owned()),
+        ..api.written(stored, api.node.id(), is_pinned)
+    };
+    ([(ETAG, etag(stored.seq))], Json(written)).into_response()
+}

@@ -1,0 +1,152 @@
+//! Lists the records in this node's store, and validates them again.
+
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use kad_core::raw::Input;
+use kad_core::{Kind, Record, Rules, UnixTime};
+use kad_net::WireAddress;
+use kad_store::{Reader, Scan, StoreError};
+
+use super::Node;
+use crate::{Decision, Entry, NodeError, RecordOrigin};
+
+/// The records that are read, and validated concurrently, at a time.
+const PAGE_SIZE: usize = 64;
+
+/// A record in the store of this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LocalRecord {
+    /// The record.
+    pub entry: Entry,
+    /// Whether this node has pinned the record, or keeps it for a pin of its network.
+    pub is_pinned: bool,
+}
+
+/// The result of [`Node::revalidate`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Revalidated {
+    /// Records that the validator has accepted.
+    pub accepted: u64,
+    /// Records that it has refused, and that were deleted.
+    pub deleted: u64,
+    /// Records that it has refused, and that stay because they are pinned.
+    pub pinned: u64,
+    /// Records about which it has not decided. They stay.
+    pub undecided: u64,
+}
+
+/// A verified record, and whether it is pinned.
+type StoredRecord = (Record, bool);
+
+impl<A: WireAddress> Node<A> {
+    /// The unexpired records in this node's store, of one kind or of all kinds, in the order of their
+    /// keys. The list has deletions too, but neither peer records nor the entries of members. The
+    /// validator is not asked.
+    ///
+    /// The stream reads 64 records at a time. A record that is added or removed meanwhile may be
+    /// missing. It ends after an error, which is [`NodeError::Store`] or [`NodeError::Stopped`].
+    pub fn local_records(
+        &self,
+        kind: Option<Kind>,
+    ) -> BoxStream<'static, Result<LocalRecord, NodeError>> {
+        let policy = self.inner.policy.clone();
+        let to_items = move |page: Vec<StoredRecord>| {
+            let items = page.into_iter().map(|(record, is_pinned)| {
+                let entry = policy.entry(&record);
+                Ok(LocalRecord { entry, is_pinned })
+            });
+            stream::iter(Vec::from_iter(items))
+        };
+        self.local_pages(kind)
+            .map_ok(to_items)
+            .try_flatten()
+            .boxed()
+    }
+
+    /// Passes the records in this node's store to the [`Validator`](crate::Validator) again, and
+    /// deletes the records that it refuses, except for pinned records. Call it when the state that
+    /// the validator depends on has changed.
+    ///
+    /// It also lets watches drop refused records, and starts a repair, which fetches the records
+    /// that the validator has refused before and accepts now.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`] or [`NodeError::Stopped`]. Some records may have been deleted.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the remaining records are not validated.
+    pub async fn revalidate(&self) -> Result<Revalidated, NodeError> {
+        let policy = &self.inner.policy;
+        policy.forget_decisions();
+        let mut report = Revalidated::default();
+        let mut pages = self.local_pages(None);
+        while let Some(page) = pages.try_next().await? {
+            let records = Vec::from_iter(page.iter().map(|(record, _)| record));
+            let decisions = policy.decide_all(records, RecordOrigin::Local).await;
+            let mut refused = Vec::new();
+            for ((record, is_pinned), decision) in page.iter().zip(decisions) {
+                match decision {
+                    Decision::Accept => report.accepted += 1,
+                    Decision::Refuse(_) if *is_pinned => report.pinned += 1,
+                    Decision::Refuse(_) => refused.push((record.slot(), record.mark())),
+                    Decision::Later => report.undecided += 1,
+                }
+            }
+            if !refused.is_empty() {
+                report.deleted += self.inner.storage.remove_unpinned(refused).await?;
+            }
+        }
+        self.inner.engine.feed(Input::Repair).await?;
+        Ok(report)
+    }
+
+    fn local_pages(
+        &self,
+        kind: Option<Kind>,
+    ) -> BoxStream<'static, Result<Vec<StoredRecord>, NodeError>> {
+        let start = (self.clone(), Some(Scan::all(PAGE_SIZE)));
+        let pages = stream::try_unfold(start, move |(node, scan)| async move {
+            let Some(scan) = scan else {
+                return Ok(None);
+            };
+            let rules = node.inner.rules.clone();
+            let now = node.now();
+            let (mut page, next) = node
+                .read_store(move |reader| read_page(reader, scan, kind, &rules, now))
+                .await?;
+            page.retain(|(record, _)| !node.inner.policy.is_own(record));
+            Ok(Some((page, (node, next))))
+        });
+        pages.boxed()
+    }
+}
+
+/// The valid records of one page, and the scan of the next page.
+fn read_page(
+    reader: &Reader,
+    scan: Scan,
+    kind: Option<Kind>,
+    rules: &Rules,
+    now: UnixTime,
+) -> Result<(Vec<StoredRecord>, Option<Scan>), StoreError> {
+    let (entries, next) = reader.entries(&scan.unexpired_at(now))?;
+    let mut records = Vec::new();
+    for (slot, entry) in entries {
+        if kind.is_some_and(|kind| kind != slot.kind) {
+            continue;
+        }
+        let stored = match reader.get(&slot) {
+            Ok(Some(stored)) => stored,
+            // The scrub handles damage.
+            Ok(None) | Err(StoreError::Corrupt { .. }) => continue,
+            Err(error) => return Err(error),
+        };
+        let time = stored.valid_at(now);
+        let raw = stored.with_valid_expiry(rules.max_lifetime, now);
+        if let Ok(record) = Record::verify(raw, rules, time) {
+            records.push((record, entry.own.is_some() || entry.is_retained));
+        }
+    }
+    Ok((records, next.map(|next| scan.after(next))))
+}

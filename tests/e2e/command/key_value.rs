@@ -1,0 +1,124 @@
+//! The command `kv`, with running nodes and with temporary nodes.
+
+use std::process::Stdio;
+
+use nix::sys::signal::Signal;
+
+use crate::command::process::{Daemon, feed, noise, read_lines, run, text};
+
+#[test]
+fn a_value_is_written_read_watched_and_deleted_through_any_node() {
+    let root = tempfile::tempdir().unwrap();
+    let first = Daemon::with_data(&root.path().join("first"), None);
+    first.run(&["kv", "get", "city"]).failure(1);
+    first.run(&["kv", "put", "city", "Paris"]).text();
+    let second = Daemon::with_data(&root.path().join("second"), Some(&first));
+    assert_eq!(second.run(&["kv", "get", "city"]).bytes(), b"Paris");
+    let read = run(&["kv", "get", "city", "--json", &second.bootstrap()]).json();
+    assert_eq!(text(&read["writer"]), first.id);
+    assert_eq!(first.pins()[0]["kind"], "pair");
+    let lookup = second.run(&["lookup", "city", "--json"]).json();
+    assert_eq!(lookup["key"], read["key"]);
+    assert!(
+        lookup["holders"]
+            .as_array()
+            .unwrap()
+            .contains(&read["writer"])
+    );
+
+    let mut watch = first.command(&["kv", "watch", "city", "--count=5"]);
+    let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
+    let lines = read_lines(watch.stdout.take().unwrap());
+    let expect = |part: &str| {
+        let line = lines
+            .recv_timeout(std::time::Duration::from_secs(60))
+            .unwrap();
+        assert!(line.contains(part), "{line}");
+    };
+    expect("\"Paris\", 5 bytes, written by");
+    run(&["kv", "put", "city", "Rome", "--ttl=3s", &second.bootstrap()]).text();
+    expect("\"Rome\"");
+    expect("expired");
+    assert!(
+        first.pins().is_empty(),
+        "the overwritten value is not renewed"
+    );
+    second.run(&["kv", "put", "city", "-1"]).text();
+    expect("\"-1\"");
+    first.run(&["kv", "rm", "city"]).text();
+    expect("deleted");
+    assert!(watch.wait().unwrap().success());
+    second.run(&["kv", "get", "city"]).failure(1);
+    let again = second.run(&["kv", "rm", "city", "--json"]);
+    assert_eq!(again.status.code(), Some(0), "{again:?}");
+    assert_eq!(again.stderr, "warning: the key had no value\n");
+    assert!(again.last_json()["previous"].is_null());
+}
+
+#[test]
+fn any_key_and_any_bytes_up_to_the_limits_are_stored() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Daemon::with_data(root.path(), None);
+    let value = noise(1, 65_536);
+    for key in ["a/b/../c/", "..", "100% #?", "München", &"k".repeat(1024)] {
+        feed(&mut node.command(&["kv", "put", key]), &value).text();
+        assert_eq!(node.run(&["kv", "get", key]).bytes(), value, "{key}");
+    }
+    let error = feed(
+        &mut node.command(&["kv", "put", "key", "-"]),
+        &noise(1, 65_537),
+    )
+    .failure(2);
+    assert!(error.contains("limit of 65536 bytes"), "{error}");
+    let error = node
+        .run(&["kv", "put", "key", "value", "--ttl=8d"])
+        .failure(2);
+    assert!(error.contains("at most 7 days"), "{error}");
+    for key in ["", &"k".repeat(1025)] {
+        let refused = node.run(&["kv", "put", key, "value"]);
+        assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+    }
+}
+
+/// Replaces each of five daemons by a new id, without a `leave`, and writes after each replacement.
+fn replace_each_daemon(times: usize) {
+    let root = tempfile::tempdir().unwrap();
+    let start = |number: usize, known: Option<&Daemon>| {
+        Daemon::with_data(&root.path().join(number.to_string()), known)
+    };
+    let mut daemons = vec![start(0, None)];
+    for number in 1..5 {
+        daemons.push(start(number, daemons.last()));
+    }
+    let end = 5 + 5 * times;
+    for number in 5..end {
+        daemons[number % 4]
+            .run(&["kv", "put", &number.to_string(), "value"])
+            .text();
+        let signal = [Signal::SIGKILL, Signal::SIGTERM][number % 2];
+        let oldest = daemons.remove(0);
+        oldest.signal(signal);
+        drop(oldest);
+        daemons.push(start(number, daemons.last()));
+        daemons[4].run(&["status", "--wait"]).text();
+    }
+    for number in 5..end {
+        assert_eq!(
+            daemons[number % 5]
+                .run(&["kv", "get", &number.to_string()])
+                .bytes(),
+            b"value"
+        );
+    }
+}
+
+#[test]
+fn no_write_fails_and_no_pair_is_lost_while_each_daemon_is_replaced() {
+    replace_each_daemon(1);
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn no_write_fails_and_no_pair_is_lost_while_each_daemon_is_replaced_ten_times() {
+    replace_each_daemon(10);
+}

@@ -1,0 +1,488 @@
+//! Record types of applications, and validators, in virtual time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use kad_core::record::MAX_TYPED_VALUE;
+use kad_node::testing::{self, TestNode};
+use kad_node::{
+    Builder, Bytes, Checked, Decision, Entry, Keypair, Kind, KvOptions, Listing, ModePolicy,
+    MutableOptions, NodeError, PutOptions, RecordError, RecordOrigin, RecordType, RecordTypeId,
+    SpawnError, Subkey, UnixTime, Validator, topic_key,
+};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::support::{HOUR, MINUTE, eventually_within, pins, with_k};
+
+/// Scores as `PLAYER=DIGIT`. The highest score of each player lasts for an hour.
+struct Scores;
+
+impl RecordType for Scores {
+    const ID: RecordTypeId = RecordTypeId::new(20);
+
+    fn check(&self, _: &[u8], value: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
+        assert_ne!(value, b"panic", "the check has a bug");
+        let [player @ .., b'=', score] = value else {
+            return Err("a score is PLAYER=DIGIT");
+        };
+        Ok(Checked::until(now + HOUR)
+            .subkey(Subkey::of(player))
+            .version((*score).into()))
+    }
+
+    fn renew(&self, key: &[u8], value: &[u8], _: UnixTime) -> Option<Vec<u8>> {
+        (key == b"renewed").then(|| value.to_vec())
+    }
+}
+
+/// A type with the id of [`Scores`], which accepts anything.
+struct Forgery;
+
+impl RecordType for Forgery {
+    const ID: RecordTypeId = Scores::ID;
+
+    fn check(&self, _: &[u8], _: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
+        Ok(Checked::until(now + HOUR).version(u64::MAX))
+    }
+}
+
+fn player() -> Builder {
+    with_k(6).record_type(Scores)
+}
+
+fn values(entries: Listing<Entry>) -> Vec<Bytes> {
+    let mut values = Vec::from_iter(entries.into_iter().map(|entry| entry.value));
+    values.sort();
+    values
+}
+
+async fn scores(node: &TestNode, key: &str) -> Vec<Bytes> {
+    values(node.records::<Scores>().get(key).await.unwrap())
+}
+
+async fn score(node: &TestNode, key: &str, value: &str) -> Result<(), NodeError> {
+    node.records::<Scores>()
+        .put(key, value, PutOptions::default())
+        .await
+        .map(drop)
+}
+
+async fn held(node: &TestNode) -> usize {
+    node.local_records(None).count().await
+}
+
+#[test]
+fn the_greatest_version_of_each_subkey_wins_in_reads_and_watches_until_it_expires() {
+    testing::run(1, async |network| {
+        let nodes = network.start_many(12, player()).await.unwrap();
+        let mut lists = nodes[11].records::<Scores>().watch("game").unwrap();
+        let mut next = async || {
+            values(
+                timeout(2 * HOUR, lists.next())
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .unwrap(),
+            )
+        };
+        assert!(next().await.is_empty());
+
+        score(&nodes[0], "game", "ann=3").await.unwrap();
+        assert_eq!(next().await, ["ann=3"]);
+        network.sleep(MINUTE).await;
+        score(&nodes[1], "game", "bob=5").await.unwrap();
+        assert_eq!(next().await, ["ann=3", "bob=5"]);
+        network.sleep(MINUTE).await;
+        score(&nodes[2], "game", "ann=7").await.unwrap();
+        assert_eq!(next().await, ["ann=7", "bob=5"]);
+
+        let lower = score(&nodes[3], "game", "ann=4").await.unwrap_err();
+        assert!(
+            matches!(lower.reason(), NodeError::Conflict { .. }),
+            "{lower:?}"
+        );
+        assert_eq!(scores(&nodes[4], "game").await, ["ann=7", "bob=5"]);
+        assert_eq!(next().await, ["ann=7"]);
+        assert!(next().await.is_empty());
+    });
+}
+
+#[test]
+fn a_check_that_fails_or_panics_is_one_error_and_the_nodes_go_on() {
+    testing::run(2, async |network| {
+        let nodes = network.start_many(3, player()).await.unwrap();
+        let large = "x".repeat(MAX_TYPED_VALUE) + "=1";
+        for (value, message) in [
+            ("ann", "invalid record: a score is PLAYER=DIGIT"),
+            (
+                "panic",
+                "invalid record: the check of its type has panicked",
+            ),
+            (&large, "the value is larger than the network allows"),
+        ] {
+            assert_eq!(
+                score(&nodes[0], "game", value)
+                    .await
+                    .unwrap_err()
+                    .to_string(),
+                message
+            );
+        }
+
+        // The header of a forged record claims another subkey and version than the check returns.
+        let forger = with_k(6).record_type(Forgery).mode(ModePolicy::Client);
+        let forger = network.start(forger).await.unwrap();
+        for value in ["ann", "panic", "ann=1"] {
+            let put = forger
+                .records::<Forgery>()
+                .put("game", value, PutOptions::default())
+                .await;
+            assert!(put.is_err(), "{value}");
+        }
+        score(&nodes[0], "game", "ann=2").await.unwrap();
+        assert_eq!(scores(&nodes[1], "game").await, ["ann=2"]);
+
+        let both = network.start(player().record_type(Forgery)).await;
+        assert!(matches!(both, Err(SpawnError::DuplicateType(Scores::ID))));
+        let plain = network.start(with_k(6)).await.unwrap();
+        let put = score(&plain, "game", "ann=3").await;
+        assert!(
+            matches!(put, Err(NodeError::Record(RecordError::UnknownKind))),
+            "{put:?}"
+        );
+    });
+}
+
+#[test]
+fn a_pin_is_renewed_by_the_type_or_by_a_signer_or_else_fails() {
+    testing::run(3, async |network| {
+        let signer = Keypair::from_secret(&[8; 32]);
+        let stranger = Keypair::from_secret(&[9; 32]);
+        let nodes = network.start_many(4, player()).await.unwrap();
+        let writer = network
+            .start(player().signer(signer.clone()))
+            .await
+            .unwrap();
+        let pinned = PutOptions::default().ttl(HOUR).pin(true);
+        let options = MutableOptions::default().put(pinned);
+
+        let failures = [
+            writer
+                .records::<Scores>()
+                .put("other", "ann=1", pinned)
+                .await,
+            writer
+                .put_mutable(&stranger, b"salt", "value", options)
+                .await,
+            writer
+                .provide(&stranger, topic_key("topic"), b"", pinned)
+                .await,
+        ];
+        for failure in failures {
+            assert!(
+                matches!(failure, Err(NodeError::NotRenewable)),
+                "{failure:?}"
+            );
+        }
+        assert_eq!(held(&nodes[0]).await, 0);
+
+        writer
+            .records::<Scores>()
+            .put("renewed", "ann=1", pinned)
+            .await
+            .unwrap();
+        writer
+            .put_mutable(&signer, b"salt", "value", options)
+            .await
+            .unwrap();
+        writer
+            .provide(&signer, topic_key("topic"), b"", pinned)
+            .await
+            .unwrap();
+        let writer = network.restart(&writer).await.unwrap();
+        network.sleep(5 * HOUR).await;
+        assert_eq!(held(&nodes[0]).await, 3);
+
+        assert!(
+            writer
+                .records::<Scores>()
+                .unpin("renewed", Subkey::of(b"ann"))
+                .await
+                .unwrap()
+        );
+        assert_eq!(pins(&writer).await.len(), 2);
+        network.sleep(2 * HOUR).await;
+        assert!(scores(&nodes[0], "renewed").await.is_empty());
+    });
+}
+
+/// Writes a typed record and an announcement for each writer under one key, and reads them.
+fn read_crowded_key(writers: usize, is_complete: bool) {
+    testing::run(4, async |network| {
+        let nodes = network.start_many(25, player()).await.unwrap();
+        let key = topic_key("crowded");
+        let mut typed = 0;
+        let mut announced = 0;
+        for number in 0..writers {
+            let node = &nodes[number % nodes.len()];
+            let provider = Keypair::from_secret(blake3::hash(&number.to_be_bytes()).as_bytes());
+            typed += usize::from(score(node, "crowded", &format!("{number}=1")).await.is_ok());
+            announced += usize::from(
+                node.provide(&provider, key, b"", PutOptions::default())
+                    .await
+                    .is_ok(),
+            );
+        }
+        assert!(typed.min(announced) >= 200, "{typed} and {announced}");
+        for node in nodes.iter().step_by(4) {
+            let entries = node.records::<Scores>().get("crowded").await.unwrap();
+            let providers = node.providers(key, 2000).await.unwrap();
+            let watched = node
+                .watch_providers(key, 2000)
+                .next()
+                .await
+                .unwrap()
+                .unwrap();
+            assert_eq!(
+                [
+                    entries.is_complete,
+                    providers.is_complete,
+                    watched.is_complete
+                ],
+                [is_complete; 3]
+            );
+            if is_complete {
+                assert_eq!(
+                    [entries.len(), providers.len(), watched.len()],
+                    [writers; 3]
+                );
+            }
+            assert!(!node.providers(key, 20).await.unwrap().is_complete);
+        }
+    });
+}
+
+#[test]
+fn lists_of_200_writers_are_complete_and_say_so() {
+    read_crowded_key(200, true);
+}
+
+#[test]
+#[ignore = "slow: .ci/run"]
+fn no_partial_list_of_1000_writers_is_called_complete() {
+    read_crowded_key(1000, false);
+}
+
+#[test]
+fn a_list_of_large_values_is_complete_and_a_list_without_its_holders_is_not() {
+    testing::run(8, async |network| {
+        let nodes = network
+            .start_many(3, player().network_kind(kad_node::NetworkKind::Private))
+            .await
+            .unwrap();
+        let reader = network
+            .start(player().mode(ModePolicy::Client))
+            .await
+            .unwrap();
+        for number in 0..30 {
+            score(
+                &nodes[0],
+                "large",
+                &format!("{number:0>50000}{:0>50000}=1", ""),
+            )
+            .await
+            .unwrap();
+        }
+        let list = reader.records::<Scores>().get("large").await.unwrap();
+        assert_eq!((list.len(), list.is_complete), (30, true));
+
+        network.partition(&nodes[1..]);
+        let list = reader.records::<Scores>().get("unknown").await.unwrap();
+        assert_eq!((list.len(), list.is_complete), (0, false));
+    });
+}
+
+/// Records what it sees, and decides by its mode.
+#[derive(Clone, Default)]
+struct Recorder {
+    seen: Arc<Mutex<Vec<(Entry, RecordOrigin)>>>,
+    mode: Arc<Mutex<&'static str>>,
+}
+
+impl Validator for Recorder {
+    async fn validate(&self, entry: &Entry, origin: RecordOrigin) -> Decision {
+        self.seen.lock().push((entry.clone(), origin));
+        let mode = *self.mode.lock();
+        match mode {
+            "refuse" => Decision::refuse("the mode says so"),
+            "later" => Decision::Later,
+            "panic" => panic!("the validator has a bug"),
+            "hang" => std::future::pending().await,
+            _ => Decision::Accept,
+        }
+    }
+}
+
+#[test]
+fn the_validator_sees_what_the_application_writes_and_reads_with_its_origin() {
+    testing::run(5, async |network| {
+        let recorders = [(); 3].map(|()| Recorder::default());
+        let holder = network
+            .start(player().validator(recorders[0].clone()))
+            .await
+            .unwrap();
+        let writer = network
+            .start(player().validator(recorders[1].clone()))
+            .await
+            .unwrap();
+        let reader = player()
+            .mode(ModePolicy::Client)
+            .validator(recorders[2].clone());
+        let reader = network.start(reader).await.unwrap();
+
+        let options = PutOptions::default();
+        let value = writer.put("a=1", options).await.unwrap().key;
+        writer
+            .kv()
+            .put("key", "a=1", KvOptions::default())
+            .await
+            .unwrap();
+        writer
+            .put_mutable(writer.keypair(), b"salt", "a=1", MutableOptions::default())
+            .await
+            .unwrap();
+        writer
+            .provide(writer.keypair(), value, b"a=1", options)
+            .await
+            .unwrap();
+        score(&writer, "game", "a=1").await.unwrap();
+        for node in [&holder, &reader] {
+            node.get(value).await.unwrap().unwrap();
+            node.kv().get("key").await.unwrap().unwrap();
+            node.get_mutable(&writer.keypair().public(), b"salt")
+                .await
+                .unwrap()
+                .unwrap();
+            assert_eq!(node.providers(value, 10).await.unwrap().len(), 1);
+            assert_eq!(scores(node, "game").await, ["a=1"]);
+        }
+
+        let kinds = [
+            Kind::Immutable,
+            Kind::Mutable,
+            Kind::Provider,
+            Kind::KeyValue,
+            Kind::Application(Scores::ID),
+        ];
+        let has_seen_all = |recorder: &Recorder, matches: &dyn Fn(RecordOrigin) -> bool| {
+            let seen = recorder.seen.lock();
+            assert!(
+                seen.iter().all(|(entry, _)| entry.value == "a=1"),
+                "{seen:?}"
+            );
+            kinds.map(|kind| {
+                seen.iter()
+                    .any(|(entry, origin)| entry.kind == kind && matches(*origin))
+            }) == [true; 5]
+        };
+        assert!(has_seen_all(&recorders[1], &|origin| origin == RecordOrigin::Application));
+        assert!(has_seen_all(&recorders[0], &|origin| origin
+            == RecordOrigin::Writer(writer.id())));
+        assert!(has_seen_all(&recorders[0], &|origin| origin == RecordOrigin::Local));
+        assert!(has_seen_all(&recorders[2], &|origin| matches!(
+            origin,
+            RecordOrigin::Holder(_)
+        )));
+    });
+}
+
+#[test]
+fn a_validator_that_does_not_decide_acknowledges_and_deletes_nothing_and_repair_catches_up() {
+    for mode in ["later", "panic", "hang"] {
+        testing::run(6, async |network| {
+            let recorder = Recorder::default();
+            let nodes = network.start_many(3, player()).await.unwrap();
+            let node = network
+                .start(player().validator(recorder.clone()))
+                .await
+                .unwrap();
+            let all = KvOptions::default().wait_for_all(true);
+            nodes[0].kv().put("before", "1", all).await.unwrap();
+
+            *recorder.mode.lock() = mode;
+            let stored = nodes[0].kv().put("during", "2", all).await.unwrap();
+            assert_eq!(
+                (stored.copies.copies, stored.copies.failing),
+                (3, 1),
+                "{mode}"
+            );
+            let put = node.kv().put("own", "3", all).await;
+            assert!(matches!(put, Err(NodeError::Undecided)), "{mode}: {put:?}");
+            let read = node.kv().get("before").await;
+            assert!(
+                matches!(read, Err(NodeError::Undecided)),
+                "{mode}: {read:?}"
+            );
+            assert_eq!(node.revalidate().await.unwrap().undecided, 1);
+
+            recorder.seen.lock().clear();
+            network.sleep(HOUR / 2).await;
+            let attempts = recorder.seen.lock().len();
+            assert!((4..=40).contains(&attempts), "{mode}: {attempts} attempts");
+            assert_eq!(held(&node).await, 1);
+
+            *recorder.mode.lock() = "accept";
+            eventually_within(11 * MINUTE, "repair fetches the record", async || {
+                held(&node).await == 2
+            })
+            .await;
+        });
+    }
+}
+
+#[test]
+fn only_a_revalidation_deletes_a_refused_record_and_never_a_pin() {
+    testing::run(7, async |network| {
+        let recorder = Recorder::default();
+        let other = network.start(player()).await.unwrap();
+        let node = network
+            .start(player().validator(recorder.clone()))
+            .await
+            .unwrap();
+        other
+            .kv()
+            .put("held", "1", KvOptions::default())
+            .await
+            .unwrap();
+        node.kv()
+            .put("pinned", "2", KvOptions::default())
+            .await
+            .unwrap();
+
+        *recorder.mode.lock() = "refuse";
+        for key in ["held", "pinned"] {
+            assert_eq!(node.kv().get(key).await.unwrap(), None);
+        }
+        network.sleep(2 * HOUR).await;
+        assert_eq!(held(&node).await, 2);
+
+        let report = node.revalidate().await.unwrap();
+        assert_eq!((report.deleted, report.pinned), (1, 1));
+        let left: Vec<_> = node
+            .local_records(Some(Kind::KeyValue))
+            .try_collect()
+            .await
+            .unwrap();
+        assert!(matches!(&left[..], [record] if record.is_pinned && record.entry.name == "pinned"));
+
+        *recorder.mode.lock() = "accept";
+        node.revalidate().await.unwrap();
+        let limit = Duration::from_secs(30);
+        eventually_within(limit, "repair fetches the record", async || {
+            held(&node).await == 2
+        })
+        .await;
+    });
+}
