@@ -32,7 +32,7 @@ impl<A: Address> RoutingTable<A> {
     /// The position in its full bucket of the contact that a new one from an empty subrange
     /// replaces.
     pub(super) fn replaced_by_gap_filler(&self, index: u32, newcomer: NodeId) -> Option<usize> {
-        if !self.config.fill_gaps || !self.is_far(index) {
+        if !self.config.fill_gaps || !self.is_open(index) {
             return None;
         }
         let counts = self.counts(index);

@@ -41,7 +41,7 @@ impl<A: Address> RoutingTable<A> {
     /// The position in its full bucket of the slowest contact that a faster new one may replace.
     pub(super) fn replaced_by_faster(&self, index: u32, newcomer: &TableEntry<A>) -> Option<usize> {
         let rtt = newcomer.rtt()?;
-        if self.config.proximity_share == 0 || !self.is_far(index) {
+        if !self.is_open(index) {
             return None;
         }
         let is_replaceable = self.is_replaceable(index);
@@ -93,9 +93,11 @@ impl<A: Address> RoutingTable<A> {
         bucket.filter(|entry| entry.is_protected()).count()
     }
 
-    /// Whether a bucket is far enough from the neighbourhood to choose by proximity.
-    pub(super) fn is_far(&self, index: u32) -> bool {
+    /// Whether a bucket has a share that is open to proximity. It must be far enough from the
+    /// neighbourhood.
+    pub(super) fn is_open(&self, index: u32) -> bool {
         let kept = self.config.bucket_size.max(self.config.neighbourhood);
-        self.in_closer_buckets(index) >= kept.saturating_mul(EXEMPT_NEIGHBOURHOODS)
+        self.config.proximity_share > 0
+            && self.in_closer_buckets(index) >= kept.saturating_mul(EXEMPT_NEIGHBOURHOODS)
     }
 }
