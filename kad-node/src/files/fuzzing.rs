@@ -133,15 +133,15 @@ pub fn check_chunk(bytes: &[u8]) {
     );
 }
 
-/// Valid inputs of [`check_file`]: files of one and two levels in each format. Erasure-coded files
-/// lack a chunk.
+/// Valid inputs of [`check_file`]: files of up to two levels in each format. Erasure-coded files
+/// of several chunks lack one.
 ///
 /// # Panics
 /// If a file cannot be stored.
 pub async fn seeds() -> Vec<Vec<u8>> {
     const MAX_VALUE: u8 = 206;
     let mut seeds = Vec::new();
-    for length in [200, 1000] {
+    for length in [200, 300, 1000] {
         for code in [None, ErasureCode::new(2, 1).ok()] {
             for secret in [None, Some(secret())] {
                 let mut seed = vec![MAX_VALUE, secret.is_some().into()];
@@ -151,7 +151,7 @@ pub async fn seeds() -> Vec<Vec<u8>> {
                 let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();
                 let stored = put::store(&map, plan(MAX_VALUE), options, secret, &bytes[..], |_| ());
                 stored.await.expect("the map has no faults");
-                seed.extend(describe(map, code.is_some()));
+                seed.extend(describe(map, code.is_some() && length > MAX_VALUE.into()));
                 seeds.push(seed);
             }
         }
