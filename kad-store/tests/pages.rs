@@ -1,12 +1,13 @@
 //! Pages of providers, as a store answers them: wrapping around from any id, and a fair sample of
 //! all.
 
-use kad_core::Subkey;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kad_core::raw::{FindValue, Found, StoreOp, StoreReply, Want};
-use kad_core::{Announcement, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, UnixTime};
+use kad_core::{
+    Announcement, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, Subkey, UnixTime,
+};
 use kad_store::answer::{self, Damage};
 use kad_store::{Backend as _, Change, Limits, MemoryBackend, Put, Reader, Scan, Store, Table};
 

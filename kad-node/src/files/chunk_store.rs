@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::{Read, ReplicaClass};
+use kad_core::raw::{Read, ReplicaClass, Slot};
 use kad_core::record::Content;
 use kad_core::{Key, Kind, QueryError, Record, UnixTime};
 use kad_net::WireAddress;
@@ -13,7 +13,6 @@ use super::CHUNK_ATTEMPTS;
 use crate::dht::Renewed;
 use crate::dht::environment::Environment;
 use crate::{Node, NodeError, PutOptions, Stored, Value};
-use kad_core::raw::Slot;
 
 /// A store of immutable values.
 pub(super) trait ChunkStore: Sync {

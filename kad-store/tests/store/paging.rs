@@ -1,14 +1,13 @@
 //! Scans: ranges, pages, and pages beside a writer.
 
-use kad_core::Subkey;
 use std::collections::BTreeSet;
 
 use kad_core::raw::{MAX_VALUE, Slot};
-use kad_core::{Key, Kind, NodeId};
+use kad_core::{Key, Kind, NodeId, Subkey};
+use kad_store::MAX_PAGE_BYTES;
 
 use super::samples::{END, Samples, at, key};
 use super::{Open, Put, Scan, Tested, rule, same, scan_pages, unlimited};
-use kad_store::MAX_PAGE_BYTES;
 
 const LOWEST: Key = Key::from_limbs([0; 4]);
 const HIGHEST: Key = Key::from_limbs([u64::MAX; 4]);

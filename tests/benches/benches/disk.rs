@@ -6,13 +6,12 @@
 //! files do: set `TMPDIR` to measure another disk.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
-use kad_core::Subkey;
 use std::path::Path;
 use std::time::Instant;
 
 use kad_core::raw::{FindValue, MAX_RECORDS, MAX_VALUE, Slot, Source, StoreOp, StoreReply, Want};
 use kad_core::{
-    Duration, Key, Kind, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict,
+    Duration, Key, Kind, NetworkId, NodeId, Parameters, Record, Rules, Subkey, UnixTime, Verdict,
 };
 use kad_store::{Limits, Put, RedbBackend, RedbConfig, Store, answer};
 

@@ -1,6 +1,5 @@
 //! Encrypted and erasure-coded files, repairs, and interrupted transfers.
 
-use kad_core::Subkey;
 use std::fs;
 use std::path::Path;
 use std::sync::mpsc::{TryRecvError, sync_channel};
@@ -9,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use kad_core::raw::Slot;
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, Kind};
+use kad_core::{Key, Kind, Subkey};
 use kad_store::{Limits, RedbBackend, RedbConfig, Store};
 use nix::sys::signal::Signal;
 use serde_json::Value;

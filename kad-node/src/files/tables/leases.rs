@@ -1,11 +1,11 @@
 //! Leases: the sets of records that files and uploads keep pinned.
 
+use kad_core::raw::Slot;
 use kad_core::{Key, Kind, UnixTime};
 use kad_store::{Meta, Prefetch, Store, StoreError};
 
 use super::PAGE_SIZE;
 use crate::table::Table;
-use kad_core::raw::Slot;
 
 /// The id of a lease: random for an upload, and otherwise from [`new_id`].
 pub(crate) type LeaseId = Key;

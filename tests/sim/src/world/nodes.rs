@@ -1,9 +1,9 @@
 //! The nodes of a world.
 
-use super::*;
 use kad_core::Key;
 use kad_core::raw::{Fingerprint, Input, Slot};
 
+use super::*;
 use crate::Lines;
 use crate::store::TestStore;
 
