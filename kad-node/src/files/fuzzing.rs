@@ -23,7 +23,7 @@ use kad_core::record::{Content, immutable_key};
 use zeroize::Zeroizing;
 
 use self::faulty::Map;
-use super::encryption::{Cipher, SaltedSecret, Secret};
+use super::encryption::{Cipher, SaltedSecret, Secret, TAG_BYTES};
 use super::tree::SizeLimits;
 use super::{
     ErasureCode, GetFileOptions, OpenFile, Plan, Progress, PutFileOptions, Reference, get, put,
@@ -122,7 +122,7 @@ pub fn check_chunk(bytes: &[u8]) {
     assert_eq!(cipher.decrypt(u64::MAX, true, bytes), None);
     let mut chunk = BytesMut::from(bytes);
     // A payload of this length has no space for the padding.
-    cipher.encrypt(u64::MAX, true, bytes.len(), &mut chunk);
+    cipher.encrypt(u64::MAX, true, bytes.len() + TAG_BYTES, &mut chunk);
     let mut unpadded = bytes;
     while let [content @ .., 0] = unpadded {
         unpadded = content;
