@@ -52,7 +52,14 @@ fn check_reference(text: &str) -> bool {
     let Ok(reference) = text.parse::<Reference>() else {
         return false;
     };
-    assert_eq!(*reference.reveal(), text.to_ascii_lowercase());
+    // A secret may have the prefix and the white space of a secret file.
+    let text = text.to_ascii_lowercase();
+    let revealed = reference.reveal();
+    assert_eq!(revealed.split('#').count(), text.split('#').count());
+    for (digits, given) in revealed.split('#').zip(text.split('#')) {
+        assert!(given.trim_end().ends_with(digits), "{given:?} is {digits}");
+    }
+    assert_eq!(revealed.parse().ok(), Some(reference));
     true
 }
 
