@@ -92,12 +92,17 @@ impl History {
         self.operations.lock().unwrap().push(operation);
     }
 
-    /// Records that a version expires between now and the end of `period`.
+    /// Records that a version expires between now and the end of `period`. The expiry of a version
+    /// that has lost against another one of its number deletes nothing.
     #[allow(dead_code, reason = "the target `command` has no expiries")]
-    pub(crate) async fn expiring(&self, seq: u64, period: impl Future<Output = ()>) {
+    pub(crate) async fn expiring(&self, version: &Version, period: impl Future<Output = ()>) {
+        let wins = |other: &Version| other.seq == version.seq && other > version;
+        if self.operations().iter().filter_map(acknowledges).any(wins) {
+            return;
+        }
         let began = self.now();
         period.await;
-        let deletion = Version::deletion(seq);
+        let deletion = Version::deletion(version.seq);
         self.ended(usize::MAX, began, Action::Expiry { deletion });
     }
 

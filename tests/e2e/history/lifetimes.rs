@@ -76,8 +76,10 @@ impl World {
         };
         let stored = stored.unwrap();
         let seq = stored.seq;
+        let version =
+            value.map_or_else(|| Version::deletion(seq), |value| Version::new(seq, value));
         let action = Action::Write {
-            version: value.map_or_else(|| Version::deletion(seq), |value| Version::new(seq, value)),
+            version: version.clone(),
             expected: None,
             result: WriteResult::Acknowledged,
         };
@@ -90,7 +92,9 @@ impl World {
         let history = self.history.clone();
         tokio::spawn(async move {
             tokio::time::sleep(left.saturating_sub(2 * SECOND)).await;
-            history.expiring(seq, tokio::time::sleep(3 * SECOND)).await;
+            history
+                .expiring(&version, tokio::time::sleep(3 * SECOND))
+                .await;
         });
     }
 
