@@ -24,6 +24,12 @@ pub const MAX_DATA: u8 = 128;
 /// The most parity chunks of a stripe, for the same reasons as [`MAX_DATA`].
 pub const MAX_PARITY: u8 = 128;
 
+/// Bytes of each chunk that are encoded at a time; a multiple of the code's blocks of 64 bytes.
+///
+/// The encoder copies its input. For whole chunks that takes 6 MiB with the default code, which
+/// glibc's allocator would then keep for each thread that has encoded a stripe.
+const SLICE_BYTES: usize = 4096;
+
 /// An erasure code: `10+6` adds 6 parity chunks to every 10 data chunks.
 ///
 /// ```
@@ -179,16 +185,25 @@ impl ErasureCode {
     /// Computes the parity chunks of a stripe from its data chunks in order.
     pub(super) fn encode(self, data: &[Bytes]) -> Vec<Bytes> {
         let length = shard_length(data.iter().map(Bytes::len).max().unwrap_or_default());
-        let engine = DefaultEngine::new();
+        let data = Vec::from_iter(data.iter().map(|chunk| padded(chunk, length)));
         let encode = || {
+            let shards = self.recovery_shards();
+            let engine = DefaultEngine::new();
             let mut encoder =
-                HighRateEncoder::new(data.len(), self.recovery_shards(), length, engine, None)?;
-            for chunk in data {
-                encoder.add_original_shard(padded(chunk, length))?;
+                HighRateEncoder::new(data.len(), shards, length.min(SLICE_BYTES), engine, None)?;
+            let mut parity = Vec::from_iter((0..self.parity).map(|_| Vec::with_capacity(length)));
+            for start in (0..length).step_by(SLICE_BYTES) {
+                let slice = start..length.min(start + SLICE_BYTES);
+                encoder.reset(data.len(), shards, slice.len())?;
+                for chunk in &data {
+                    encoder.add_original_shard(&chunk[slice.clone()])?;
+                }
+                let encoded = encoder.encode()?;
+                for (chunk, shard) in parity.iter_mut().zip(encoded.recovery_iter()) {
+                    chunk.extend_from_slice(shard);
+                }
             }
-            let encoded = encoder.encode()?;
-            let parity = encoded.recovery_iter().take(self.parity.into());
-            Ok::<_, reed_solomon_simd::Error>(parity.map(Bytes::copy_from_slice).collect())
+            Ok::<_, reed_solomon_simd::Error>(parity.into_iter().map(Bytes::from).collect())
         };
         encode().expect(
             "all shards have the same even length, and an ErasureCode is within the limits of the \
@@ -365,6 +380,8 @@ mod tests {
             (5, 2, 1),
             (128, 3, 66),
             (2, 128, 6),
+            (3, 2, SLICE_BYTES),
+            (3, 2, 2 * SLICE_BYTES + 71),
         ] {
             let chunks: Vec<Bytes> = (0..data).map(|i| noise(i, length)).collect();
             let made = ErasureCode::new(data as u8, parity as u8)
