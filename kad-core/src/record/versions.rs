@@ -80,8 +80,9 @@ fn next_issued(previous: Option<&Record>, now: UnixTime) -> UnixTime {
 }
 
 /// Returns a fresh copy of a pinned record, even if the record has expired. A signed record is
-/// signed again by one of the `signers`, for its original lifetime. For a typed record, the
-/// [type](super::RecordType::renew) returns a value.
+/// signed again by one of the `signers`, for its original lifetime; a key-value pair is extended to at
+/// most half of the longest lifetime. For a typed record, the [type](super::RecordType::renew)
+/// returns a value.
 ///
 /// Returns `None` for immutable values, tombstones and records of other keys, and for a record that
 /// still has its whole lifetime or [`RENEWED_LIFETIME`] left.
@@ -101,9 +102,17 @@ pub fn renew(record: &Record, signers: &[Keypair], rules: &Rules, now: UnixTime)
     let signer = signers.iter().find(|signer| signer.public() == author)?;
     // A record that is dated ahead, to follow its predecessor, may seem to have no lifetime.
     let lifetime = Duration::from_secs(record.end().secs_since(record.issued()?));
-    let lifetime = lifetime.max(MIN_PINNED_LIFETIME).min(rules.max_lifetime);
+    let mut lifetime = lifetime.max(MIN_PINNED_LIFETIME).min(rules.max_lifetime);
     if record.end() >= now + lifetime.min(RENEWED_LIFETIME) {
         return None;
+    }
+    if record.kind() == Kind::KeyValue {
+        // Another writer may have overwritten the pair since it was last published, and a holder
+        // that has missed that write accepts the renewal. The newer version hides the renewal only
+        // for the longest lifetime, so the renewal has to end earlier.
+        let remaining = Duration::from_secs(record.end().secs_since(now));
+        let longest = (rules.max_lifetime / 2).max(MIN_PINNED_LIFETIME);
+        lifetime = lifetime.min(longest.max(remaining));
     }
     // The sizes and the lifetime are those of a verified record.
     sign_again(record, signer, lifetime, rules, now).ok()
@@ -196,6 +205,40 @@ mod tests {
         }
         assert_eq!(renewed(7 * DAY, DAY, 1), 6 * DAY, "it lives long enough");
         assert_eq!(renewed(7 * DAY, 6 * DAY + 1, 1), 7 * DAY);
+    }
+
+    #[test]
+    fn the_renewal_of_an_overwritten_pair_ends_before_its_successor_expires() {
+        let keypair = Keypair::from_secret(&[1; 32]);
+        let made = UnixTime::from_secs(1_000_000);
+        for longest in [1200, DAY, 7 * DAY] {
+            let max_lifetime = Duration::from_secs(longest);
+            let parameters = Parameters {
+                max_lifetime,
+                ..Parameters::default()
+            };
+            let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
+            let write = |value: &[u8], now| {
+                let version = next_key_value(None, b"key", Some(value), max_lifetime, &rules, now);
+                Record::key_value(&keypair, &version, &rules, now).unwrap()
+            };
+            let mut record = write(b"old", made);
+            let mut published = made;
+            for _ in 0..30 {
+                // The successor is written right after a publication, and noticed at the next.
+                let successor = write(b"new", published);
+                let wait = (record.end().secs_since(published) / 2).min(DAY);
+                published = published + Duration::from_secs(wait);
+                let signers = core::slice::from_ref(&keypair);
+                if let Some(renewed) = renew(&record, signers, &rules, published) {
+                    assert!(precedence(&renewed, &record).is_gt());
+                    assert!(renewed.end() >= record.end());
+                    record = renewed;
+                }
+                assert!(record.is_live(published));
+                assert!(record.end() <= successor.expiry(), "{longest} s");
+            }
+        }
     }
 
     #[test]
