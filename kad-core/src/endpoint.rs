@@ -110,7 +110,9 @@ struct PutInfo {
     /// The id that the application knows.
     id: QueryId,
     slot: Slot,
-    /// Whether a failure ends the pin, which this put has added.
+    /// Whether the put pins its record.
+    renews: bool,
+    /// Whether a failure ends the pin, which no successful put has asked for.
     unpins_on_failure: bool,
     /// Whether a success ends the pin of an earlier version.
     unpins_on_success: bool,
@@ -194,6 +196,9 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     ///
     /// Any node may write any key, and the last write wins. The value ends after `ttl`. Without a
     /// `ttl`, this node renews it until it sees a version of another writer.
+    ///
+    /// A hostile writer may have used the greatest version that the holders accept. Writes then fail
+    /// for a second, and for as long as this node's clock is behind that of the holders; write again.
     ///
     /// The key and the value may together exceed [`max_value`](ConfigBuilder::max_value) by 55
     /// bytes.
@@ -411,6 +416,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         let info = PutInfo {
             id,
             slot,
+            renews: put.renews(),
             unpins_on_failure: put.renews() && !self.store.is_pinned(&slot),
             unpins_on_success: !put.renews() && slot.kind == Kind::KeyValue,
         };
@@ -504,9 +510,9 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         };
         watch.schedule(now.monotonic);
         let change = result.map(|found| {
-            let items = watch.update([found.records, found.withdrawals].concat(), now.unix)?;
+            let items = [found.records, found.withdrawals].concat();
             let is_complete = found.is_complete;
-            Some(Listing { items, is_complete })
+            watch.update(Listing { items, is_complete }, now.unix)
         });
         if let Some(change) = change.transpose() {
             self.outputs.emit(Event::Changed(id, change));
@@ -542,11 +548,23 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
             Ok(Step::Done(stored)) => Ok(stored),
             Err(error) => Err(error),
         };
-        let unpins = if result.is_ok() {
+        let mut unpins = if result.is_ok() {
             info.unpins_on_success
         } else {
             info.unpins_on_failure
         };
+        // Overlapping puts share one pin, which ends only if all of them fail.
+        for (other, _) in self.puts.values_mut() {
+            if !(info.renews && other.renews && other.slot == info.slot) {
+                continue;
+            }
+            if result.is_ok() {
+                other.unpins_on_failure = false;
+            } else if info.unpins_on_failure {
+                other.unpins_on_failure = true;
+                unpins = false;
+            }
+        }
         if unpins && !self.store.end_pin(&info.slot) {
             result = result.and(Err(PutError::NotPinned(Verdict::Failed)));
         }

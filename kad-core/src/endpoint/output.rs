@@ -45,8 +45,8 @@ pub enum Event<A> {
     /// record.
     Got(QueryId, Result<Listing<Record>, QueryError>),
     /// A [`watch`](super::Endpoint::watch) has read these live records for the first time, or other
-    /// records than before. The list is empty after a deletion or an expiry. After an error the
-    /// watch continues.
+    /// records than before, or the completeness of the list has changed. The list is empty after a
+    /// deletion or an expiry. After an error the watch continues.
     Changed(QueryId, Result<Listing<Record>, QueryError>),
     /// [`put`](super::Endpoint::put), [`put_pair`](super::Endpoint::put_pair) or
     /// [`delete_pair`](super::Endpoint::delete_pair) has ended.

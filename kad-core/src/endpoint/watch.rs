@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::record::{precedence, version_order};
-use crate::{Duration, Instant, Key, Kind, QueryId, Record, UnixTime};
+use crate::{Duration, Instant, Key, Kind, Listing, QueryId, Record, UnixTime};
 
 /// The most watches of one endpoint: half of its queries.
 pub(super) const MAX_WATCHES: usize = 128;
@@ -22,8 +22,8 @@ pub(super) struct Watch {
     pub(super) due: Instant,
     /// The newest unexpired version of each subkey, in the order of the subkeys.
     known: Vec<Record>,
-    /// The live records of the last event.
-    reported: Option<Vec<Record>>,
+    /// The list of the last event.
+    reported: Option<Listing<Record>>,
 }
 
 impl Watch {
@@ -45,8 +45,14 @@ impl Watch {
         self.due = now + self.interval;
     }
 
-    /// Takes the records of a read. Returns the live records if they have changed.
-    pub(super) fn update(&mut self, mut found: Vec<Record>, now: UnixTime) -> Option<Vec<Record>> {
+    /// Takes the records of a read. Returns the live records if they, or the completeness of the
+    /// list, have changed.
+    pub(super) fn update(
+        &mut self,
+        read: Listing<Record>,
+        now: UnixTime,
+    ) -> Option<Listing<Record>> {
+        let mut found = read.items;
         found.sort_by_cached_key(|record| record.subkey());
         // The holders of this read may have missed a version that an earlier read has found. A
         // subkey that no holder has is dropped, which bounds the list by the size of one read.
@@ -59,17 +65,38 @@ impl Watch {
         }
         self.known = found;
         let live = self.known.iter().filter(|record| record.is_live(now));
-        let live: Vec<Record> = live.cloned().collect();
+        let live = Listing {
+            items: live.cloned().collect(),
+            is_complete: read.is_complete,
+        };
         let is_same = |(one, other): (&Record, &Record)| {
             one.subkey() == other.subkey() && version_order(one, other).is_eq()
         };
         let is_reported = self.reported.as_ref().is_some_and(|reported| {
-            reported.len() == live.len() && reported.iter().zip(&live).all(is_same)
+            reported.is_complete == live.is_complete
+                && reported.len() == live.len()
+                && reported.iter().zip(live.iter()).all(is_same)
         });
         if is_reported {
             return None;
         }
         self.reported = Some(live.clone());
         Some(live)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_reported_again_when_only_its_completeness_changes() {
+        let mut watch = Watch::new(Key::default(), Kind::Provider, MIN_INTERVAL, QueryId(1));
+        let reported = [false, false, true, true, false].map(|is_complete| {
+            let items = Vec::new();
+            let change = watch.update(Listing { items, is_complete }, UnixTime::from_secs(1));
+            change.map(|list| list.is_complete)
+        });
+        assert_eq!(reported, [Some(false), None, Some(true), None, Some(false)]);
     }
 }

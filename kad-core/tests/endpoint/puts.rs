@@ -2,7 +2,7 @@
 
 use kad_core::{Duration, Event, PutError, PutOptions, Verdict};
 
-use super::medium::{MINUTE, Medium, config};
+use super::medium::{DAY, MINUTE, Medium, config};
 
 const NO_COPY: PutError = PutError::TooFewCopies {
     copies: 0,
@@ -37,6 +37,26 @@ fn a_node_that_is_cut_off_fails_its_put_and_reports_isolation() {
     );
     medium.run(MINUTE);
     assert_eq!(medium.events, [(0, Event::Isolated)]);
+}
+
+#[test]
+fn a_failed_put_does_not_end_the_pin_of_an_overlapping_put() {
+    let mut medium = Medium::new(config(), 1).with_nodes(5);
+    let records = [medium.mutable(0, 2, b"two"), medium.mutable(0, 1, b"one")];
+    medium.put(1, &records[0], PutOptions::default()).unwrap();
+    medium.call(0, |node, now| {
+        for record in records.iter().rev() {
+            let options = PutOptions::default().pin(true);
+            node.put(now, record.clone(), options).unwrap();
+        }
+    });
+    let events = [medium.next_event(0), medium.next_event(0)];
+    let successes = events
+        .iter()
+        .filter(|event| matches!(event, Event::Put(_, Ok(_))));
+    assert_eq!(successes.count(), 1, "{events:?}");
+    medium.run(9 * DAY);
+    assert_eq!(medium.get(2, &records[0]), ["two"]);
 }
 
 #[test]
