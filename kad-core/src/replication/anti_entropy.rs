@@ -117,6 +117,11 @@ enum State {
     Comparing(Vec<(Segment, Fingerprint)>),
     /// The local store looks for records that are missing in this part.
     Searching(Segment),
+    /// The response had none of the records. The local store checks them again, as the driver may
+    /// have removed records that it does not accept, and then no longer reports them as missing.
+    Unanswered(Segment, Vec<u128>),
+    /// The local store looks for records that are missing, among this number of unanswered records.
+    SearchingAgain(Segment, usize),
     /// These records are fetched next.
     ReadyToFetch(Segment, Vec<u128>),
     /// The peer was asked for the first of these records.
@@ -339,6 +344,11 @@ impl<A: Clone> AntiEntropy<A> {
                         );
                     }
                 }
+                State::Unanswered(segment, marks) if is_free => {
+                    session.state = State::SearchingAgain(segment, marks.len());
+                    self.storing = Some(session.peer.id);
+                    return Some(QueryAction::Store(StoreOp::Missing { segment, marks }));
+                }
                 State::Fetched(fetching, records) if is_free => {
                     session.state = State::Writing(fetching);
                     self.storing = Some(session.peer.id);
@@ -479,7 +489,14 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
             (State::Searching(segment), StoreReply::Missing(marks)) if !marks.is_empty() => {
                 State::ReadyToFetch(segment, marks)
             }
-            (State::Searching(_), StoreReply::Missing(_)) => State::Idle,
+            (State::SearchingAgain(segment, before), StoreReply::Missing(marks))
+                if (1..before).contains(&marks.len()) && !session.is_idle =>
+            {
+                State::ReadyToFetch(segment, marks)
+            }
+            (State::Searching(_) | State::SearchingAgain(..), StoreReply::Missing(_)) => {
+                State::Idle
+            }
             (State::Writing(fetching), StoreReply::Put(verdicts)) => {
                 let stored = count(&verdicts, Verdict::Stored);
                 self.transferred += stored as u64;
@@ -542,8 +559,8 @@ impl<A: Clone> Session<A> {
         }
     }
 
-    /// Only records that the peer was asked for count. Missing ones are requested again, unless all
-    /// are missing.
+    /// Only records that the peer was asked for count. Missing records are requested again, for as
+    /// long as their number falls.
     fn on_fetched(&mut self, mut fetching: Fetching, mut records: Vec<Record>) {
         let mut missing = fetching.asked.clone();
         records.retain(
@@ -556,6 +573,9 @@ impl<A: Clone> Session<A> {
             },
         );
         if records.is_empty() {
+            missing.extend(fetching.rest);
+            missing.sort_unstable();
+            self.state = State::Unanswered(fetching.segment, missing);
             return;
         }
         let fitted = if missing.is_empty() {

@@ -15,6 +15,7 @@ mod local;
 mod locate;
 mod many;
 mod mutable;
+mod pinning_writes;
 mod records;
 mod renew;
 mod results;
@@ -58,6 +59,7 @@ pub use self::local::{LocalRecord, Revalidated};
 pub use self::locate::NodeAddresses;
 pub use self::many::{BatchReport, KeyOutcome};
 pub use self::mutable::MutableOptions;
+pub(super) use self::pinning_writes::PinningWrites;
 pub use self::records::topic_key;
 #[cfg(feature = "files")]
 pub(crate) use self::renew::Renewed;
@@ -128,6 +130,7 @@ pub(super) struct Inner<A> {
     /// The keys that sign renewals of pinned records.
     pub(super) signers: Arc<[Keypair]>,
     pub(super) record_locks: RecordLocks,
+    pub(super) pinning_writes: PinningWrites,
     /// The rates at which this node has written its records.
     pub(super) write_limits: Mutex<WriteLimits>,
     /// The origin of the clock of `write_limits`.

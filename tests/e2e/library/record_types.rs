@@ -1,5 +1,6 @@
 //! Record types of applications, and validators, in virtual time.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -218,6 +219,26 @@ fn a_pin_is_renewed_by_the_type_or_by_a_signer_or_else_fails() {
     });
 }
 
+#[test]
+fn a_failed_write_of_a_batch_does_not_end_the_pin_of_a_successful_write() {
+    testing::run(9, async |network| {
+        let nodes = network.start_many(4, player()).await.unwrap();
+        let records = [("renewed", "ann=2"), ("renewed", "ann=1")];
+        let pinned = PutOptions::default().pin(true);
+        let mut successes = 0;
+        nodes[0]
+            .records::<Scores>()
+            .put_many(records, pinned, |written| {
+                successes += usize::from(written.outcome.is_ok());
+            })
+            .await
+            .unwrap();
+        assert_eq!(successes, 1);
+        network.sleep(5 * HOUR).await;
+        assert_eq!(scores(&nodes[1], "renewed").await, ["ann=2"]);
+    });
+}
+
 /// Writes a typed record and an announcement for each writer under one key, and reads them.
 fn read_crowded_key(writers: usize, is_complete: bool) {
     testing::run(4, async |network| {
@@ -318,6 +339,7 @@ impl Validator for Recorder {
         match mode {
             "refuse" => Decision::refuse("the mode says so"),
             "later" => Decision::Later,
+            "only wanted" if !entry.name.starts_with(b"wanted") => Decision::Later,
             "panic" => panic!("the validator has a bug"),
             "hang" => std::future::pending().await,
             _ => Decision::Accept,
@@ -440,6 +462,54 @@ fn a_validator_that_does_not_decide_acknowledges_and_deletes_nothing_and_repair_
             .await;
         });
     }
+}
+
+#[test]
+fn postponed_records_do_not_keep_repair_from_other_records() {
+    testing::run(10, async |network| {
+        let holder = network.start(player()).await.unwrap();
+        // Three of these values fill a response.
+        let value = [0; 64 << 10];
+        for (prefix, count) in [("other", 20), ("wanted", 10)] {
+            for number in 0..count {
+                let key = format!("{prefix} {number}");
+                holder
+                    .kv()
+                    .put(key, value, KvOptions::default())
+                    .await
+                    .unwrap();
+            }
+        }
+        let recorder = Recorder::default();
+        *recorder.mode.lock() = "only wanted";
+        let node = network.start(player().validator(recorder)).await.unwrap();
+        eventually_within(MINUTE, "repair fetches the accepted records", async || {
+            held(&node).await == 10
+        })
+        .await;
+    });
+}
+
+#[test]
+fn a_watch_drops_a_record_that_is_refused_after_a_revalidation_has_postponed_it() {
+    testing::run(11, async |network| {
+        let holder = network.start(player()).await.unwrap();
+        score(&holder, "game", "ann=1").await.unwrap();
+        let recorder = Recorder::default();
+        let watcher = player()
+            .mode(ModePolicy::Client)
+            .validator(recorder.clone());
+        let watcher = network.start(watcher).await.unwrap();
+        let mut lists = watcher.records::<Scores>().watch("game").unwrap();
+        assert_eq!(lists.next().await.unwrap().unwrap().len(), 1);
+
+        *recorder.mode.lock() = "later";
+        watcher.revalidate().await.unwrap();
+        network.sleep(MINUTE).await;
+        *recorder.mode.lock() = "refuse";
+        let mut empty = lists.filter(|list| ready(list.as_ref().is_ok_and(|list| list.is_empty())));
+        assert!(timeout(5 * MINUTE, empty.next()).await.unwrap().is_some());
+    });
 }
 
 #[test]

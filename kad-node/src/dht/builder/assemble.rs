@@ -28,7 +28,9 @@ use crate::dht::engine::postponed::repair_postponed;
 use crate::dht::engine::rpc::Rpc;
 use crate::dht::engine::watchers::{ChangeFeed, Watchers};
 use crate::dht::environment::Clock;
-use crate::dht::node::{Applications, Inner, PeerConnector, RecordLocks, RunState, Subscriptions};
+use crate::dht::node::{
+    Applications, Inner, PeerConnector, PinningWrites, RecordLocks, RunState, Subscriptions,
+};
 use crate::{Mode, Node, SpawnError};
 
 /// Commands that wait for the driver; further callers wait until there is space.
@@ -220,6 +222,7 @@ impl Builder {
             policy,
             signers,
             record_locks: RecordLocks::default(),
+            pinning_writes: PinningWrites::default(),
             write_limits: Mutex::new(WriteLimits::new(
                 WRITER_BURST,
                 config.tuning.rewrite_interval,

@@ -73,6 +73,13 @@ type Numbered = (u64, Record);
 /// The checked writes of the buffered records, by their indexes in the input.
 type Pending<'a, A> = BTreeMap<u64, PendingWrite<'a, A>>;
 
+/// Removes the write of a buffered record.
+fn take<'a, A>(pending: &mut Pending<'a, A>, position: u64) -> PendingWrite<'a, A> {
+    pending
+        .remove(&position)
+        .expect("each buffered record has a write, which is finished once")
+}
+
 /// Counts outcomes, and passes them to the caller.
 struct Reporter<F> {
     report: BatchReport,
@@ -269,9 +276,9 @@ impl<A: WireAddress> Node<A> {
                 return Ok(reporter.report);
             }
             let rest = self
-                .store_by_region(buffered, &pending, options, &mut reporter)
+                .store_by_region(buffered, &mut pending, options, &mut reporter)
                 .await?;
-            self.store_singly(rest, &pending, options, &mut reporter)
+            self.store_singly(rest, &mut pending, options, &mut reporter)
                 .await?;
         }
     }
@@ -288,7 +295,7 @@ impl<A: WireAddress> Node<A> {
     async fn store_by_region(
         &self,
         records: Vec<Numbered>,
-        pending: &Pending<'_, A>,
+        pending: &mut Pending<'_, A>,
         options: PutOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
     ) -> Result<Vec<Numbered>, NodeError> {
@@ -312,7 +319,7 @@ impl<A: WireAddress> Node<A> {
                 Ok(result) => result,
                 Err(error) => {
                     for (position, record) in batch {
-                        let failed = pending[&position].finish(Err(error.clone())).await;
+                        let failed = take(pending, position).finish(Err(error.clone())).await;
                         reporter.add(position, record.key(), failed)?;
                     }
                     continue;
@@ -324,7 +331,7 @@ impl<A: WireAddress> Node<A> {
                 } else {
                     let written =
                         self.write_outcome(&record, options, placement.stored, query, stats);
-                    let stored = pending[&position].finish(written.check()).await;
+                    let stored = take(pending, position).finish(written.check()).await;
                     reporter.add(position, record.key(), stored)?;
                 }
             }
@@ -335,20 +342,19 @@ impl<A: WireAddress> Node<A> {
     async fn store_singly(
         &self,
         records: Vec<Numbered>,
-        pending: &Pending<'_, A>,
+        pending: &mut Pending<'_, A>,
         options: PutOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
     ) -> Result<(), NodeError> {
         let options = options.wait_for_all(true);
         let mut writes = stream::iter(records)
-            .map(|(position, record)| async move {
-                let written = self.send_write(&record, None, options).await;
-                let stored = written.and_then(|written| written.check());
-                (
-                    position,
-                    record.key(),
-                    pending[&position].finish(stored).await,
-                )
+            .map(|(position, record)| {
+                let write = take(pending, position);
+                async move {
+                    let written = self.send_write(&record, None, options).await;
+                    let stored = written.and_then(|written| written.check());
+                    (position, record.key(), write.finish(stored).await)
+                }
             })
             .buffer_unordered(PARALLEL_KEYS);
         while let Some((position, key, stored)) = writes.next().await {

@@ -39,6 +39,9 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub struct WatchOptions {
     /// Report only versions greater than this. Default 0: the current version comes first. If this is
     /// not 0 and the record has no version, the watch reports that this version has expired.
+    ///
+    /// Concurrent writers can sign the same version number. If the consumer has seen the loser, it
+    /// gets the winner only by resuming after a smaller number.
     pub after: u64,
 }
 

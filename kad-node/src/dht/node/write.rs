@@ -130,20 +130,29 @@ impl RecordLocks {
 pub(super) struct PendingWrite<'a, A> {
     node: &'a Node<A>,
     slot: Slot,
-    /// Whether the write pins a record that was not pinned.
-    adds_pin: bool,
+    /// Whether the write counts among the node's [`PinningWrites`](super::PinningWrites).
+    is_pinning: bool,
+}
+
+impl<A> Drop for PendingWrite<'_, A> {
+    /// A write that has succeeded, or was cancelled, keeps its pin.
+    fn drop(&mut self) {
+        if self.is_pinning {
+            self.node.inner.pinning_writes.end(self.slot, false);
+        }
+    }
 }
 
 impl<A: WireAddress> PendingWrite<'_, A> {
     /// Takes the result of the write. After a failure, it ends the pin that the write has added, and
     /// marks the error of a record with versions as unconfirmed.
-    pub(super) async fn finish<T>(&self, result: Result<T, NodeError>) -> Result<T, NodeError> {
+    pub(super) async fn finish<T>(mut self, result: Result<T, NodeError>) -> Result<T, NodeError> {
         let Err(error) = result else {
             return result;
         };
-        if self.adds_pin
-            && let Err(error) = self.node.inner.storage.unpin(vec![self.slot]).await
-        {
+        let was_pinning = std::mem::take(&mut self.is_pinning);
+        let ends_pin = was_pinning && self.node.inner.pinning_writes.end(self.slot, true);
+        if ends_pin && let Err(error) = self.node.inner.storage.unpin(vec![self.slot]).await {
             tracing::debug!(key = %self.slot.key, %error, "the pin of a failed write could not be ended");
         }
         match self.slot.kind {
@@ -228,12 +237,17 @@ impl<A: WireAddress> Node<A> {
             }
         }
         self.inner.policy.check_write(record).await?;
-        Ok(PendingWrite {
+        let is_first = renews && self.inner.pinning_writes.begin(slot);
+        let pending = PendingWrite {
             node: self,
             slot,
-            // If the store fails, the put of the pinned copy reports that.
-            adds_pin: renews && self.is_pinned(slot).await.is_ok_and(|is_pinned| !is_pinned),
-        })
+            is_pinning: renews,
+        };
+        // If the store fails, the put of the pinned copy reports that.
+        if is_first && self.is_pinned(slot).await.unwrap_or(true) {
+            self.inner.pinning_writes.keep_pin(slot);
+        }
+        Ok(pending)
     }
 
     /// Whether this node renews the record in a slot.

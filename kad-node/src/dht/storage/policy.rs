@@ -28,9 +28,9 @@ use tokio::sync::watch;
 use super::validator::{Decision, Entry, GuardedValidator, RecordOrigin};
 use crate::{DenyList, NodeError};
 
-/// Refused records that repair does not fetch again, although peers offer them. When the list is
-/// full, the oldest is dropped, and may be fetched and refused once more.
-const MAX_REFUSED: usize = 4096;
+/// Refused records, and postponed records, that repair skips although peers offer them. When a list
+/// is full, the oldest record is dropped, and may be fetched once more.
+const MAX_MARKS: usize = 4096;
 
 /// The deny list and the validator, shared by the node's tasks and the store's writer.
 pub(crate) struct Policy {
@@ -42,7 +42,9 @@ pub(crate) struct Policy {
     /// Whether the node has the shared set of a network of members.
     has_shared_set: bool,
     denied: RwLock<Arc<DenyList>>,
-    refused: Mutex<RefusedRecords>,
+    refused: Mutex<RecentMarks>,
+    /// The records that the validator has postponed in the running repair.
+    undecided: Mutex<RecentMarks>,
     /// Changes whenever earlier decisions may no longer hold.
     changes: watch::Sender<()>,
     /// Changes whenever the node does not store a record because the validator has postponed it.
@@ -62,6 +64,7 @@ impl Policy {
             has_shared_set,
             denied: RwLock::new(Arc::new(denied)),
             refused: Mutex::default(),
+            undecided: Mutex::default(),
             changes: watch::Sender::default(),
             postponed: watch::Sender::default(),
         }
@@ -85,8 +88,13 @@ impl Policy {
 
     /// Lets repair fetch refused records again, and lets watches check their records again.
     pub(crate) fn forget_decisions(&self) {
-        *self.refused.lock() = RefusedRecords::default();
+        *self.refused.lock() = RecentMarks::default();
         self.changes.send_replace(());
+    }
+
+    /// Lets the next repair fetch the postponed records again.
+    pub(crate) fn on_repaired(&self) {
+        *self.undecided.lock() = RecentMarks::default();
     }
 
     /// Changes with each call of [`forget_decisions`](Self::forget_decisions).
@@ -194,13 +202,14 @@ impl Policy {
             Response::Fetched { records } => {
                 let decisions = self.decide_all(&*records, origin).await;
                 for (record, decision) in std::mem::take(records).into_iter().zip(decisions) {
+                    let mark = listed_mark(record.mark(), false);
                     match decision {
                         Decision::Accept => records.push(record),
-                        Decision::Refuse(_) => self
-                            .refused
-                            .lock()
-                            .insert(listed_mark(record.mark(), false)),
-                        Decision::Later => self.on_postponed(),
+                        Decision::Refuse(_) => self.refused.lock().insert(mark),
+                        Decision::Later => {
+                            self.undecided.lock().insert(mark);
+                            self.on_postponed();
+                        }
                     }
                 }
             }
@@ -257,10 +266,14 @@ impl Policy {
                 Pinned::Record(record) => !denied.has_record(record),
                 Pinned::Unread(value) => !denied.contains_key(value.key),
             }),
-            // Do not fetch refused records again.
+            // Refused and postponed records would take the place of other records in each response.
             StoreReply::Missing(marks) => {
-                let refused = self.refused.lock();
-                marks.retain(|mark| !refused.marks.contains(&listed_mark(*mark, false)));
+                self.refused.lock().remove_from(marks);
+                let missing = marks.len();
+                self.undecided.lock().remove_from(marks);
+                if marks.len() < missing {
+                    self.on_postponed();
+                }
             }
             _ => {}
         }
@@ -299,19 +312,23 @@ fn is_peer_record<A: WireAddress>(record: &Record) -> bool {
     may_be_peer_record && PeerRecord::<A>::of(record, Scope::Any).is_some()
 }
 
-/// Marks of refused records, oldest first.
+/// Marks of records, oldest first.
 #[derive(Default)]
-struct RefusedRecords {
+struct RecentMarks {
     marks: HashSet<u128>,
     order: VecDeque<u128>,
 }
 
-impl RefusedRecords {
+impl RecentMarks {
+    fn remove_from(&self, marks: &mut Vec<u128>) {
+        marks.retain(|mark| !self.marks.contains(&listed_mark(*mark, false)));
+    }
+
     fn insert(&mut self, mark: u128) {
         if self.marks.insert(mark) {
             self.order.push_back(mark);
         }
-        if self.order.len() > MAX_REFUSED
+        if self.order.len() > MAX_MARKS
             && let Some(oldest) = self.order.pop_front()
         {
             self.marks.remove(&oldest);

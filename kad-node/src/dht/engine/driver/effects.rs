@@ -206,6 +206,7 @@ impl<T: Transport> Driver<T> {
             Event::RepublishDue(ref record) => {
                 tracing::warn!(key = %record.key(), "a pinned record is not renewed, as this node lacks the key that has signed it");
             }
+            Event::Repaired(_) => self.parts.rpc.policy.on_repaired(),
             Event::ContactRemoved(id) => tracing::debug!(%id, "contact removed"),
             Event::StoringNodeReplaced(ref old) => self.greet_successor(old.clone()),
             Event::OwnIdSeen(ref seen) => self.dial_own_id(seen.address.clone()),

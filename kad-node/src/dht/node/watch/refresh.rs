@@ -50,6 +50,8 @@ pub(super) struct Refresher<A> {
     failed: Option<NodeId>,
     /// Changes when the records of the view have to be validated again.
     policy_changes: watch::Receiver<()>,
+    /// Whether the validator has postponed a record of the view since the latest such change.
+    is_undecided: bool,
 }
 
 impl<A: WireAddress> Refresher<A> {
@@ -64,6 +66,7 @@ impl<A: WireAddress> Refresher<A> {
             remote: Vec::new(),
             nodes: 0,
             failed: None,
+            is_undecided: false,
         }
     }
 
@@ -88,7 +91,7 @@ impl<A: WireAddress> Refresher<A> {
             } else if self.remote.is_empty() && !self.is_holder() {
                 self.warn();
                 interval = pause;
-            } else if !self.view.borrow().is_complete {
+            } else if self.is_undecided || !self.view.borrow().is_complete {
                 // The holders with the subscriptions lack records, or the validator has postponed some.
                 interval = pause;
             } else if self.remote.len() < most_holders {
@@ -146,7 +149,8 @@ impl<A: WireAddress> Refresher<A> {
 
     /// Removes the refused records from the view, if the deny list or the validator's state has changed.
     async fn revalidate(&mut self) {
-        if !self.policy_changes.borrow_and_update().has_changed() {
+        let has_changed = self.policy_changes.borrow_and_update().has_changed();
+        if !has_changed && !self.is_undecided {
             return;
         }
         let records = Vec::from_iter(self.view.borrow().records().cloned());
@@ -156,6 +160,7 @@ impl<A: WireAddress> Refresher<A> {
             .policy
             .decide_all(&records, RecordOrigin::Local)
             .await;
+        self.is_undecided = decisions.contains(&Decision::Later);
         self.view.send_modify(|view| {
             for (record, decision) in records.iter().zip(decisions) {
                 if matches!(decision, Decision::Refuse(_)) {

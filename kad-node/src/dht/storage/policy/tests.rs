@@ -171,6 +171,7 @@ async fn a_panic_and_a_timeout_postpone_a_record_which_is_fetched_again() {
             }
         );
         postponed.changed().await.unwrap();
+        policy.on_repaired();
         let missing = policy.filter_reply(StoreReply::Missing(vec![record.mark()]));
         assert!(matches!(missing, StoreReply::Missing(marks) if marks.len() == 1));
     }
@@ -194,14 +195,14 @@ async fn only_a_member_takes_an_entry_of_the_shared_set_past_the_validator() {
 
 #[test]
 fn refused_records_are_remembered_up_to_a_limit() {
-    let mut refused = RefusedRecords::default();
-    for mark in (0..2 * MAX_REFUSED as u128).flat_map(|mark| [mark, mark]) {
+    let mut refused = RecentMarks::default();
+    for mark in (0..2 * MAX_MARKS as u128).flat_map(|mark| [mark, mark]) {
         refused.insert(mark);
     }
     assert_eq!(
         (refused.marks.len(), refused.order.len()),
-        (MAX_REFUSED, MAX_REFUSED)
+        (MAX_MARKS, MAX_MARKS)
     );
-    let last = 2 * MAX_REFUSED as u128 - 1;
+    let last = 2 * MAX_MARKS as u128 - 1;
     assert!(!refused.marks.contains(&0) && refused.marks.contains(&last));
 }
