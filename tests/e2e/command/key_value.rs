@@ -56,6 +56,21 @@ fn a_value_is_written_read_watched_and_deleted_through_any_node() {
 }
 
 #[test]
+fn a_write_that_takes_longer_than_its_lifetime_says_so() {
+    let root = tempfile::tempdir().unwrap();
+    let writer = Daemon::with_data(&root.path().join("writer"), None);
+    let holder = Daemon::with_data(&root.path().join("holder"), Some(&writer));
+    let frozen = Daemon::with_data(&root.path().join("frozen"), Some(&holder));
+    frozen.run(&["kv", "put", "city", "Paris"]).text();
+    frozen.signal(Signal::SIGSTOP);
+    let written = writer.run(&["kv", "put", "city", "Rome", "--ttl=1s"]);
+    assert!(
+        written.stderr.contains("give a longer --ttl"),
+        "{written:?}"
+    );
+}
+
+#[test]
 fn any_key_and_any_bytes_up_to_the_limits_are_stored() {
     let root = tempfile::tempdir().unwrap();
     let node = Daemon::with_data(root.path(), None);

@@ -66,7 +66,8 @@ pub(crate) struct PutArgs {
     /// temporary node]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
-    /// Renew it despite --ttl, which then is the longest time for which it outlasts the node
+    /// Renew it despite --ttl, which then is the longest time for which it outlasts the node: at
+    /// least 10s
     #[arg(long)]
     renew: bool,
     #[command(flatten)]

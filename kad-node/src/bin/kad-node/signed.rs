@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kad_node::UnixTime;
 use kad_node::api::types::{Lifetime, WriteQuery, Written};
 
 use crate::arguments::{CopiesArgs, JoinArgs};
@@ -96,6 +97,11 @@ pub(crate) fn describe_copies(text: &mut Columns, written: &Written, end: &str) 
             ),
         );
     } else {
+        if written.expires.0 <= UnixTime::system() {
+            warn(
+                "the lifetime has ended while the write waited for its copies; give a longer --ttl",
+            );
+        }
         text.field(
             "expires",
             format!("{}; it is not renewed", until(written.expires)),
