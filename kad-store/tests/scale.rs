@@ -26,12 +26,12 @@ impl Backend for Computed {
         let first = u64::from_be_bytes(*range.start.first_chunk().unwrap()) / step + 1;
         let pair = |number: u64| {
             let mut slot = vec![0; 65];
-            let mut entry = Vec::with_capacity(49);
+            let mut entry = Vec::with_capacity(50);
             slot[..8].copy_from_slice(&(number * step).to_be_bytes());
             slot[32] = kad_core::Kind::Immutable.to_u8();
             // The layout of `layout.rs`. The expiries are spread over a day.
             entry.put_u64(NOW.as_secs() + 1 + number * 7919 % 86_400);
-            entry.put_bytes(0, 13);
+            entry.put_bytes(0, 14);
             entry.put_u32(65_536);
             entry.put_u128(u128::from(number) << 64);
             entry.put_u64(0);

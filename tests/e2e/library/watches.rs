@@ -296,13 +296,12 @@ fn watches_move_to_the_new_holders_when_the_network_grows() {
         join_all(watches.iter_mut().map(next)).await;
         network.start_many(96, server()).await.unwrap();
         network.sleep(MAX_WAIT).await;
-        for seq in 2..=3 {
-            join_all((0..20).map(|salt| write(&nodes[0], salt))).await;
-            assert!(
-                join_all(watches.iter_mut().map(next))
-                    .await
-                    .iter()
-                    .all(|change| change.seq() == seq)
+        for _ in 0..2 {
+            let written = join_all((0..20).map(|salt| write(&nodes[0], salt))).await;
+            let changes = join_all(watches.iter_mut().map(next)).await;
+            assert_eq!(
+                Vec::from_iter(changes.iter().map(|change| change.seq())),
+                written
             );
         }
     });
