@@ -24,6 +24,11 @@ pub trait Address: Clone + PartialEq + fmt::Debug {
         all
     }
 
+    /// The IP addresses that this address names, for bans of subnets. Default none.
+    fn hosts(&self) -> impl Iterator<Item = IpAddr> {
+        core::iter::empty()
+    }
+
     /// Whether two addresses have an endpoint in common, so that only one node can answer at both.
     fn overlaps(&self, other: &Self) -> bool {
         self == other
@@ -82,6 +87,10 @@ impl AddressGroups {
 impl Address for SocketAddr {
     fn groups(&self) -> Option<AddressGroups> {
         AddressGroups::of_ip(self.ip())
+    }
+
+    fn hosts(&self) -> impl Iterator<Item = IpAddr> {
+        core::iter::once(self.ip())
     }
 }
 

@@ -247,6 +247,7 @@ impl<A: Address> Checked<A> {
             | Input::Repair
             | Input::SetLeaving { .. }
             | Input::Forget { .. }
+            | Input::Exclude { .. }
             | Input::AddressVerified { .. }
             | Input::Progress { .. } => {}
         }

@@ -41,8 +41,12 @@ pub enum Domain {
     ConnectionReset,
     /// What the signature of a [datagram](crate::wire::Datagrams) covers.
     Datagram,
+    /// What the signature of an endpoint's request covers: a datagram and its address token.
+    EndpointRequest,
     /// The key from which an endpoint derives its request ids and address tokens.
     EndpointSecret,
+    /// What a process signs to prove to another process with its key that it is running.
+    RunningProcess,
     /// The daily info hash under which the members of a network meet in the Mainline DHT.
     MainlineRendezvous,
     /// The salt of the peer record that a server stores in the Mainline DHT.
@@ -64,7 +68,9 @@ impl Domain {
             Self::Fingerprint => "nautilus-kad 2026-11 fingerprint",
             Self::ConnectionReset => "nautilus-kad 2026-11 connection reset",
             Self::Datagram => "nautilus-kad 2026-11 datagram",
+            Self::EndpointRequest => "nautilus-kad 2026-12 endpoint request",
             Self::EndpointSecret => "nautilus-kad 2026-12 endpoint secret",
+            Self::RunningProcess => "nautilus-kad 2026-12 running process",
             Self::MainlineRendezvous => "nautilus-kad 2026-12 mainline rendezvous",
             Self::MainlineSalt => "nautilus-kad 2026-12 mainline salt",
         }

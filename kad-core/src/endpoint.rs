@@ -8,6 +8,7 @@
 //! | `packet.rs` | the bytes of a datagram |
 //! | `requester.rs`, `pages.rs` | own requests: retransmission; splitting into pages |
 //! | `responder.rs`, `fit.rs` | requests of peers: address validation and duplicates; shortening of responses |
+//! | `tokens.rs`, `peers.rs` | address tokens and replays; bans and the rule for peers |
 
 mod config;
 mod fit;
@@ -15,12 +16,15 @@ mod key_value;
 mod output;
 mod packet;
 mod pages;
+mod peers;
 mod put;
 mod recent;
 mod requester;
 mod responder;
+mod tokens;
 mod watch;
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -37,14 +41,14 @@ use self::requester::Requester;
 use self::responder::Responder;
 use self::watch::{MAX_WATCHES, Watch};
 use crate::raw::{
-    Command, Event as RawEvent, Finished, Input, Kademlia, Outbox, Output as RawOutput, Read, Slot,
-    Source, WRITER_BURST, WriteLimits,
+    Command, Event as RawEvent, Failure, Finished, Input, Kademlia, Outbox, Output as RawOutput,
+    Read, Slot, Source, WRITER_BURST, WriteLimits,
 };
 use crate::record::chosen_key;
 use crate::wire::EncodeAddress;
 use crate::{
-    Contact, Duration, Instant, Key, Keypair, Kind, Listing, NodeId, Now, QueryError, QueryId,
-    Record, RecordStore, Rules, Verdict, outcome,
+    Access, BanTarget, Contact, Duration, Instant, Key, Keypair, Kind, Listing, NodeId, Now,
+    QueryError, QueryId, Record, RecordStore, Rules, TooManyBans, Verdict, outcome,
 };
 
 /// A Kademlia node that exchanges datagrams with addresses of type `A`, and keeps its records in
@@ -80,9 +84,17 @@ use crate::{
 /// unproven address, such as a contact that a peer has named, it sends only datagrams of 17 bytes
 /// until the address answers.
 ///
-/// An eavesdropper can replay a request from a proven address while its token is valid. Each of the
-/// last 256 requests is executed once and answered at most 8 times. Refusals of invalid requests
-/// are not counted.
+/// # Replays
+///
+/// A request is signed with its token, and remembered until that token has expired, so it is
+/// executed only once. The response to each of the last 256 requests is sent at most 8 times.
+/// Refusals of invalid requests are not counted.
+///
+/// # WebAssembly
+///
+/// The endpoint compiles for `wasm32-unknown-unknown`, as its driver supplies the clocks, the seed
+/// and the medium. A browser has no UDP, so the medium may be WebRTC data channels or a WebSocket
+/// relay of your own. Such endpoints talk only to other endpoints, and not to `kad-node`.
 #[derive(Debug)]
 pub struct Endpoint<A, S> {
     core: Kademlia<A>,
@@ -277,6 +289,64 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         self.handle(now, Input::Cancel { query });
     }
 
+    /// Bans a node or a subnet for this time, which replaces the time of an earlier ban. A banned
+    /// peer gets no response, and leaves the routing table; repair replaces its replicas. Subnets
+    /// apply to the [`hosts`](crate::Address::hosts) of an address.
+    ///
+    /// # Errors
+    /// If the endpoint has [`MAX_BANS`](crate::MAX_BANS) bans.
+    pub fn ban(
+        &mut self,
+        now: Now,
+        target: impl Into<BanTarget>,
+        duration: Duration,
+    ) -> Result<(), TooManyBans> {
+        let bans = &mut self.responder.peers.bans;
+        bans.insert(now.monotonic, target.into(), now.monotonic + duration)?;
+        self.recheck_peers(now);
+        Ok(())
+    }
+
+    /// Lifts the ban of exactly this target. Returns whether it was in force.
+    pub fn unban(&mut self, now: Now, target: impl Into<BanTarget>) -> bool {
+        let bans = &mut self.responder.peers.bans;
+        bans.remove(now.monotonic, target.into())
+    }
+
+    /// The bans in force, with their ends.
+    pub fn bans(&self, now: Now) -> impl Iterator<Item = (BanTarget, Instant)> {
+        self.responder.peers.bans.iter(now.monotonic)
+    }
+
+    /// Sets the rule that decides about peers which are not banned, and applies it to the routing
+    /// table. Default: all peers have full access.
+    ///
+    /// The rule is called for each request that this node receives, with the proven id and address
+    /// of its sender. It is also called before each request that this node sends; only that id can
+    /// answer it. A panic of the rule reaches the caller of the endpoint.
+    pub fn admit_peers(
+        &mut self,
+        now: Now,
+        rule: impl Fn(&Contact<A>) -> Access + Send + Sync + 'static,
+    ) {
+        self.responder.peers.rule = Some(Box::new(rule));
+        self.recheck_peers(now);
+    }
+
+    /// Removes the contacts that are no longer admitted fully. Call it when the state on which the
+    /// [rule](Self::admit_peers) depends has changed.
+    pub fn recheck_peers(&mut self, now: Now) {
+        let contacts = self.core.table().contacts().map(|entry| entry.contact);
+        let excluded = contacts.filter(|contact| !self.is_admitted(now, contact));
+        for id in Vec::from_iter(excluded.map(|contact| contact.id)) {
+            self.handle(now, Input::Exclude { id });
+        }
+    }
+
+    fn is_admitted(&self, now: Now, peer: &Contact<A>) -> bool {
+        self.responder.peers.access(now.monotonic, peer) == Access::Full
+    }
+
     /// Handles a datagram with the source address `from`. Invalid and oversized datagrams are
     /// ignored.
     pub fn handle_datagram(&mut self, now: Now, from: A, bytes: &[u8]) {
@@ -443,6 +513,11 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     fn advance(&mut self, now: Now) {
         while let Some(output) = self.outbox.pop() {
             match output {
+                RawOutput::Request { id, to, .. } if !self.is_admitted(now, &to) => {
+                    let failure = Failure::Excluded;
+                    let input = Input::Failure { id, failure };
+                    self.core.handle(now, input, &mut self.outbox);
+                }
                 RawOutput::Request { id, to, request } => {
                     let rtt = self.core.table().get(to.id).and_then(|entry| entry.rtt);
                     if let Some(failure) =
@@ -486,6 +561,11 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
                 Event::Bootstrapped(join.query, join.result.map(|table| table.contacts))
             }
             RawEvent::Isolated => Event::Isolated,
+            // Its request was in flight, or it waited as a replacement, when it lost its access.
+            RawEvent::ContactAdded(contact) if !self.is_admitted(now, &contact) => {
+                let input = Input::Exclude { id: contact.id };
+                return self.core.handle(now, input, &mut self.outbox);
+            }
             _ => return,
         };
         self.outputs.emit(event);

@@ -1,6 +1,9 @@
 //! Inputs of the state machine.
 
+use alloc::string::String;
 use alloc::vec::Vec;
+
+use bytes::Bytes;
 
 use crate::raw::{Difference, Failure, Fingerprint, Found, ReplicaClass, Request, Response};
 use crate::record::{Record, Verdict};
@@ -104,6 +107,14 @@ pub enum Input<A> {
         /// The id of the node.
         id: NodeId,
     },
+    /// This node no longer admits a peer [fully](crate::Access::Full). The peer leaves the routing
+    /// table and the storing nodes, and a repair replaces its replicas 10 s later. The driver keeps
+    /// it out: requests to it fail with [`Failure::Excluded`], and its own requests are dropped or
+    /// count as those of a client.
+    Exclude {
+        /// The id of the peer.
+        id: NodeId,
+    },
     /// The latest [`Output::Deadline`](crate::raw::Output::Deadline) is reached.
     Timeout,
 }
@@ -135,6 +146,17 @@ pub enum Command<A> {
     Locate {
         /// The id of the node.
         id: NodeId,
+    },
+    /// Runs the lookup of [`FindHolders`](Self::FindHolders) with a request of the application in
+    /// place of FIND_NODE. Each response causes an [`Event::Answered`](crate::raw::Event::Answered).
+    /// Ends in [`Event::Closest`](crate::raw::Event::Closest).
+    Query {
+        /// The key.
+        key: Key,
+        /// As [`Call::protocol`](crate::raw::Call::protocol).
+        protocol: String,
+        /// As [`Call::payload`](crate::raw::Call::payload).
+        payload: Bytes,
     },
     /// Reads the records under a key. Ends in [`Event::Found`](crate::raw::Event::Found).
     FindValue {

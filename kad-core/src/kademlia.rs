@@ -188,6 +188,7 @@ impl<A: Address> Kademlia<A> {
             Input::Repair => self.repair_urgently(),
             Input::SetLeaving { is_leaving } => self.set_leaving(is_leaving),
             Input::Forget { id } => self.forget(id),
+            Input::Exclude { id } => self.exclude(id),
             Input::Timeout => self.on_timeout(),
         }
     }

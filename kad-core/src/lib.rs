@@ -91,6 +91,8 @@ extern crate alloc;
 #[cfg(feature = "std")]
 extern crate std;
 
+mod access;
+mod call;
 mod clocks;
 mod config;
 mod contact;
@@ -139,6 +141,7 @@ mod token_bucket;
 pub mod wire;
 mod write_limits;
 
+pub use self::access::{Access, BanTarget, MAX_BANS, ParseBanTargetError, Subnet, TooManyBans};
 pub use self::contact::{Address, Contact};
 pub use self::crypto::{Keypair, PublicKey};
 #[cfg(feature = "wire")]

@@ -3,7 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::raw::{Difference, Fingerprint, Segment};
+use crate::raw::{Call, CallAnswer, Difference, Fingerprint, Segment};
 use crate::record::{Kind, RawRecord, Record, RecordError, Rules, Verdict};
 use crate::{Contact, Key, NodeId, Subkey, UnixTime};
 
@@ -60,6 +60,9 @@ pub enum Request<R = Record> {
     Store {
         /// The records: at least one, at most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`].
         entries: Vec<StoreEntry<R>>,
+        /// Whether the sender [passes on](crate::raw::Source::passed_on_by) the records of other
+        /// nodes in a repair.
+        is_passed_on: bool,
     },
     /// Stores immutable values by key, without their bytes. The receiver extends the lifetime of
     /// those that it has, and fetches the others from holders that it knows. It answers as to
@@ -93,6 +96,8 @@ pub enum Request<R = Record> {
         /// The id of the node.
         id: NodeId,
     },
+    /// A request of the application.
+    Call(Call),
 }
 
 /// The response to SPACE.
@@ -282,6 +287,13 @@ pub enum Response<A, R = Record> {
     },
     /// To SPACE and FORGET.
     Space(Space),
+    /// To CALL.
+    Called {
+        /// The answer of the handler.
+        answer: CallAnswer,
+        /// The contacts closest to the key; none if the request has no key.
+        closer: Vec<Contact<A>>,
+    },
     /// The request was refused.
     Rejected(Rejection),
 }
@@ -292,7 +304,8 @@ impl<A, R> Response<A, R> {
         match self {
             Self::Nodes { closer, .. }
             | Self::Values { closer, .. }
-            | Self::Stored { closer, .. } => Some(closer),
+            | Self::Stored { closer, .. }
+            | Self::Called { closer, .. } => Some(closer),
             Self::Pong { .. }
             | Self::Compared { .. }
             | Self::Fetched { .. }
@@ -347,6 +360,11 @@ pub enum Failure {
     Busy,
     /// The response is invalid.
     Malformed,
+    /// The peer does not admit this node. It leaves the routing table.
+    Refused,
+    /// This node does not fully admit the peer; the effect is that of
+    /// [`Input::Exclude`](crate::raw::Input::Exclude).
+    Excluded,
     /// The transport of this node failed or is closed. It says nothing about the peer.
     Local,
 }

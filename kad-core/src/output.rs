@@ -5,11 +5,11 @@ use alloc::vec::Vec;
 
 use crate::outcome::{self, Finished};
 use crate::raw::{
-    FindValue, Fingerprint, Prefix, ReplyId, Request, RequestId, Response, Segment, Slot, Source,
-    StoreEntry, StoreId,
+    CallAnswer, FindValue, Fingerprint, Prefix, ReplyId, Request, RequestId, Response, Segment,
+    Slot, Source, StoreEntry, StoreId,
 };
 use crate::record::Record;
-use crate::{Contact, Instant, Key, NodeId, UnixTime};
+use crate::{Contact, Instant, Key, NodeId, QueryId, UnixTime};
 
 /// Something that the driver has to do, or an event for the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -192,9 +192,19 @@ pub struct Due {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event<A> {
-    /// A [`Command::FindNode`](crate::raw::Command::FindNode) or
-    /// [`Command::FindHolders`](crate::raw::Command::FindHolders) has ended.
+    /// A [`Command::FindNode`](crate::raw::Command::FindNode),
+    /// [`Command::FindHolders`](crate::raw::Command::FindHolders) or
+    /// [`Command::Query`](crate::raw::Command::Query) has ended.
     Closest(Finished<outcome::Closest<A>>),
+    /// A peer has responded to a [`Command::Query`](crate::raw::Command::Query), which continues.
+    Answered {
+        /// The query.
+        query: QueryId,
+        /// The peer.
+        from: Contact<A>,
+        /// The answer of its handler.
+        answer: CallAnswer,
+    },
     /// A [`Command::Trace`](crate::raw::Command::Trace) has ended.
     Traced(Finished<outcome::Traced<A>>),
     /// A [`Command::Locate`](crate::raw::Command::Locate) has ended.

@@ -2,6 +2,7 @@
 //! (`task.rs`).
 
 mod bootstrap;
+mod call;
 mod find_node;
 mod find_value;
 mod single;
@@ -12,6 +13,7 @@ mod transfer_times;
 use alloc::vec::Vec;
 
 pub(crate) use self::bootstrap::Bootstrap;
+pub(crate) use self::call::CallTask;
 pub(crate) use self::find_node::FindNode;
 pub(crate) use self::find_value::{FindValueTask, ReadPolicy};
 pub(crate) use self::single::SingleRequest;
@@ -21,7 +23,7 @@ use self::transfer_times::TransferTimes;
 use crate::lookup::{Lookup, Referrers};
 use crate::raw::{Event, MAX_CLOSER, QUERY_TIMEOUT, QueryStats, Response, StoreReply};
 use crate::replication::{AntiEntropy, Census, IncomingOffer, Publish};
-use crate::requests::{OFFER_TIMEOUT, PendingRequest};
+use crate::requests::{OFFER_TIMEOUT, PendingRequest, RequestKind};
 use crate::slab::Handle;
 use crate::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Contact, Duration, Instant, NodeId, QueryError, QueryId};
@@ -54,6 +56,7 @@ pub(crate) struct Query<A> {
 #[derive(Debug)]
 pub(crate) enum Task<A> {
     FindNode(FindNode<A>),
+    Call(CallTask<A>),
     FindValue(FindValueTask<A>),
     Store(StoreTask<A>),
     Publish(Publish<A>),
@@ -68,6 +71,7 @@ impl<A: Address> Task<A> {
     const fn as_dyn(&self) -> &dyn QueryTask<A> {
         match self {
             Self::FindNode(task) => task,
+            Self::Call(task) => task,
             Self::FindValue(task) => task,
             Self::Store(task) => task,
             Self::Publish(task) => task,
@@ -82,6 +86,7 @@ impl<A: Address> Task<A> {
     const fn as_dyn_mut(&mut self) -> &mut dyn QueryTask<A> {
         match self {
             Self::FindNode(task) => task,
+            Self::Call(task) => task,
             Self::FindValue(task) => task,
             Self::Store(task) => task,
             Self::Publish(task) => task,
@@ -168,7 +173,8 @@ impl<A: Address> Query<A> {
         now: Instant,
     ) {
         self.last_rtt = rtt;
-        if request.kind.waits_for_disk() {
+        // Peers that name ever closer contacts must not prolong a lookup.
+        if request.kind.waits_for_disk() && request.kind != RequestKind::Call {
             self.timeout_from = now;
         }
         if request.kind.is_transfer() && self.is_bulk() {

@@ -115,6 +115,8 @@
 //! | requests of peers that wait for the store | [`Tuning::max_pending_requests`] | [`Rejection::Busy`] |
 //! | versions of a record stored for others | 16 and one each [`Tuning::rewrite_interval`] | [`Verdict::RateLimited`](crate::Verdict::RateLimited) |
 
+pub use crate::access::Bans;
+pub use crate::call::{Call, CallAnswer, MAX_CALL_BYTES, MAX_PROTOCOL};
 pub use crate::config::{
     Config, MAX_REPUBLISHED_REGIONS, NetworkKind, QUERY_TIMEOUT, RENEWED_LIFETIME, RequestTimeouts,
     Tuning,

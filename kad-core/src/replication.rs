@@ -96,6 +96,14 @@ pub(crate) struct Replication {
     pub(crate) is_repair_requested: bool,
     /// Whether the latest repair has fetched all that it could.
     pub(crate) has_fetched_all: bool,
+    /// Whether the latest repair has fetched any record.
+    pub(crate) has_made_progress: bool,
+    /// When the latest repair started.
+    pub(crate) repair_started: Instant,
+    /// The time between the starts of the last two repairs, if the first was interrupted.
+    pub(crate) continuation_delay: Duration,
+    /// The time of the latest repair that was scheduled for an excluded peer.
+    pub(crate) exclusion_repair_at: Option<Instant>,
 }
 
 impl Replication {
@@ -115,6 +123,10 @@ impl Replication {
             has_repaired: false,
             is_repair_requested: false,
             has_fetched_all: false,
+            has_made_progress: false,
+            repair_started: now,
+            continuation_delay: Duration::ZERO,
+            exclusion_repair_at: None,
         }
     }
 

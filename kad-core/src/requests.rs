@@ -146,8 +146,8 @@ pub(crate) enum RequestState {
 pub(crate) enum RequestEnd {
     /// The peer rejected it, or is busy.
     Refused,
-    /// The peer rejected it because it is in client mode.
-    ClientMode,
+    /// The peer is in client mode, or one end does not fully admit the other.
+    NotAServer,
     /// The response does not fit the request.
     Invalid,
     /// The peer cannot be reached at this address, or another one is there.
@@ -169,6 +169,7 @@ impl From<Failure> for RequestEnd {
         match failure {
             Failure::Unreachable | Failure::WrongIdentity => Self::Unreachable,
             Failure::Busy => Self::Refused,
+            Failure::Refused | Failure::Excluded => Self::NotAServer,
             Failure::Malformed => Self::Invalid,
             Failure::Local => Self::NotSent,
         }
@@ -180,7 +181,7 @@ impl RequestEnd {
     pub(crate) const fn failure(self) -> Failure {
         match self {
             Self::Unreachable | Self::TimedOut | Self::Late => Failure::Unreachable,
-            Self::Refused | Self::ClientMode => Failure::Busy,
+            Self::Refused | Self::NotAServer => Failure::Busy,
             Self::Invalid => Failure::Malformed,
             Self::NotSent | Self::UplinkStalled | Self::Cancelled => Failure::Local,
         }
@@ -194,7 +195,7 @@ impl RequestEnd {
     /// The error of a query that fails with this request.
     pub(crate) const fn error(self) -> QueryError {
         match self {
-            Self::Refused | Self::ClientMode | Self::Invalid => QueryError::Refused,
+            Self::Refused | Self::NotAServer | Self::Invalid => QueryError::Refused,
             Self::NotSent | Self::UplinkStalled => QueryError::NotAsked,
             Self::Unreachable | Self::TimedOut | Self::Late | Self::Cancelled => {
                 QueryError::Unanswered
@@ -259,6 +260,7 @@ pub(crate) enum RequestKind {
     },
     Fetch,
     Space,
+    Call,
 }
 
 /// The direction of a transfer of records.
@@ -274,7 +276,7 @@ impl RequestKind {
             Request::Ping => Self::Ping,
             Request::FindNode { .. } => Self::FindNode,
             Request::FindValue(_) => Self::FindValue,
-            Request::Store { entries } => Self::Store {
+            Request::Store { entries, .. } => Self::Store {
                 entries: entries.len(),
             },
             Request::Offer { entries } => Self::Offer {
@@ -287,6 +289,7 @@ impl RequestKind {
             },
             Request::Fetch { .. } => Self::Fetch,
             Request::Space | Request::Forget { .. } => Self::Space,
+            Request::Call(_) => Self::Call,
         }
     }
 
@@ -299,7 +302,7 @@ impl RequestKind {
         }
     }
 
-    /// Whether the peer may need its disk to answer.
+    /// Whether the peer may need its disk, or its application, to answer.
     pub(crate) const fn waits_for_disk(&self) -> bool {
         matches!(
             self,
@@ -308,6 +311,7 @@ impl RequestKind {
                 | Self::Compare { .. }
                 | Self::Fetch
                 | Self::Space
+                | Self::Call
         )
     }
 
@@ -328,6 +332,7 @@ impl RequestKind {
             | (Self::FindNode, Response::Nodes { .. })
             | (Self::FindValue, Response::Values { .. })
             | (Self::Space, Response::Space(_))
+            | (Self::Call, Response::Called { .. })
             | (Self::Fetch, Response::Fetched { .. }) => true,
             (
                 Self::Store { entries } | Self::Offer { entries, .. },

@@ -94,6 +94,26 @@ impl<'de> Visitor<'de> for HexVisitor {
     }
 }
 
+/// For payloads.
+pub(crate) mod bytes {
+    use bytes::Bytes;
+
+    use super::{Deserialize as _, Deserializer, Hex, HexBuf, Serialize as _, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(
+        bytes: &Bytes,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        Hex(bytes).serialize(serializer)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Bytes, D::Error> {
+        Ok(HexBuf::deserialize(deserializer)?.0.into())
+    }
+}
+
 /// For fields that are hashes.
 pub(crate) mod array {
     use super::{Deserialize as _, Deserializer, Hex, HexBuf, Serialize as _, Serializer};

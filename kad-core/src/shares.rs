@@ -11,8 +11,9 @@ use crate::raw::Source;
 ///
 /// A group gets more while it stays within `capacity × (free / capacity)²` (dynamic thresholds,
 /// Choudhury and Hahne 1998). So one group gets 38 % at most, and n groups leave about 1/n free, in
-/// whatever order they come. The groups of one IPv6 /32 get half at most. [`Source::UNKNOWN`] has
-/// no share, and may use all that is free.
+/// whatever order they come. The groups of one IPv6 /32 get half at most, and a quarter for the
+/// records that they [pass on](Source::passed_on_by). [`Source::UNKNOWN`] has no share, and may use
+/// all that is free.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Shares {
     total: u64,
@@ -61,8 +62,9 @@ impl Shares {
         capacity: u64,
     ) -> bool {
         let held = self.held_by(source);
-        let groups =
-            self.groups.len() as u64 + u64::from(held == 0) + u64::from(source != previous);
+        // What a group has passed on must not shrink the equal share of its own records.
+        let others = self.groups.len() as u64 - u64::from(self.held_by(source.counterpart()) > 0);
+        let groups = others + u64::from(held == 0) + u64::from(source != previous);
         source.is_unknown()
             || held.saturating_add(amount) <= capacity / groups
             || self.admits(source, amount, capacity)
@@ -96,8 +98,9 @@ impl Shares {
     fn fits(&self, source: Source, amount: u64, capacity: u64) -> bool {
         let held = |block| self.blocks.get(&block).copied().unwrap_or_default();
         amount <= capacity.saturating_sub(self.total)
-            && (source.ipv6_block())
-                .is_none_or(|block| held(block).saturating_add(amount) <= capacity.div_ceil(2))
+            && source.ipv6_block().is_none_or(|(block, divisor)| {
+                held(block).saturating_add(amount) <= capacity.div_ceil(divisor)
+            })
     }
 
     fn is_within_threshold(&self, source: Source, amount: u64, capacity: u64) -> bool {
@@ -111,7 +114,10 @@ impl Shares {
         let group = (!source.is_unknown()).then_some(source.to_u64());
         for (amounts, key) in [
             (&mut self.groups, group),
-            (&mut self.blocks, source.ipv6_block()),
+            (
+                &mut self.blocks,
+                source.ipv6_block().map(|(block, _)| block),
+            ),
         ] {
             let Some(key) = key else { continue };
             match change(amounts.get(&key).copied().unwrap_or_default()) {

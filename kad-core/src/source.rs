@@ -8,6 +8,9 @@ use crate::{Address, Contact, NodeId};
 /// Marks a sender without wider groups: that of a node id or of a private address.
 const UNGROUPED: u64 = 1 << 63;
 
+/// Distinguishes the records that an address group passes on from those that it writes.
+const PASSED_ON: u64 = 1 << 60;
+
 /// The sender of a record, as a number that all nodes of one address group share. A store limits
 /// the share of each. Two senders may have the same number by chance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -57,6 +60,18 @@ impl Source {
         Self(AddressGroups::of_ip(ip).map_or_else(local, |groups| groups.host))
     }
 
+    /// The sender of the records that a peer passes on in a repair. Any node may have written them,
+    /// so they have a share of their own, and leave the peer's share to its own writes.
+    #[must_use]
+    pub fn passed_on_by<A: Address>(peer: &Contact<A>) -> Self {
+        Self::of(peer).counterpart()
+    }
+
+    /// The other of the two senders of an address group.
+    pub(crate) const fn counterpart(self) -> Self {
+        Self(self.0 ^ PASSED_ON)
+    }
+
     /// Its address groups, widest first.
     pub(crate) fn groups(self) -> impl Iterator<Item = u64> {
         // The top byte is the marker of `AddressGroups`.
@@ -70,10 +85,12 @@ impl Source {
         narrower_by.iter().map(move |bits| self.0 >> bits)
     }
 
-    /// The /32 of a sender that is an IPv6 /48.
-    pub(crate) const fn ipv6_block(self) -> Option<u64> {
+    /// The /32 of a sender that is an IPv6 /48, and the divisor of the capacity that limits it.
+    pub(crate) const fn ipv6_block(self) -> Option<(u64, u64)> {
         match self.0 >> 56 {
-            0x07 => Some(self.0 >> 16),
+            0x07 => Some((self.0 >> 16, 2)),
+            // Passed on.
+            0x17 => Some((self.0 >> 16, 4)),
             _ => None,
         }
     }

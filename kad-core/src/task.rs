@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::raw::{
-    DueRecord, Event, FindValue, Finished, Found, Prefix, QueryStats, Request, Response,
-    StoreEntry, StoreOp, StoreReply, Want,
+    CallAnswer, DueRecord, Event, FindValue, Finished, Found, Prefix, QueryStats, Request,
+    Response, Source, StoreEntry, StoreOp, StoreReply, Want,
 };
 use crate::{
     Address, Contact, Duration, Key, Kind, NodeId, QueryError, QueryId, Record, UnixTime, Verdict,
@@ -85,12 +85,13 @@ pub(crate) enum QueryAction<A> {
         values: Vec<(Key, UnixTime)>,
         when: NextRepublish,
     },
-    /// Write records of other nodes to the local store. They count towards the share of the peer
-    /// `from`.
+    /// Write records of other nodes to the local store. They count towards the share of `source`.
     PutOthers {
         entries: Vec<StoreEntry>,
-        from: Option<Contact<A>>,
+        source: Source,
     },
+    /// Pass the answer of a peer to the application.
+    Report(Contact<A>, CallAnswer),
     /// Notify the application that the neighbourhood knows this node.
     AnnounceJoined,
     /// Start the lookup of the next bucket that is not full; end the query if there is none.

@@ -15,6 +15,7 @@
 
 mod address;
 pub mod body;
+mod calls;
 mod contacts;
 mod datagrams;
 mod error;
@@ -35,11 +36,12 @@ pub use self::address::{
 };
 use self::body::{BodyReader, BodyWriter};
 pub use self::contacts::{MIN_CONTACT_BYTES, read_contact, write_contact};
+pub(crate) use self::datagrams::Unsigned;
 pub use self::datagrams::{DATAGRAM_OVERHEAD, Datagrams};
 pub use self::error::{DecodeError, EncodeError};
 use self::records::Context;
 pub use crate::message::parse_software_version;
-use crate::raw::{Request, Response};
+use crate::raw::{Rejection, Request, Response};
 use crate::{Rules, UnixTime};
 
 /// Largest frame in bytes, header included: a record of maximum size, a full list of contacts, and
@@ -70,6 +72,9 @@ const FLAG_CLIENT_MODE: u8 = 1;
 /// The holder that sends VALUES has refused records under the key for lack of space.
 const FLAG_PARTIAL: u8 = 2;
 
+/// The sender of a STORE passes on the records of other nodes.
+const FLAG_PASSED_ON: u8 = 2;
+
 /// Flags that a receiver must know or else refuse the frame. It ignores the others.
 const FLAGS_MUST_UNDERSTAND: u8 = 0xf0;
 
@@ -95,6 +100,7 @@ mod kind {
     pub(super) const OFFER: u8 = 0x07;
     pub(super) const SPACE: u8 = 0x08;
     pub(super) const FORGET: u8 = 0x09;
+    pub(super) const CALL: u8 = 0x0a;
     pub(super) const RESPONSE: u8 = 0x80;
     pub(super) const PONG: u8 = 0x81;
     pub(super) const NODES: u8 = 0x82;
@@ -103,6 +109,7 @@ mod kind {
     pub(super) const COMPARED: u8 = 0x85;
     pub(super) const FETCHED: u8 = 0x86;
     pub(super) const FREE_SPACE: u8 = 0x88;
+    pub(super) const CALLED: u8 = 0x8a;
     pub(super) const REJECTED: u8 = 0xff;
 }
 
@@ -180,7 +187,9 @@ impl Codec {
         client_mode: bool,
         request: &Request,
     ) -> Result<Bytes, EncodeError> {
-        let flags = u8::from(client_mode) * FLAG_CLIENT_MODE;
+        let is_passed_on = matches!(request, Request::Store { is_passed_on, .. } if *is_passed_on);
+        let flags =
+            (u8::from(client_mode) * FLAG_CLIENT_MODE) | (u8::from(is_passed_on) * FLAG_PASSED_ON);
         let mut body = BodyWriter::new(requests::kind(request), flags, INITIAL_CAPACITY);
         requests::write(&mut body, now, request)?;
         let wants_peer_record =
@@ -209,6 +218,24 @@ impl Codec {
         frame.get(1) == Some(&kind::STORE)
     }
 
+    /// Whether a frame claims to be a CALL without a key, which is for its recipient alone and no
+    /// part of a lookup. The frame may still be invalid.
+    #[must_use]
+    pub fn is_direct_call(frame: &[u8]) -> bool {
+        frame.get(1) == Some(&kind::CALL) && frame.get(HEADER_BYTES) == Some(&0)
+    }
+
+    /// The reason in a frame, if the frame is a valid REJECTED.
+    #[must_use]
+    pub fn rejection_in(frame: &Bytes) -> Option<Rejection> {
+        let (header, mut body) = body::open(frame).ok()?;
+        if header.kind != kind::REJECTED {
+            return None;
+        }
+        let rejection = responses::read_rejection(&mut body).ok()?;
+        body.finish().ok().map(|()| rejection)
+    }
+
     /// Decodes and verifies a request. Records share the memory of the frame.
     ///
     /// # Errors
@@ -224,8 +251,12 @@ impl Codec {
             requests::read(&mut Context::new(self, now, &frame), header.kind, &mut body)?;
         let [extension, address] =
             body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_EXTERNAL_ADDRESS])?;
-        if let Request::FindNode { peer_record, .. } = &mut request {
-            *peer_record = extension.is_some();
+        match &mut request {
+            Request::FindNode { peer_record, .. } => *peer_record = extension.is_some(),
+            Request::Store { is_passed_on, .. } => {
+                *is_passed_on = header.flags & FLAG_PASSED_ON != 0;
+            }
+            _ => {}
         }
         let client_mode = header.flags & FLAG_CLIENT_MODE != 0;
         let external_address =

@@ -5,4 +5,5 @@ mod frames;
 mod keys;
 mod lifetimes;
 mod medium;
+mod peers;
 mod puts;

@@ -214,7 +214,13 @@ fn ids_keys_and_contacts_are_text() {
 fn a_deserialized_message_is_verified_and_bounded() {
     let receive = |count, forge: fn(String) -> String| {
         let entries = vec![StoreEntry::from(pair(b"Paris")); count];
-        let json = forge(to_string(&Request::Store { entries }).unwrap());
+        let json = forge(
+            to_string(&Request::Store {
+                entries,
+                is_passed_on: false,
+            })
+            .unwrap(),
+        );
         from_str::<Request<RawRecord>>(&json)
             .unwrap()
             .verify(&rules(), NOW)
@@ -224,6 +230,6 @@ fn a_deserialized_message_is_verified_and_bounded() {
     // "Paris" becomes "Maris".
     let forged = receive(1, |json| json.replace("5061726973", "4d61726973"));
     assert!(
-        matches!(forged, Ok(Request::Store { entries }) if entries[0].record == Err(RecordError::BadSignature))
+        matches!(forged, Ok(Request::Store { entries, .. }) if entries[0].record == Err(RecordError::BadSignature))
     );
 }

@@ -10,8 +10,8 @@
 //! - [`memory`] is a transport inside one process, `quic` (on by default) one over the internet.
 //! - [`mod@line`] has the access lines of the memory transport and of the simulator: rate, delay
 //!   and queue.
-//! - [`membership`] has the certificates and revocations with which QUIC admits only the members of
-//!   a network.
+//! - [`admission`] decides which peers a node talks to, on any transport: metadata, the rule of
+//!   the application, and bans.
 //! - [`nat`] has the state machines for NAT traversal, without I/O; the module `peer` runs them
 //!   over QUIC.
 //! - [`semaphore`] shares a limited number of permits fairly between address groups.
@@ -25,11 +25,11 @@
 //! Nautilus KAD, the project of this crate.
 #![forbid(unsafe_code)]
 
+pub mod admission;
 pub mod conformance;
 #[cfg(all(fuzzing, feature = "quic"))]
 pub mod fuzzing;
 pub mod line;
-pub mod membership;
 pub mod memory;
 pub mod nat;
 #[cfg(feature = "quic")]

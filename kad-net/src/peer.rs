@@ -244,6 +244,11 @@ impl PeerNetwork {
     }
 }
 
+/// The application connection whose streams an inbound QUIC connection carries.
+fn carrier_id(connection: &quinn::Connection) -> Option<ConnectionId> {
+    ConnectionId::from_name(&tls::server_name(connection)?)
+}
+
 /// Connects the DHT transport to this module.
 pub(crate) struct PeerExtension {
     pub(crate) sideband: Arc<Sideband>,
@@ -287,6 +292,20 @@ impl Extension for PeerExtension {
         is_unsolicited
     }
 
+    fn host_behind_relay(&self, virtual_address: SocketAddr) -> Option<IpAddr> {
+        Some(
+            self.network()?
+                .circuits
+                .get(virtual_address)?
+                .info
+                .peer_host,
+        )
+    }
+
+    fn is_carrier(&self, connection: &quinn::Connection) -> bool {
+        carrier_id(connection).is_some()
+    }
+
     /// Dispatches an inbound connection: an application connection, a path, or one for DHT
     /// requests.
     fn connected(&self, inbound: InboundConnection) -> Option<quinn::Connection> {
@@ -297,8 +316,7 @@ impl Extension for PeerExtension {
             from,
             is_unsolicited,
         } = inbound;
-        let id = tls::server_name(&connection).and_then(|name| ConnectionId::from_name(&name));
-        if let Some(id) = id {
+        if let Some(id) = carrier_id(&connection) {
             let transport = network.transport.clone();
             transport.tasks.spawn(session::accept::accept_connection(
                 network, connection, peer, id,

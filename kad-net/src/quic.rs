@@ -28,6 +28,7 @@ pub(crate) mod address;
 pub(crate) mod admission;
 pub(crate) mod clock;
 pub(crate) mod config;
+pub(crate) mod connection_gate;
 pub(crate) mod counters;
 mod datagram_socket;
 pub(crate) mod dial;
@@ -81,14 +82,16 @@ pub use crate::peer::session::listener::{ListenError, Listener};
 pub use crate::peer::session::path::{PathKind, PathReport};
 
 use self::clock::Clock;
+use self::connection_gate::ConnectionGate;
 use self::counters::SocketCounters;
 use self::dials::Dials;
+use self::duplicate::Duplicates;
 use self::endpoint::Setup;
 use self::pool::Pool;
 use self::socket::{DemuxSocket, Socket};
 use self::state::{Queues, Request, TransportState};
 use self::tasks::TaskTracker;
-use crate::membership::Membership;
+use crate::admission::Gate;
 use crate::nat::reachability::Mode;
 use crate::nat::relay::RelayStats;
 use crate::peer::{self, PeerExtension, PeerNetwork};
@@ -104,9 +107,9 @@ pub struct QuicConfig {
     pub keypair: Keypair,
     /// The network; members of another one cannot connect.
     pub network: NetworkId,
-    /// With a membership, only members of the same authority can connect or be dialled. Default
-    /// none.
-    pub membership: Option<Membership>,
+    /// Decides which peers may connect or be dialled, also through relays. Wrap the transport in a
+    /// [`Gated`](crate::admission::Gated) with the same gate. Default: all peers.
+    pub gate: Gate,
     /// Addresses to listen on: at most one of each address family. Port zero is any free port.
     pub listen: Vec<SocketAddr>,
     /// A custom socket to use instead of UDP; `listen` is then ignored. Default none.
@@ -122,9 +125,9 @@ impl QuicConfig {
     #[must_use]
     pub fn new(keypair: Keypair, network: NetworkId, listen: Vec<SocketAddr>) -> Self {
         Self {
+            gate: Gate::open(keypair.node_id()),
             keypair,
             network,
-            membership: None,
             listen,
             socket: None,
             limits: QuicLimits::default(),
@@ -172,7 +175,7 @@ impl QuicTransport {
     /// # Errors
     /// If a socket cannot be opened. Nothing stays open.
     pub fn bind(mut config: QuicConfig) -> Result<Self, BindError> {
-        config.nat.links_members &= config.membership.is_some();
+        config.nat.links_members &= config.gate.has_rule();
         if config.nat.links_members {
             config
                 .limits
@@ -190,6 +193,7 @@ impl QuicTransport {
         let limits = config.limits;
         let id = keypair.node_id();
         let setup = Setup::new(keypair, config.network, &limits)?;
+        let duplicates = Duplicates::new(keypair.clone(), setup.certificate.clone());
         let sockets = Arc::new(SocketCounters::default());
         let clock = Clock::new();
         let tasks = TaskTracker::new();
@@ -214,7 +218,7 @@ impl QuicTransport {
         let (nat, nat_requests) = mpsc::channel(peer::MAX_NAT_REQUESTS);
         let state = Arc::new(TransportState {
             local: id,
-            membership: config.membership,
+            admission: ConnectionGate::new(config.gate),
             pool: Pool::new(id, &limits),
             validated_handshakes: FairSemaphore::new(limits.pending_handshakes),
             unvalidated_handshakes: FairSemaphore::new(limits.pending_handshakes),
@@ -230,7 +234,7 @@ impl QuicTransport {
             queues: Mutex::new(Some(Queues { dht, nat })),
             address_book: Default::default(),
             counters: Default::default(),
-            duplicates: Default::default(),
+            duplicates: Arc::new(duplicates),
             connections: Default::default(),
             pending_requests: Default::default(),
             window_budget: Default::default(),
@@ -285,8 +289,8 @@ impl QuicTransport {
         Ok(listener)
     }
 
-    /// The refusals of this node from now on, because another process is connected with its key. A
-    /// slow receiver gets the latest 16.
+    /// The signs from now on that another process uses this node's key. A slow receiver gets the
+    /// latest 16.
     #[must_use]
     pub fn key_conflicts(&self) -> tokio::sync::broadcast::Receiver<KeyConflict> {
         self.state.duplicates.subscribe()
@@ -455,13 +459,16 @@ impl Transport for QuicTransport {
             return Err(QuicError::FrameTooLarge { size: frame.len() });
         }
         let state = &self.state;
+        let gate = &state.admission.gate;
         let mut may_retry = true;
         loop {
+            let has_introduced = state.admission.introduces();
             let (pooled, reused) = tokio::select! {
                 biased;
-                revocation = admission::revoked(state.membership.as_ref(), to.id) => Err(QuicError::Revoked { id: revocation.id() }),
                 connected = peer::connect::links::get_or_dial(&self.peers, to, progress) => connected,
+                () = gate.banned(to.id) => Err(gate.ban_error().into()),
             }?;
+            gate.check_request(to.id, &frame)?;
             match rpc::request_with_progress(
                 state,
                 &pooled,
@@ -478,6 +485,10 @@ impl Transport for QuicTransport {
                 // The peer has restarted or closed the connection meanwhile. A new connection
                 // cannot be stale.
                 Err(e) if e.is_retryable && reused && may_retry => state.pool.remove(&pooled),
+                // The peer has a rule, so the next connection begins with an introduction.
+                Err(_) if !has_introduced && state.admission.on_closed(&pooled.connection) => {
+                    state.pool.remove(&pooled);
+                }
                 Err(e) => return Err(e.error),
             }
             may_retry = false;
@@ -508,6 +519,15 @@ impl Transport for QuicTransport {
             contact.address = self
                 .state
                 .with_other_family(&contact.id, contact.address.clone());
+        }
+    }
+
+    fn disconnect(&self, peer: NodeId) {
+        if let Some(pooled) = self.state.pool.get(&peer) {
+            pooled.connection.close(error::code::NOT_ADMITTED, b"");
+        }
+        for path in self.peers.sessions.paths_to(&peer) {
+            path.close(error::code::NOT_ADMITTED, b"");
         }
     }
 

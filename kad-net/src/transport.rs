@@ -8,12 +8,13 @@
 use std::fmt;
 use std::hash::Hash;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::raw::Failure;
 use kad_core::wire::EncodeAddress;
-use kad_core::{Contact, NetworkId};
+use kad_core::{Contact, NetworkId, NodeId};
 
 pub use futures::future::BoxFuture;
 pub use kad_core::wire::MAX_FRAME;
@@ -129,6 +130,12 @@ pub trait Transport: Send + Sync + 'static {
         let _ = contact;
     }
 
+    /// Closes the connections to a peer that this node no longer admits. The default does nothing,
+    /// which suits a transport without connections.
+    fn disconnect(&self, peer: NodeId) {
+        let _ = peer;
+    }
+
     /// The next request of a peer, or `None` once the transport is closed or has failed.
     ///
     /// # Cancel safety
@@ -181,6 +188,15 @@ pub trait Reply: Send + fmt::Debug + 'static {
 pub trait TransportError: std::error::Error + Send + Sync + 'static {
     /// What the error says about the contact that was asked.
     fn failure(&self) -> Failure;
+
+    /// The cause that the errors of a node keep. A wrapper returns the error of its inner transport,
+    /// so that applications can downcast to it.
+    fn into_cause(self) -> Arc<dyn std::error::Error + Send + Sync>
+    where
+        Self: Sized,
+    {
+        Arc::new(self)
+    }
 }
 
 /// Counters since the transport was opened, unless noted otherwise.

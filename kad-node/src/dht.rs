@@ -41,16 +41,18 @@ pub use self::connectivity::mdns::fuzzing as mdns_fuzzing;
 pub use self::connectivity::mode::{Mode, ModePolicy};
 pub use self::disk::DiskSpace;
 pub use self::engine::address_filter::IgnoredAddress;
+pub use self::engine::handlers::Call;
 pub use self::engine::join_state::JoinState;
 pub use self::error::{JoinError, NodeError, NodeFailure, SpawnError};
 #[cfg(feature = "files")]
 pub(crate) use self::node::Renewed;
 pub use self::node::{
-    ApplicationProblem, BatchReport, Change, Closest, ConnectError, CopyCount, DEFAULT_LIFETIME,
-    Destination, ForgetError, Health, HealthState, KeyOutcome, KeyValueStore, KvOptions,
-    LeaveError, LeaveProgress, LocalRecord, MutableOptions, MutableValue, Node, NodeAddresses,
-    NodeStats, Pair, PeerContacts, PeerInfo, Pong, Problem, Provider, PutOptions, Records,
-    Revalidated, ShutdownReport, Stored, Value, Watch, WatchOptions, topic_key,
+    Answers, ApplicationProblem, Ban, BatchReport, CallError, Change, Closest, ConnectError,
+    CopyCount, DEFAULT_LIFETIME, Destination, ForgetError, Health, HealthState, KeyOutcome,
+    KeyValueStore, KvOptions, LeaveError, LeaveProgress, LocalRecord, MutableOptions, MutableValue,
+    Node, NodeAddresses, NodeStats, Pair, PeerAnswer, PeerContacts, PeerInfo, Pong, Problem,
+    Provider, PutOptions, Records, Revalidated, ShutdownReport, Stored, Value, Watch, WatchOptions,
+    topic_key,
 };
 pub use self::peer::{Peer, PeerError, PeerErrorKind};
 pub use self::storage::StorageStats;

@@ -112,14 +112,16 @@ pub use {futures, kad_core, kad_net, kad_store};
 pub use bytes::Bytes;
 pub use kad_core::outcome::{Copies, RequestOutcome, Traced, TracedRequest};
 pub use kad_core::raw::{
-    Config, Event, Failure, Finished, Holder, NetworkKind, QueryStats, Rejection, ReplicaClass,
-    Space, Stats, StoringNode,
+    Config, Event, Failure, Finished, Holder, MAX_CALL_BYTES, NetworkKind, QueryStats, Rejection,
+    ReplicaClass, Space, Stats, StoringNode,
 };
 pub use kad_core::record::{Content, mutable_key};
 pub use kad_core::{
-    Checked, Contact, Key, Keypair, Kind, Listing, NetworkId, NodeId, Parameters, PublicKey,
-    QueryError, QueryId, Record, RecordError, RecordType, RecordTypeId, Rules, Subkey, UnixTime,
+    Access, BanTarget, Checked, Contact, Key, Keypair, Kind, Listing, MAX_BANS, NetworkId, NodeId,
+    Parameters, ParseBanTargetError, PublicKey, QueryError, QueryId, Record, RecordError,
+    RecordType, RecordTypeId, Rules, Subkey, Subnet, TooManyBans, UnixTime,
 };
+pub use kad_net::admission::{Applicant, MAX_METADATA, PeerRule, RULE_DEADLINE, Rechecked};
 pub use kad_net::nat::candidates::{Candidate, CandidateKind};
 pub use kad_net::nat::observation::NatMapping;
 pub use kad_net::peer_record::PeerRecord;

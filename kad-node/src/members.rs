@@ -27,6 +27,7 @@ mod authority;
 mod entries;
 mod hooks;
 pub(crate) mod join_file;
+mod membership;
 mod pin_list;
 mod reference;
 pub(crate) mod shared_set;
@@ -35,14 +36,14 @@ mod upkeep;
 
 use kad_core::NodeId;
 use kad_net::WireAddress;
-use kad_net::membership::Membership;
-pub use kad_net::membership::{Certificate, InvalidMemberName, MAX_MEMBERS, MemberName};
 
 pub use self::adoption::AdoptionError;
 pub use self::authority::{MemberError, MemberOptions, Revoked};
 pub use self::hooks::MemberProblem;
 pub(crate) use self::hooks::State;
 pub use self::join_file::{DEFAULT_COPIES, JoinFile};
+use self::membership::Membership;
+pub use self::membership::{Certificate, InvalidMemberName, MAX_MEMBERS, MemberName};
 #[cfg(feature = "files")]
 pub(crate) use self::pin_list::PinList;
 pub use self::reference::{NameOrId, ParseNameOrIdError, ResolveError};
@@ -57,7 +58,9 @@ pub struct Members<'a, A = QuicAddress> {
 
 impl Builder {
     /// Makes the node a [member](crate::members): it exchanges data only with nodes that the same
-    /// authority has certified. Default none. Only [`spawn`](Self::spawn) supports it.
+    /// authority has certified. Default none. Members work on any transport that proves ids. They
+    /// have their own [metadata](Self::metadata) and [rule](Self::admit_peers), so the start fails if
+    /// either is set.
     ///
     /// The file replaces [`keypair`](Self::keypair), [`network`](Self::network) and
     /// [`parameters`](Self::parameters), adds bootstrap nodes, and has the defaults of
@@ -78,7 +81,7 @@ impl Builder {
     /// has a pin, it deletes no expired record.
     #[must_use]
     pub fn membership(self, file: JoinFile) -> Self {
-        self.with_setting(file)
+        self.keypair(file.keypair().clone()).with_setting(file)
     }
 }
 

@@ -50,7 +50,7 @@
 //! times. Without it, they differ in the order of simultaneous events.
 //!
 //! # What is not simulated
-//! - QUIC, and so NATs, connections between applications, members and services.
+//! - QUIC, and so NATs, connections between applications, and services.
 //! - The checks of the handshake: nodes connect even if their [network names](Builder::network) or
 //!   their parameters differ, or if they have the same key.
 //! - Packets: whole requests and answers are lost, and fail after a timeout.

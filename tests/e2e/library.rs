@@ -1,7 +1,10 @@
 //! Tests of the library through its public interface.
 
 mod addresses;
+mod admission;
 mod applications;
+mod bans;
+mod calls;
 mod connecting;
 mod crawl;
 mod damage;
@@ -9,6 +12,7 @@ mod docs;
 mod examples;
 mod failures;
 mod files;
+mod hostile_repair;
 mod imports;
 mod joining;
 mod key_value;

@@ -11,11 +11,13 @@ from aioquic.quic.events import StreamDataReceived
 
 from daemons import Daemons
 from nkad import wire
-from nkad.members import ADMISSION_STREAM, NOT_A_MEMBER, REVOKED, Member
+from nkad.members import NOT_A_MEMBER, REVOKED, Member
 from nkad.records import Identity
-from nkad.transport import Connection, NoAnswer, configuration
+from nkad.transport import REQUEST_STREAM, Connection, NoAnswer, configuration
 
 TIMEOUT_SECONDS = 60
+
+DUPLICATE_KEY = 12
 
 
 class Family(Daemons):
@@ -62,7 +64,7 @@ async def test_only_a_member_with_its_key_is_admitted(family: Family, tmp_path) 
         (foreign.identity, foreign.introduce, NOT_A_MEMBER),
         (revoked.identity, revoked.introduce, REVOKED),
     ]
-    for alpn in (member.network.alpn, f"nkad-app/10/{member.network.alpn[-16:]}"):
+    for alpn in (member.network.alpn, f"nkad-app/11/{member.network.alpn[-16:]}"):
         for identity, attempt, code in attempts:
             config = replace(configuration(identity, member.network), alpn_protocols=[alpn])
             connection = await Recording.open_with(config, socket)
@@ -86,8 +88,7 @@ async def test_a_later_release_is_admitted_with_the_common_version(family: Famil
     versions = [f"nkad/999/{member.network.alpn[-16:]}", member.network.alpn]
     config = replace(configuration(member.identity, member.network), alpn_protocols=versions)
     connection = await Connection.open_with(config, family.nodes[0].socket)
-    introduction = bytes(member.certificate) + b"9.0.0\0" + bytes(500)
-    await connection.exchange(ADMISSION_STREAM + member.certificate.concealed, lambda _: introduction)
+    await member.introduce(connection, version=b"9.0.0\0" + bytes(500))
     assert (await connection.request(wire.Ping())).version == (await family.kad("ping", "server"))["version"]
     await connection.end()
 
@@ -102,7 +103,8 @@ async def test_a_stranger_at_the_address_of_a_member_learns_no_name(family: Fami
 
         def _data_received(self, event: StreamDataReceived) -> None:
             if not self.received:
-                self._quic.send_stream_data(event.stream_id, bytes(copied.certificate), end_stream=True)
+                introduction = wire.encode(wire.Introduction(bytes(copied.certificate)))
+                self._quic.send_stream_data(event.stream_id, introduction, end_stream=True)
             self.received += event.data
 
     config = configuration(Identity(), copied.network, is_client=False)
@@ -113,5 +115,21 @@ async def test_a_stranger_at_the_address_of_a_member_learns_no_name(family: Fami
     call = await asyncio.wait_for(calls.get(), TIMEOUT_SECONDS)
     await asyncio.wait_for(call.wait_closed(), TIMEOUT_SECONDS)
     server.close()
-    assert (call.close_code, call.received[:1], len(call.received)) == (NOT_A_MEMBER, ADMISSION_STREAM, 97)
+    assert (call.close_code, call.received[:1]) == (NOT_A_MEMBER, REQUEST_STREAM)
+    # The only frame has the key of the TLS handshake, and the concealed certificate.
+    proof, _ = wire.decode_request(call.received[1:])
+    assert proof.is_proof and len(proof.content) == 32 + 96
     assert b"server" not in call.received
+
+
+async def test_a_member_cannot_stop_a_starting_member_by_claiming_a_second_process(family: Family) -> None:
+    member, server = await family.add("liar"), family.nodes[0]
+    for proof in ("", "x" * 72, ""):
+        connection = await Connection.open(server.socket, member.identity, member.network)
+        await member.introduce(connection)
+        assert isinstance(await connection.request(wire.Ping()), wire.Pong)
+        connection.close(DUPLICATE_KEY, proof)
+        await connection.end()
+    warning = await asyncio.to_thread(server.errors.wait, lambda line: "without proof" in line, TIMEOUT_SECONDS)
+    assert warning and member.identity.id.hex() in warning[1], server.said()
+    assert (await family.kad("ping", "server"))["version"]

@@ -99,6 +99,11 @@ REQUESTS = {
     ),
     "fetch": Fetch(ALL_KEYS, [records.mark(HELLO)]),
     "space": Space(),
+    "store, passed on": Store([Entry(HELLO_ON_WIRE)], is_passed_on=True),
+    "call": wire.Call(None, "echo/1", b"hello"),
+    "call with key": wire.Call(HELLO.key, "echo/1", b"hello"),
+    "introduce, metadata": wire.Introduce(b"v2"),
+    "introduce, proof": wire.Introduce(b"proof", is_proof=True),
     "forget": Forget(TWO.id),
 }
 ANSWERS = {
@@ -137,6 +142,10 @@ ANSWERS = {
     "compared, unknown kind": Compared([UnknownKind()]),
     "fetched": Fetched([HELLO_ON_WIRE]),
     "free_space": FreeSpace(5_000_000_000, 3),
+    "called, payload": wire.Called(wire.CallStatus.PAYLOAD, b"hello"),
+    "called, no handler": wire.Called(wire.CallStatus.NO_HANDLER, contacts=CONTACTS),
+    "introduction": wire.Introduction(b"v3"),
+    "not_admitted": wire.NotAdmitted(),
     "rejected, unsupported": Rejected(0),
     "rejected, busy": Rejected(1),
     "rejected, malformed": Rejected(2),

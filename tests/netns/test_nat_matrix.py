@@ -8,10 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from lab.nodes import PublicNetwork, public_daemons
+from lab.nodes import NETWORK, PublicNetwork, public_daemons
 from lab.pairs import GENEROUS_SECONDS, MEGABYTE, Connector, Keys, Listener, Outcome, converse
+from lab.requirements import program
 from lab.results import print_table
 from lab.topology import Home, Lab
+from processes import Process
 
 KINDS = ("full", "addr", "cone", "leaky", "sym", "fw", "open")
 
@@ -60,6 +62,23 @@ def test_two_homes_exchange_data(keys: Keys, kind: str, v6: str | None, remote: 
                 assert not path and "connected through relay" in connector.said(), connector.said()
             status, _ = connector.finish(listener, GENEROUS_SECONDS)
             assert (status, listener.wait(GENEROUS_SECONDS)) == (0, 0), f"{connector.said()}\n{listener.said()}"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["cone", "sym"])
+def test_a_call_reaches_a_peer_behind_a_nat_unless_its_rule_refuses_the_caller(kind: str) -> None:
+    with Lab("matrix") as lab, public_daemons(lab) as bootstrap:
+        a, b = (lab.home(name, kind, DELAY) for name in ("ada", "ben"))
+        command = [program("calls"), "--network", NETWORK, bootstrap[0]]
+
+        def call(callee: str, metadata: str) -> dict:
+            with Process(a.client.namespace, *command, "--call", callee, "--metadata", metadata) as caller:
+                return caller.first_line()
+
+        with Process(b.client.namespace, *command) as serving:
+            callee = serving.first_line()["id"]
+            assert call(callee, "friend") == {"answer": "friend"}
+            assert call(callee, "stranger") == {"error": "the peer does not admit this node"}
 
 
 @pytest.mark.long

@@ -139,6 +139,18 @@ async def test_a_pair_is_read_watched_and_deleted_through_another_node(a, b):
     assert unconfirmed.value.may_spread
 
 
+async def test_bans_are_listed_until_they_are_lifted(a):
+    node, subnet = await a.ban("ab" * 32, "1h"), await a.ban("203.0.113.7/24", 60)
+    assert subnet.target == "203.0.113.0/24" and subnet.expires < node.expires
+    assert [ban.target for ban in await a.bans()] == [node.target, subnet.target]
+    for ban in (node, subnet):
+        assert (await a.unban(ban.target)).target == ban.target
+    with pytest.raises(kad.NotFound):
+        await a.unban(node.target)
+    with pytest.raises(kad.KadError, match="subnet"):
+        await a.ban("203.0.113.0/33", "1h")
+
+
 async def test_a_watch_sees_writes_and_deletions(a, b):
     written = await a.put_record("epoch", b"\xff", if_version=0)
     changes = b.watch(written.key)

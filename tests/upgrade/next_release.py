@@ -39,8 +39,8 @@ def fields_and_sockets() -> None:
             return sockets.iter().try_for_each(|socket| write_socket(body, *socket));
         }""",
     )
-    insert_after("kad-net/src/quic/admission.rs", 'env!("CARGO_PKG_VERSION").bytes()', r'.chain(*b"\0next")')
-    replace("kad-net/src/membership/certificate.rs", "extension: Vec::new()", 'extension: b"next".to_vec()')
+    insert_after("kad-node/src/members/membership.rs", 'env!("CARGO_PKG_VERSION").bytes()', r'.chain(*b"\0next")')
+    replace("kad-node/src/members/membership/certificate.rs", "extension: Vec::new()", 'extension: b"next".to_vec()')
     insert_after("kad-node/src/members/join_file.rs", "struct Fields {", "next: Option<u8>,")
     insert_after("kad-node/src/members/join_file.rs", "copies: file.copies,", "next: Some(1),")
 

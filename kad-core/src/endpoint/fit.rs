@@ -22,8 +22,9 @@ pub(super) fn target_of(request: &Request) -> Option<Key> {
     match request {
         Request::FindNode { target, .. } => Some(*target),
         Request::FindValue(query) => Some(query.key),
-        Request::Store { entries } => entries.first()?.key(),
+        Request::Store { entries, .. } => entries.first()?.key(),
         Request::Offer { entries } => Some(entries.first()?.key),
+        Request::Call(call) => call.key,
         _ => None,
     }
 }

@@ -48,9 +48,18 @@ impl<A> Pages<A> {
             _ => (None, WINDOW),
         };
         let unsent = match request {
-            Request::Store { entries } => {
-                split(&entries, |entries| Request::Store { entries }, config, now)
-            }
+            Request::Store {
+                entries,
+                is_passed_on,
+            } => split(
+                &entries,
+                |entries| Request::Store {
+                    entries,
+                    is_passed_on,
+                },
+                config,
+                now,
+            ),
             Request::Offer { entries } => {
                 split(&entries, |entries| Request::Offer { entries }, config, now)
             }
@@ -205,7 +214,7 @@ fn join_subkeys(
 /// Fills pages with entries, in order. Each page has at least one entry.
 fn split<T: Clone>(
     mut entries: &[T],
-    request: fn(Vec<T>) -> Request,
+    request: impl Fn(Vec<T>) -> Request,
     config: &Config,
     now: UnixTime,
 ) -> VecDeque<Request> {
@@ -247,7 +256,14 @@ mod tests {
         )
         .unwrap();
         let entries = vec![record.into(); 20];
-        let mut pages = Pages::<u32>::new(Request::Store { entries }, &config, NOW);
+        let mut pages = Pages::<u32>::new(
+            Request::Store {
+                entries,
+                is_passed_on: false,
+            },
+            &config,
+            NOW,
+        );
         let stored = |pages: core::ops::Range<usize>| Response::Stored {
             verdicts: pages
                 .map(|page| Verdict::Stale {

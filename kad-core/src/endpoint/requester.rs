@@ -10,7 +10,7 @@ use super::packet::{MAX_TRANSMISSIONS, Packet, Secret, TOKEN_PERIOD, address_byt
 use super::pages::Pages;
 use super::recent::Recent;
 use crate::raw::{Failure, Input, Output, Request, RequestId};
-use crate::wire::{DATAGRAM_OVERHEAD, Datagrams, EncodeAddress};
+use crate::wire::{Datagrams, EncodeAddress, Unsigned};
 use crate::{Contact, Duration, Instant, Keypair, Now};
 
 /// Addresses whose tokens are kept: three routing tables of a large network. Any other address
@@ -52,9 +52,9 @@ struct Exchange<A> {
 struct Flight<A> {
     request: RequestId,
     page: usize,
-    to: A,
-    message: Vec<u8>,
-    token: Option<u64>,
+    message: Unsigned<A>,
+    /// The recipient's token, and the message as it is signed with that token.
+    signed: Option<(u64, Vec<u8>)>,
     /// When the page was first sent with this token.
     started: Instant,
     timeout: Duration,
@@ -72,11 +72,14 @@ impl<A: Clone> Flight<A> {
         // Exponential backoff: each wait is as long as all earlier waits together.
         self.retransmit_at = now + now.since(self.started).max(self.timeout);
         // Without a token, the address may belong to a victim that a peer has named.
-        let (token, message) = match self.token {
-            Some(token) => (token, &self.message[..]),
+        let (token, message) = match &self.signed {
+            Some((token, message)) => (*token, &message[..]),
             None => (0, &[][..]),
         };
-        out.transmit(self.to.clone(), Packet::Request { id, token, message });
+        out.transmit(
+            self.message.to.address.clone(),
+            Packet::Request { id, token, message },
+        );
     }
 }
 
@@ -127,7 +130,7 @@ impl<A: EncodeAddress> Requester<A> {
         while let Some((page, content)) = exchange.pages.next_page() {
             self.serial += 1;
             let id = RequestId(self.secret.id(self.serial));
-            let signed = self.datagrams.encode(
+            let message = self.datagrams.prepare(
                 now,
                 Output::Request {
                     id,
@@ -135,17 +138,17 @@ impl<A: EncodeAddress> Requester<A> {
                     request: content,
                 },
             );
-            let max = DATAGRAM_OVERHEAD + self.config.capacity();
-            let Some((to, message)) = signed.filter(|(_, message)| message.len() <= max) else {
+            let max = self.config.capacity();
+            let Some(message) = message.filter(|message| message.frame.len() <= max) else {
                 self.datagrams.encode(now, Output::Cancel { id });
                 return Some(self.fail(now, request, Failure::Local));
             };
+            let sign = |token| (token, self.datagrams.sign_message(&message, Some(token)));
             let mut flight = Flight {
                 request,
                 page,
-                to,
+                signed: token.map(sign),
                 message,
-                token,
                 started: now.monotonic,
                 timeout: exchange.timeout,
                 transmissions: 0,
@@ -159,18 +162,22 @@ impl<A: EncodeAddress> Requester<A> {
 
     /// Sends a page again with the token that its recipient asks for.
     pub(super) fn on_retry(&mut self, now: Now, id: u64, token: u64, out: &mut Outputs<A>) {
-        let Some(flight) = self
-            .flights
-            .get_mut(&id)
-            .filter(|flight| flight.token != Some(token))
-        else {
+        let Some(flight) = self.flights.get_mut(&id).filter(|flight| {
+            flight
+                .signed
+                .as_ref()
+                .is_none_or(|(used, _)| *used != token)
+        }) else {
             return;
         };
-        if let Some(address) = address_bytes(&flight.to) {
+        if let Some(address) = address_bytes(&flight.message.to.address) {
             self.tokens
                 .insert(address, (token, now.monotonic + TOKEN_PERIOD));
         }
-        flight.token = Some(token);
+        flight.signed = Some((
+            token,
+            self.datagrams.sign_message(&flight.message, Some(token)),
+        ));
         flight.started = now.monotonic;
         flight.transmit(id, now.monotonic, out);
     }

@@ -7,24 +7,39 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::output::Outputs;
-use super::packet::{MAX_TRANSMISSIONS, Packet, Secret, TOKEN_PERIOD, address_bytes};
+use super::packet::{MAX_TRANSMISSIONS, Packet, Secret, address_bytes};
+use super::peers::PeerFilter;
 use super::recent::Recent;
+use super::tokens::Tokens;
 use super::{Config, fit};
+use crate::crypto::{PUBLIC_KEY_BYTES, SIGNATURE_BYTES};
 use crate::raw::{Input, Output, ReplyId, Response};
 use crate::wire::{Datagrams, EncodeAddress};
-use crate::{Instant, Key, Keypair, Now};
+use crate::{Access, Key, Keypair, Now};
 
 /// Requests whose responses are kept: 300 kB by default. The duplicate of an older request is
-/// executed again, so that a compare-and-swap gets a conflict with itself from this holder.
+/// dropped.
 const MAX_ANSWERS: usize = 256;
 
-/// The hash of a signed request and its source address.
-type Digest = [u8; 32];
+/// The hash of a request, and its encoded source address.
+type Digest = (u128, Vec<u8>);
+
+/// The hash of a request without its signature, which changes with the token.
+fn request_hash(message: &[u8]) -> Option<u128> {
+    let mut hash = [0; 16];
+    blake3::Hasher::new()
+        .update(message.get(..PUBLIC_KEY_BYTES)?)
+        .update(message.get(PUBLIC_KEY_BYTES + SIGNATURE_BYTES..)?)
+        .finalize_xof()
+        .fill(&mut hash);
+    Some(u128::from_be_bytes(hash))
+}
 
 #[derive(Debug)]
 pub(super) struct Responder<A> {
     config: Config,
-    secret: Secret,
+    tokens: Tokens,
+    pub(super) peers: PeerFilter<A>,
     datagrams: Datagrams<A>,
     /// The core limits these requests, and answers each once.
     pending: BTreeMap<ReplyId, Pending>,
@@ -52,12 +67,14 @@ impl<A: EncodeAddress> Responder<A> {
             datagrams: Datagrams::new(keypair, config.codec.clone(), 0),
             pending: BTreeMap::new(),
             answers: Recent::new(),
+            tokens: Tokens::new(secret),
+            peers: PeerFilter::new(),
             config,
-            secret,
         }
     }
 
-    /// Returns the request for the core, if it is new and valid, and its address is proven.
+    /// Returns the request for the core, if it is new and valid, its address is proven, and its
+    /// sender is admitted.
     pub(super) fn on_request(
         &mut self,
         now: Now,
@@ -67,18 +84,16 @@ impl<A: EncodeAddress> Responder<A> {
         message: &[u8],
         out: &mut Outputs<A>,
     ) -> Option<Input<A>> {
-        let address = address_bytes(&from)?;
-        let period = now.monotonic.since(Instant::ZERO).as_secs() / TOKEN_PERIOD.as_secs();
-        let current = self.secret.token(period, &address);
-        if token != current && token != self.secret.token(period.wrapping_sub(1), &address) {
-            out.transmit(from, Packet::Retry { id, token: current });
+        if self.peers.is_address_banned(now.monotonic, &from) {
             return None;
         }
-        let digest = blake3::Hasher::new()
-            .update(&address)
-            .update(message)
-            .finalize()
-            .into();
+        let address = address_bytes(&from)?;
+        if let Err(token) = self.tokens.check(now.monotonic, &address, token) {
+            out.transmit(from, Packet::Retry { id, token });
+            return None;
+        }
+        let hash = request_hash(message)?;
+        let digest = (hash, address);
         if let Some(answer) = self.answers.get_mut(&digest) {
             let answer = answer
                 .as_mut()
@@ -88,19 +103,39 @@ impl<A: EncodeAddress> Responder<A> {
             out.transmit(from, Packet::Response { id, message });
             return None;
         }
-        match self.datagrams.decode(now, message, from.clone()) {
-            Ok(input) => {
-                if let Input::Request {
-                    reply_to, request, ..
-                } = &input
-                {
-                    let target = fit::target_of(request);
-                    self.pending
-                        .insert(*reply_to, Pending { id, digest, target });
-                    self.answers.insert(digest, None);
+        if self.tokens.was_executed(hash) {
+            return None;
+        }
+        match self
+            .datagrams
+            .decode_with_token(now, message, from.clone(), Some(token))
+        {
+            Ok(Input::Request {
+                from,
+                client_mode,
+                reply_to,
+                request,
+            }) => {
+                self.tokens.mark_executed(hash);
+                let access = self.peers.access(now.monotonic, &from);
+                if access == Access::Refused {
+                    self.datagrams.discard(reply_to);
+                    return None;
                 }
-                Some(input)
+                let target = fit::target_of(&request);
+                self.answers.insert(digest.clone(), None);
+                self.pending
+                    .insert(reply_to, Pending { id, digest, target });
+                let client_mode = client_mode || access == Access::Client;
+                Some(Input::Request {
+                    from,
+                    client_mode,
+                    reply_to,
+                    request,
+                })
             }
+            // This side has no requests in flight, so it gets no responses.
+            Ok(_) => None,
             Err(refusal) => {
                 let message = &refusal?;
                 out.transmit(from, Packet::Response { id, message });

@@ -57,10 +57,10 @@ impl<A: Address> Kademlia<A> {
             // Also a PING, as a PONG is a sign of server mode. The peer removes this node from its
             // table.
             _ if self.client_mode => Some(Rejection::ClientMode),
-            Request::Ping | Request::FindNode { .. } => None,
+            Request::Ping | Request::FindNode { .. } | Request::Call(_) => None,
             _ if self.is_store_busy() => Some(Rejection::Busy),
             Request::FindValue(_) => None,
-            Request::Store { entries } => {
+            Request::Store { entries, .. } => {
                 malformed_unless((1..=MAX_RECORDS).contains(&entries.len()))
             }
             Request::Offer { entries } => {
@@ -101,6 +101,7 @@ impl<A: Address> Kademlia<A> {
         from: &Contact<A>,
         reply_to: ReplyId,
         entries: Vec<StoreEntry>,
+        is_passed_on: bool,
     ) {
         let size = self.density().lower_bound();
         let source = Source::of(from);
@@ -124,7 +125,12 @@ impl<A: Address> Kademlia<A> {
             return self.respond(reply_to, response);
         }
         let purpose = Purpose::Serve(from.clone(), reply_to, Deferred::Store(pending));
-        self.put_others(purpose, writes, Some(from));
+        let share = if is_passed_on {
+            Source::passed_on_by(from)
+        } else {
+            source
+        };
+        self.put_others(purpose, writes, share);
     }
 
     /// Decides whether an entry of a STORE goes to the store. The entries that were `admitted`

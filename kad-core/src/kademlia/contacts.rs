@@ -13,7 +13,7 @@ use crate::peers::Liveness;
 use crate::raw::{Event, Request};
 use crate::requests::{PendingRequest, RequestEnd};
 use crate::table::{InsertResult, RemoveResult, ReplaceReason};
-use crate::{Address, Contact, Duration, Instant, NodeId};
+use crate::{Address, Contact, Duration, Instant, NodeId, holders};
 
 /// Failures of contacts without any response in between, which indicate an outage of this node. A
 /// contact fails twice before it leaves the table, so dead peers cause this only if 8 of them are
@@ -126,6 +126,28 @@ impl<A: Address> Kademlia<A> {
             self.remove_contact(id);
             self.retry_pings(1);
         }
+    }
+
+    /// This node no longer admits a peer fully.
+    pub(super) fn exclude(&mut self, id: NodeId) {
+        if self.may_share_records_with(id) {
+            self.repair_after_exclusion();
+        }
+        // A response in flight must not add the peer again.
+        self.requests.set_client_mode(id, true);
+        self.remove_contact(id);
+        self.forget(id);
+    }
+
+    /// Whether a peer is a storing node, or a contact near enough to hold records of this node.
+    fn may_share_records_with(&self, id: NodeId) -> bool {
+        let own = self.local_id().to_key();
+        let contacts = self.table.contacts();
+        let closer = contacts.filter(|entry| entry.contact.id.distance(own) < id.distance(own));
+        let is_near =
+            self.table.get(id).is_some() && closer.count() < holders::reach(self.config.k);
+        let mut storing_nodes = self.storing_nodes().iter();
+        is_near || storing_nodes.any(|node| node.contact.id == id)
     }
 
     pub(super) fn remove_contact(&mut self, id: NodeId) {

@@ -15,12 +15,12 @@ use crate::density::SybilDefence;
 use crate::lookup::Lookup;
 use crate::maintenance::first_sparse_bucket;
 use crate::query::{
-    Bootstrap, FindNode, FindValueTask, Query, ReadPolicy, SingleRequest, StoreReason, StoreTask,
-    Task,
+    Bootstrap, CallTask, FindNode, FindValueTask, Query, ReadPolicy, SingleRequest, StoreReason,
+    StoreTask, Task,
 };
 use crate::raw::{
-    Command, Event, Finished, MAX_BULK, MAX_SEEDS, NetworkKind, Origin, QUERY_TIMEOUT, QueryStats,
-    Read, Request, StoreOp, Want,
+    Call, Command, Event, Finished, MAX_BULK, MAX_SEEDS, NetworkKind, Origin, QUERY_TIMEOUT,
+    QueryStats, Read, Request, StoreOp, Want,
 };
 use crate::replication::replicas::Payload;
 use crate::replication::{AntiEntropy, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish};
@@ -65,6 +65,21 @@ impl<A: Address> Kademlia<A> {
                 (
                     Task::FindNode(task),
                     Some(self.lookup(id.to_key(), k, alpha)),
+                )
+            }
+            Command::Query {
+                key,
+                protocol,
+                payload,
+            } => {
+                let call = Call {
+                    protocol,
+                    key: Some(key),
+                    payload,
+                };
+                (
+                    Task::Call(CallTask::new(call)),
+                    Some(self.lookup(key, k, alpha)),
                 )
             }
             Command::FindValue { key, kind, read } => {
@@ -220,8 +235,17 @@ impl<A: Address> Kademlia<A> {
                         self.schedule_republish(when, values.iter().map(|(_, expiry)| *expiry));
                     self.ask_store(Purpose::Query(handle), StoreOp::Reschedule { values, due });
                 }
-                QueryAction::PutOthers { entries, from } => {
-                    self.put_others(Purpose::Query(handle), entries, from.as_ref());
+                QueryAction::PutOthers { entries, source } => {
+                    self.put_others(Purpose::Query(handle), entries, source);
+                }
+                QueryAction::Report(from, answer) => {
+                    if let Some(query) = query.id {
+                        self.emit(Event::Answered {
+                            query,
+                            from,
+                            answer,
+                        });
+                    }
                 }
                 QueryAction::AnnounceJoined => self.announce_joined(handle),
                 QueryAction::NextBucket => match self.next_bucket(handle) {
@@ -423,7 +447,11 @@ impl<A: Address> Kademlia<A> {
             Task::Census(task) => self.on_census(task),
             Task::IncomingOffer(task) => self.answer_offer(task),
             Task::Bootstrap(_) => self.on_bootstrap_ended(&query),
-            Task::FindNode(_) | Task::Store(_) | Task::AntiEntropy(_) | Task::Single(_) => {}
+            Task::FindNode(_)
+            | Task::Call(_)
+            | Task::Store(_)
+            | Task::AntiEntropy(_)
+            | Task::Single(_) => {}
         }
         Some(query)
     }
@@ -441,7 +469,9 @@ fn too_many<A>(query: QueryId, command: &Command<A>) -> Event<A> {
         }
     }
     match command {
-        Command::FindNode { .. } | Command::FindHolders { .. } => Event::Closest(refused(query)),
+        Command::FindNode { .. } | Command::FindHolders { .. } | Command::Query { .. } => {
+            Event::Closest(refused(query))
+        }
         Command::Trace { .. } => Event::Traced(refused(query)),
         Command::Locate { .. } => Event::Located(refused(query)),
         Command::FindValue { .. } => Event::Found(refused(query)),

@@ -4,7 +4,7 @@
 //!
 //! A repair starts when the node has joined and filled its buckets, once in each repair interval,
 //! and on request. In a small network of one's own machines it also starts when a node arrives or
-//! departs. A repair that was interrupted continues.
+//! departs. A repair that was interrupted continues, after pauses that grow.
 
 use alloc::vec::Vec;
 
@@ -32,6 +32,13 @@ const DEPARTURE_DIVISOR: u32 = 12;
 /// by default.
 const RETRY_DIVISOR: u32 = 60;
 
+/// The time from the start of an interrupted repair to its continuation. It doubles with each
+/// interruption, so that peers which send one record and fail cannot keep this node busy.
+const FIRST_CONTINUATION_DELAY: Duration = Duration::from_secs(1);
+
+/// The delay of a repair after a peer was excluded, in which other nodes can exclude it too.
+const EXCLUSION_DELAY: Duration = Duration::from_secs(10);
+
 impl<A: Address> Kademlia<A> {
     /// Starts a repair, now or after the running one. A node that is joining waits: until its
     /// buckets are filled, it would fetch the records of the nodes that it does not know yet.
@@ -42,6 +49,8 @@ impl<A: Address> Kademlia<A> {
             return;
         }
         self.stats.repairs += 1;
+        self.replication.repair_started = self.now.monotonic;
+        self.replication.has_made_progress = false;
         self.check_storing_nodes();
         if self.holder_id().is_none() {
             self.replication.has_fetched_all = true;
@@ -107,6 +116,22 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
+    /// These repairs are as far apart as retries, as a peer can have itself excluded again and again
+    /// by changing its metadata.
+    pub(super) fn repair_after_exclusion(&mut self) {
+        let now = self.now.monotonic;
+        let earliest = now.after(EXCLUSION_DELAY);
+        let pause = self.config.repair_interval / RETRY_DIVISOR;
+        let at = match self.replication.exclusion_repair_at {
+            Some(scheduled) if scheduled > now => scheduled,
+            Some(previous) => earliest.max(previous.after(pause)),
+            None => earliest,
+        };
+        self.replication.exclusion_repair_at = Some(at);
+        self.replication.request_census();
+        self.repair_after(at.since(now));
+    }
+
     /// Whether any contact may hold records of this node. In a larger network, contacts change all
     /// the time.
     fn is_small_own_network(&self) -> bool {
@@ -117,7 +142,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn on_fetched(&mut self, task: &AntiEntropy<A>) {
         self.replication.has_repaired |= task.is_useful();
         self.replication.has_fetched_all = task.is_complete();
-        self.replication.is_repair_requested |= !task.is_complete() && task.transferred() > 0;
+        self.replication.has_made_progress = task.transferred() > 0;
         self.stats.records_pulled += task.transferred();
         self.stats.left_to_fetch = task.left_to_fetch();
         self.restore();
@@ -180,11 +205,28 @@ impl<A: Address> Kademlia<A> {
             is_complete,
             copies,
         }));
+        if is_complete {
+            self.replication.continuation_delay = Duration::ZERO;
+        }
         if self.replication.is_repair_requested {
             self.repair_after(Duration::ZERO);
         } else if !is_complete {
-            self.repair_after(self.config.repair_interval / RETRY_DIVISOR);
+            let delay = self.next_retry_delay();
+            self.repair_after(delay);
         }
+    }
+
+    /// The pause after an incomplete repair.
+    fn next_retry_delay(&mut self) -> Duration {
+        let longest = self.config.repair_interval / RETRY_DIVISOR;
+        let replication = &mut self.replication;
+        if replication.has_fetched_all || !replication.has_made_progress {
+            return longest;
+        }
+        let delay = (2 * replication.continuation_delay).max(FIRST_CONTINUATION_DELAY);
+        replication.continuation_delay = delay.min(longest);
+        let elapsed = self.now.monotonic.since(replication.repair_started);
+        replication.continuation_delay.saturating_sub(elapsed)
     }
 
     /// Ends the queries that would store further records here, or that count this node as it was

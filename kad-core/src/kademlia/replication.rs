@@ -10,7 +10,7 @@ use crate::lookup::Lookup;
 use crate::query::{FindValueTask, StoreReason, StoreTask, Task};
 use crate::raw::{
     Due, DueRecord, Event, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Pinned, Prefix, Read, Slot,
-    StoreEntry, StoreOp,
+    Source, StoreEntry, StoreOp,
 };
 use crate::replication::{
     MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish,
@@ -229,7 +229,7 @@ impl<A: Address> Kademlia<A> {
             }
         }
         if !local.is_empty() {
-            self.put_others(Purpose::Refetched, local, None);
+            self.put_others(Purpose::Refetched, local, Source::UNKNOWN);
         }
     }
 }

@@ -179,7 +179,7 @@ impl<A: Address> Kademlia<A> {
                 ) => Response::Compared {
                     differences: alloc::vec![Difference::Listed(Vec::new()); parts],
                 },
-                (Rejection::ClientMode, _) => return Err(RequestEnd::ClientMode),
+                (Rejection::ClientMode, _) => return Err(RequestEnd::NotAServer),
                 _ => return Err(RequestEnd::Refused),
             };
         }
@@ -227,15 +227,26 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn on_failure(&mut self, handle: Handle, failure: Failure) {
-        if let (Failure::WrongIdentity, Some(request)) = (failure, self.requests.get(handle)) {
-            // `RequestEnd` does not distinguish this failure from an unreachable peer.
-            if let Some(trace) = request
-                .query
-                .and_then(|query| self.queries.get_mut(query)?.trace())
-            {
-                trace.on_ended(request, RequestOutcome::Failed(failure), self.now.monotonic);
+        let Some(request) = self.requests.get(handle) else {
+            return;
+        };
+        // `RequestEnd` does not distinguish all failures, and a trace keeps the first outcome.
+        if let Some(trace) = request
+            .query
+            .and_then(|query| self.queries.get_mut(query)?.trace())
+        {
+            trace.on_ended(request, RequestOutcome::Failed(failure), self.now.monotonic);
+        }
+        let known = self.table.get(request.contact.id);
+        let has_other_address = known.is_some_and(|entry| *entry.contact != request.contact);
+        match failure {
+            Failure::WrongIdentity => self.on_other_node_at(&request.contact.clone()),
+            // A peer that names a contact with a banned address must not remove that contact.
+            Failure::Refused | Failure::Excluded if has_other_address => {
+                return self.end_request(handle, RequestEnd::NotSent);
             }
-            self.on_other_node_at(&request.contact.clone());
+            Failure::Excluded => self.exclude(request.contact.id),
+            _ => {}
         }
         self.end_request(handle, failure.into());
     }
@@ -271,8 +282,7 @@ impl<A: Address> Kademlia<A> {
                 self.peer_failed(&request.contact, request.referrers);
             }
             RequestEnd::Refused | RequestEnd::Invalid => self.peer_refused(id),
-            // Clients do not belong in a routing table.
-            RequestEnd::ClientMode => self.remove_contact(id),
+            RequestEnd::NotAServer => self.remove_contact(id),
             RequestEnd::Late | RequestEnd::NotSent | RequestEnd::UplinkStalled => {}
             RequestEnd::Cancelled => return,
         }
@@ -294,7 +304,7 @@ impl<A: Address> Kademlia<A> {
             query.stats.failures += u32::from(is_first);
             if matches!(
                 end,
-                RequestEnd::Refused | RequestEnd::Invalid | RequestEnd::ClientMode
+                RequestEnd::Refused | RequestEnd::Invalid | RequestEnd::NotAServer
             ) && let Some(lookup) = &mut query.lookup
             {
                 lookup.on_rejection(&request.contact);

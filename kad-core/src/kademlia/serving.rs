@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use super::store::{Deferred, Purpose};
 use crate::raw::{
-    Event, Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output, Rejection, ReplyId,
-    Request, Response, Segment, Source, Space, StoreOp, StoreReply, Want,
+    CallAnswer, Event, Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output, Rejection,
+    ReplyId, Request, Response, Segment, Source, Space, StoreOp, StoreReply, Want,
 };
 use crate::table::Entry;
 use crate::task::record_query;
@@ -49,6 +49,14 @@ impl<A: Address> Kademlia<A> {
                     },
                 );
             }
+            Request::Call(call) => {
+                let closer = call.key.map(|key| self.closer(key, &from));
+                let response = Response::Called {
+                    answer: CallAnswer::NoHandler,
+                    closer: closer.unwrap_or_default(),
+                };
+                return self.respond(reply_to, response);
+            }
             // If the store is busy, contacts alone are better than nothing.
             Request::FindNode {
                 target,
@@ -84,7 +92,12 @@ impl<A: Address> Kademlia<A> {
                 let source = Source::of(&from);
                 (Deferred::Space, StoreOp::Space { source })
             }
-            Request::Store { entries } => return self.on_store_request(&from, reply_to, entries),
+            Request::Store {
+                entries,
+                is_passed_on,
+            } => {
+                return self.on_store_request(&from, reply_to, entries, is_passed_on);
+            }
             Request::Offer { entries } => return self.on_offer(from, reply_to, entries),
             Request::Compare { parts } => {
                 if let [(Segment::SHARED, fingerprint)] = parts[..] {

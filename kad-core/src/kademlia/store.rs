@@ -69,14 +69,14 @@ impl<A: Address> Kademlia<A> {
         self.out.push(Output::Store { id, op });
     }
 
-    /// Writes records without pinning them. They count towards the share of the peer `from`.
+    /// Writes records without pinning them. They count towards the share of `source`.
     pub(super) fn put_others(
         &mut self,
         purpose: Purpose<A>,
         entries: Vec<StoreEntry>,
-        from: Option<&Contact<A>>,
+        source: Source,
     ) {
-        let origin = Origin::Peer(from.map_or(Source::UNKNOWN, Source::of));
+        let origin = Origin::Peer(source);
         self.ask_store(purpose, StoreOp::Put { entries, origin });
     }
 

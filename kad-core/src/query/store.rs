@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use crate::density::SybilDefence;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, Step};
-use crate::raw::{Event, Request, Response, StoreEntry, StoreReply};
+use crate::raw::{Event, Request, Response, Source, StoreEntry, StoreReply};
 use crate::record::{Kind, Record};
 use crate::replication::PlacementPolicy;
 use crate::replication::replicas::{Next, Payload, Replicas};
@@ -229,7 +229,7 @@ impl<A: Address> StoreTask<A> {
         } else {
             QueryAction::PutOthers {
                 entries,
-                from: None,
+                source: Source::UNKNOWN,
             }
         }
     }
@@ -264,6 +264,7 @@ impl<A: Address> StoreTask<A> {
             },
             Next::Store | Next::Wait => Request::Store {
                 entries: vec![self.entry(self.expected)],
+                is_passed_on: self.reason == StoreReason::Repair,
             },
         };
         QueryAction::Ask(contact, request)

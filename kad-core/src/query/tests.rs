@@ -156,7 +156,8 @@ impl World {
                     let finished = query.event(K, 0, Instant::ZERO).and_then(Event::finished);
                     return (activity, finished.expect("the outcome of this task").result);
                 }
-                QueryAction::PutOthers { .. }
+                QueryAction::Report(..)
+                | QueryAction::PutOthers { .. }
                 | QueryAction::PutOwn { .. }
                 | QueryAction::Reschedule { .. }
                 | QueryAction::Store(_)
@@ -181,8 +182,9 @@ impl World {
             | Request::Compare { .. }
             | Request::Fetch { .. }
             | Request::Space
+            | Request::Call(_)
             | Request::Forget { .. } => {
-                unreachable!("no query here pings or compares")
+                unreachable!("no query here pings, compares or calls")
             }
             Request::FindNode { target, .. } => Response::Nodes {
                 closer: self.answered_by(id, target),

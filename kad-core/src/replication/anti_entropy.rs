@@ -23,7 +23,7 @@ use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::outcome::Synchronized;
 use crate::raw::{
     Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Prefix, Request, Response, Segment,
-    StoreEntry, StoreOp, StoreReply,
+    Source, StoreEntry, StoreOp, StoreReply,
 };
 use crate::summary::{MAX_COMPARED, PARTS, find_record};
 use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
@@ -146,7 +146,7 @@ struct Fetching {
     rest: Vec<u128>,
 }
 
-impl<A: Clone> AntiEntropy<A> {
+impl<A: Address> AntiEntropy<A> {
     /// Compares with these peers, round after round while records are transferred; all rounds if it
     /// is `thorough`.
     pub(crate) fn new(kind: NetworkKind, rounds: Vec<Vec<Assignment<A>>>, thorough: bool) -> Self {
@@ -353,8 +353,8 @@ impl<A: Clone> AntiEntropy<A> {
                     session.state = State::Writing(fetching);
                     self.storing = Some(session.peer.id);
                     let entries = records.into_iter().map(StoreEntry::from).collect();
-                    let from = Some(session.peer.clone());
-                    return Some(QueryAction::PutOthers { entries, from });
+                    let source = Source::passed_on_by(&session.peer);
+                    return Some(QueryAction::PutOthers { entries, source });
                 }
                 waiting => {
                     session.state = waiting;

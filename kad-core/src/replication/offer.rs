@@ -85,7 +85,7 @@ impl<A: Address> IncomingOffer<A> {
         }
         QueryAction::PutOthers {
             entries,
-            from: Some(self.from.clone()),
+            source: Source::of(&self.from),
         }
     }
 }

@@ -123,7 +123,10 @@ impl<A: Address> Recipient<A> {
             let record = payload.record().filter(|_| *next == Next::Store)?;
             Some(record.clone().into())
         })?;
-        Some(Request::Store { entries })
+        Some(Request::Store {
+            entries,
+            is_passed_on: false,
+        })
     }
 
     /// Marks the waiting records for which there is an `entry` as sent, and returns these entries;

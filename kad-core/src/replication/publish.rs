@@ -224,7 +224,7 @@ impl<A: Address> Publish<A> {
             }),
             Origin::Application { pin: false } => QueryAction::PutOthers {
                 entries,
-                from: None,
+                source: Source::UNKNOWN,
             },
             Origin::Application { pin: true } | Origin::Due(_) => QueryAction::PutOwn {
                 entries,

@@ -242,7 +242,8 @@ impl TimeoutEstimator {
             | RequestKind::Offer { .. }
             | RequestKind::Compare { .. }
             | RequestKind::Fetch
-            | RequestKind::Space => {
+            | RequestKind::Space
+            | RequestKind::Call => {
                 let abandon = abandon.max(config.store_floor);
                 Deadlines {
                     hedge,

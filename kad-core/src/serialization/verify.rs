@@ -5,8 +5,9 @@ use core::fmt;
 
 use crate::message::parse_software_version;
 use crate::raw::{
-    Difference, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES, MAX_RECORD_BYTES,
-    MAX_RECORDS, RawRecord, Request, Response, StoreEntry,
+    CallAnswer, Difference, Found, MAX_CALL_BYTES, MAX_CLOSER, MAX_OFFER_HOLDERS,
+    MAX_PEER_RECORD_BYTES, MAX_PROTOCOL, MAX_RECORD_BYTES, MAX_RECORDS, RawRecord, Request,
+    Response, StoreEntry,
 };
 use crate::summary::{MAX_COMPARED, MAX_LISTED, MAX_MARKS};
 use crate::{Record, Rules, UnixTime};
@@ -61,7 +62,10 @@ impl Request<RawRecord> {
                 peer_record,
             },
             Self::FindValue(query) => Request::FindValue(query),
-            Self::Store { entries } => {
+            Self::Store {
+                entries,
+                is_passed_on,
+            } => {
                 check("records", entries.len(), MAX_RECORDS)?;
                 check_bytes(entries.iter().flat_map(|entry| &entry.record))?;
                 let verify = |entry: StoreEntry<RawRecord>| {
@@ -69,7 +73,10 @@ impl Request<RawRecord> {
                     StoreEntry::verify(raw, entry.expected, rules, now)
                 };
                 let entries = entries.into_iter().map(verify).collect();
-                Request::Store { entries }
+                Request::Store {
+                    entries,
+                    is_passed_on,
+                }
             }
             Self::Offer { mut entries } => {
                 check("values", entries.len(), MAX_RECORDS)?;
@@ -89,6 +96,15 @@ impl Request<RawRecord> {
             }
             Self::Space => Request::Space,
             Self::Forget { id } => Request::Forget { id },
+            Self::Call(call) => {
+                check(
+                    "bytes in a protocol name",
+                    call.protocol.len(),
+                    MAX_PROTOCOL,
+                )?;
+                check("bytes of payload", call.payload.len(), MAX_CALL_BYTES)?;
+                Request::Call(call)
+            }
         })
     }
 }
@@ -167,6 +183,12 @@ impl<A> Response<A, RawRecord> {
                 Response::Fetched { records }
             }
             Self::Space(space) => Response::Space(space),
+            Self::Called { answer, closer } => {
+                if let CallAnswer::Payload(payload) = &answer {
+                    check("bytes of payload", payload.len(), MAX_CALL_BYTES)?;
+                }
+                Response::Called { answer, closer }
+            }
             Self::Rejected(reason) => Response::Rejected(reason),
         })
     }

@@ -11,8 +11,8 @@
 //! the peer that was asked can.
 //!
 //! Datagrams are not encrypted. Their source address is not proven before a response comes from
-//! there: an attacker can have a response sent to a victim. On the public internet, use a transport
-//! that proves addresses first, as QUIC and [`Endpoint`](crate::Endpoint) do.
+//! there: an attacker can have a response sent to a victim. An eavesdropper can also replay a
+//! request. On the public internet, use QUIC or [`Endpoint`](crate::Endpoint), which prevent both.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -26,6 +26,14 @@ use crate::{Contact, Instant, Keypair, NodeId, Now, PublicKey};
 
 /// Bytes of a datagram before its frame.
 pub const DATAGRAM_OVERHEAD: usize = PUBLIC_KEY_BYTES + SIGNATURE_BYTES + 16;
+
+/// A message before it is signed.
+#[derive(Debug)]
+pub(crate) struct Unsigned<A> {
+    pub(crate) to: Contact<A>,
+    nonce: u128,
+    pub(crate) frame: Bytes,
+}
 
 /// Turns the messages of one node into datagrams and back, and matches responses to requests.
 #[derive(Debug)]
@@ -62,6 +70,13 @@ impl<A: EncodeAddress> Datagrams<A> {
     /// The datagram for an output of the core, and its destination; `None` if the output is no
     /// message.
     pub fn encode(&mut self, now: Now, output: Output<A>) -> Option<(A, Vec<u8>)> {
+        let message = self.prepare(now, output)?;
+        let datagram = self.sign_message(&message, None);
+        Some((message.to.address, datagram))
+    }
+
+    /// [`encode`](Self::encode) without the signature.
+    pub(crate) fn prepare(&mut self, now: Now, output: Output<A>) -> Option<Unsigned<A>> {
         let (to, nonce, frame) = match output {
             Output::Request { id, to, request } => {
                 let frame = self
@@ -81,8 +96,18 @@ impl<A: EncodeAddress> Datagrams<A> {
             Output::Store { .. } | Output::Event(_) | Output::Deadline(_) => return None,
         };
         // The messages of the core are within all limits.
-        let datagram = self.sign(to.id, nonce, &frame.ok()?);
-        Some((to.address, datagram))
+        let frame = frame.ok()?;
+        Some(Unsigned { to, nonce, frame })
+    }
+
+    /// The datagram of a message. With an address `token`, it is valid only beside that token.
+    pub(crate) fn sign_message(&self, message: &Unsigned<A>, token: Option<u64>) -> Vec<u8> {
+        self.sign(message.to.id, message.nonce, &message.frame, token)
+    }
+
+    /// Drops a decoded request that gets no response.
+    pub(crate) fn discard(&mut self, reply_to: ReplyId) {
+        self.replies.remove(&reply_to);
     }
 
     /// The message in a datagram that came from this address.
@@ -96,7 +121,18 @@ impl<A: EncodeAddress> Datagrams<A> {
         datagram: &[u8],
         from: A,
     ) -> Result<Input<A>, Option<Vec<u8>>> {
-        let (sender, nonce, frame) = self.verify(datagram).ok_or(None)?;
+        self.decode_with_token(now, datagram, from, None)
+    }
+
+    /// [`decode`](Self::decode) for a datagram that was signed with this address token.
+    pub(crate) fn decode_with_token(
+        &mut self,
+        now: Now,
+        datagram: &[u8],
+        from: A,
+        token: Option<u64>,
+    ) -> Result<Input<A>, Option<Vec<u8>>> {
+        let (sender, nonce, frame) = self.verify(datagram, token).ok_or(None)?;
         if Codec::is_response(&frame) {
             let id = RequestId(nonce as u64);
             let request = self.requests.get(&id);
@@ -118,7 +154,9 @@ impl<A: EncodeAddress> Datagrams<A> {
             Err(error) => {
                 let refusal = Response::<A>::Rejected(error.rejection());
                 let frame = self.codec.encode_response(now.unix, &refusal);
-                return Err(frame.ok().map(|frame| self.sign(sender, nonce, &frame)));
+                return Err(frame
+                    .ok()
+                    .map(|frame| self.sign(sender, nonce, &frame, None)));
             }
         };
         let from = Contact::new(sender, from);
@@ -137,17 +175,22 @@ impl<A: EncodeAddress> Datagrams<A> {
         u128::from(self.session) << 64 | u128::from(id.0)
     }
 
-    fn signed(&self, to: NodeId, nonce: u128, frame: &[u8]) -> [u8; 32] {
+    fn signed(&self, to: NodeId, nonce: u128, frame: &[u8], token: Option<u64>) -> [u8; 32] {
         let network = self.codec.rules().network;
-        let to = to.to_bytes();
-        hash(
-            Domain::Datagram,
-            &[network.as_bytes(), &to, &nonce.to_be_bytes(), frame],
-        )
+        let network = network.as_bytes();
+        let to = &to.to_bytes();
+        let nonce = &nonce.to_be_bytes();
+        match token.map(u64::to_be_bytes) {
+            Some(token) => hash(
+                Domain::EndpointRequest,
+                &[network, to, &token, nonce, frame],
+            ),
+            None => hash(Domain::Datagram, &[network, to, nonce, frame]),
+        }
     }
 
-    fn sign(&self, to: NodeId, nonce: u128, frame: &[u8]) -> Vec<u8> {
-        let signature = self.keypair.sign(&self.signed(to, nonce, frame));
+    fn sign(&self, to: NodeId, nonce: u128, frame: &[u8], token: Option<u64>) -> Vec<u8> {
+        let signature = self.keypair.sign(&self.signed(to, nonce, frame, token));
         [
             self.keypair.public().as_bytes(),
             &signature[..],
@@ -158,13 +201,13 @@ impl<A: EncodeAddress> Datagrams<A> {
     }
 
     /// The sender, the nonce and the frame, if the signature is valid.
-    fn verify(&self, datagram: &[u8]) -> Option<(NodeId, u128, Bytes)> {
+    fn verify(&self, datagram: &[u8], token: Option<u64>) -> Option<(NodeId, u128, Bytes)> {
         let (public, rest) = datagram.split_first_chunk()?;
         let (signature, rest) = rest.split_first_chunk()?;
         let (nonce, frame) = rest.split_first_chunk()?;
         let public = PublicKey::from_bytes(*public);
         let nonce = u128::from_be_bytes(*nonce);
-        let signed = self.signed(self.keypair.node_id(), nonce, frame);
+        let signed = self.signed(self.keypair.node_id(), nonce, frame, token);
         let is_valid = public.verifies(&signed, signature);
         is_valid.then(|| {
             let sender = NodeId::from_public_key(&public);
@@ -228,7 +271,7 @@ mod tests {
         assert!(c.decode(NOW, &asked, 1).is_err(), "it was for another node");
         // Node 3 signs the same frame with the same nonce.
         let frame = &answered[DATAGRAM_OVERHEAD..];
-        let forged = c.sign(a.keypair.node_id(), a.nonce(RequestId(3)), frame);
+        let forged = c.sign(a.keypair.node_id(), a.nonce(RequestId(3)), frame, None);
         assert!(a.decode(NOW, &forged, 2).is_err());
         assert!(matches!(
             a.decode(NOW, &answered, 2),
@@ -261,7 +304,7 @@ mod tests {
         let to = Contact::new(b.keypair.node_id(), 2);
         let request = Request::Ping;
         a.encode(NOW, Output::Request { id, to, request });
-        let unknown = a.sign(to.id, a.nonce(id), &[1, 0x1f, 0, 0]);
+        let unknown = a.sign(to.id, a.nonce(id), &[1, 0x1f, 0, 0], None);
         let Err(Some(refusal)) = b.decode(NOW, &unknown, 1) else {
             panic!("no refusal")
         };

@@ -2,7 +2,7 @@
 
 use super::body::{BodyReader, BodyWriter};
 use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
-use super::{DecodeError, EncodeError, kind, summaries};
+use super::{DecodeError, EncodeError, calls, kind, summaries};
 use crate::raw::{
     FindValue, ID_BYTES, MAX_OFFER_HOLDERS, MAX_RECORDS, Offered, Request, StoreEntry, Want,
 };
@@ -24,6 +24,7 @@ pub(super) const fn kind(request: &Request) -> u8 {
         Request::Fetch { .. } => kind::FETCH,
         Request::Space => kind::SPACE,
         Request::Forget { .. } => kind::FORGET,
+        Request::Call(_) => kind::CALL,
     }
 }
 
@@ -36,8 +37,9 @@ pub(super) fn write(
         Request::Ping | Request::Space => Ok(()),
         Request::Forget { id } => body.value(&id.to_bytes()),
         Request::FindNode { target, .. } => body.value(&target.to_bytes()),
+        Request::Call(call) => calls::write_call(body, call),
         Request::FindValue(find) => write_find_value(body, find),
-        Request::Store { entries } => {
+        Request::Store { entries, .. } => {
             let mut records = RecordWriter::new(now);
             body.list("records", MAX_RECORDS, entries, |body, entry| {
                 let record = entry.record.as_ref();
@@ -77,7 +79,10 @@ pub(super) fn read(
                 let expected = body.value()?;
                 Ok(StoreEntry::verify(raw, expected, &cx.codec.rules, cx.now))
             })?;
-            Request::Store { entries }
+            Request::Store {
+                entries,
+                is_passed_on: false, // A flag of the header.
+            }
         }
         kind::OFFER => {
             let count = body.count("values", MAX_RECORDS, ID_BYTES + 2)?;
@@ -97,6 +102,7 @@ pub(super) fn read(
         kind::FORGET => Request::Forget {
             id: NodeId::from_bytes(body.value()?),
         },
+        kind::CALL => Request::Call(calls::read_call(cx.frame, body)?),
         unknown => return Err(DecodeError::UnknownKind(unknown)),
     })
 }

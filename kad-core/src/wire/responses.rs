@@ -2,7 +2,9 @@
 
 use super::body::{BodyReader, BodyWriter};
 use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
-use super::{DecodeError, EncodeAddress, EncodeError, Scope, address, contacts, kind, summaries};
+use super::{
+    DecodeError, EncodeAddress, EncodeError, Scope, address, calls, contacts, kind, summaries,
+};
 use crate::raw::{
     FindValue, Found, ID_BYTES, MAX_PEER_RECORD_BYTES, MAX_RECORDS, RawRecord, Rejection, Request,
     Response, Space, Want,
@@ -100,6 +102,7 @@ pub(super) const fn kind<A>(response: &Response<A>) -> u8 {
         Response::Compared { .. } => kind::COMPARED,
         Response::Fetched { .. } => kind::FETCHED,
         Response::Space(_) => kind::FREE_SPACE,
+        Response::Called { .. } => kind::CALLED,
         Response::Rejected(_) => kind::REJECTED,
     }
 }
@@ -149,6 +152,10 @@ pub(super) fn write<A: EncodeAddress>(
             })
         }
         Response::Space(space) => body.value(&(space.free, space.storing_nodes)),
+        Response::Called { answer, closer } => {
+            calls::write_answer(body, answer)?;
+            contacts::write(body, closer)
+        }
         Response::Rejected(rejection) => body.value(&to_number(&REJECTIONS, rejection)),
     }
 }
@@ -232,7 +239,7 @@ pub(super) fn read<A: EncodeAddress>(
             })
         }
         (kind::VALUES, Request::FindValue(request)) => read_values(cx, body, request),
-        (kind::STORED, Request::Store { entries }) => read_stored(cx, body, entries.len()),
+        (kind::STORED, Request::Store { entries, .. }) => read_stored(cx, body, entries.len()),
         (kind::STORED, Request::Offer { entries }) => read_stored(cx, body, entries.len()),
         (kind::COMPARED, Request::Compare { parts }) => {
             let differences = summaries::read_differences(body, parts.len())?;
@@ -259,15 +266,21 @@ pub(super) fn read<A: EncodeAddress>(
                 storing_nodes,
             }))
         }
-        (kind::REJECTED, _) => {
-            let number = body.value::<u8>()?;
-            Ok(Response::Rejected(from_number(&REJECTIONS, number.into())))
-        }
-        (known @ (kind::PONG..=kind::FETCHED | kind::FREE_SPACE), _) => {
+        (kind::CALLED, Request::Call(_)) => Ok(Response::Called {
+            answer: calls::read_answer(cx.frame, body)?,
+            closer: contacts::read(cx.codec, body)?,
+        }),
+        (kind::REJECTED, _) => read_rejection(body).map(Response::Rejected),
+        (known @ (kind::PONG..=kind::FETCHED | kind::FREE_SPACE | kind::CALLED), _) => {
             Err(DecodeError::UnexpectedResponse(known))
         }
         (unknown, _) => Err(DecodeError::UnknownKind(unknown)),
     }
+}
+
+pub(super) fn read_rejection(body: &mut BodyReader<'_>) -> Result<Rejection, DecodeError> {
+    let number = body.value::<u8>()?;
+    Ok(from_number(&REJECTIONS, number.into()))
 }
 
 fn read_stored<A: EncodeAddress>(

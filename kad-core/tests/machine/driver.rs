@@ -8,9 +8,9 @@ use std::sync::{Arc, LazyLock};
 
 use kad_core::contract::Checked;
 use kad_core::raw::{
-    Command, Config, Difference, DueRecord, Failure, FindValue, Fingerprint, Found, Input, Offered,
-    Outbox, Output, Prefix, Read, Rejection, ReplicaClass, ReplyId, Request, RequestId, Response,
-    Segment, StoreEntry, StoreId, StoreReply, Want,
+    Call, CallAnswer, Command, Config, Difference, DueRecord, Failure, FindValue, Fingerprint,
+    Found, Input, Offered, Outbox, Output, Prefix, Read, Rejection, ReplicaClass, ReplyId, Request,
+    RequestId, Response, Segment, StoreEntry, StoreId, StoreReply, Want,
 };
 use kad_core::{
     Announcement, Contact, Duration, Instant, Key, Keypair, Kind, MutableVersion, NetworkId,
@@ -195,6 +195,11 @@ impl Choices<'_> {
                 replicas: self.class(),
                 expiry: UnixTime::from_secs([0, 1_086_400, u64::MAX][self.below(3)]),
             },
+            Command::Query { .. } => Command::Query {
+                key: self.key(),
+                protocol: "any".into(),
+                payload: "question".into(),
+            },
             Command::QuerySpace { .. } => Command::QuerySpace { contact: self.contact() },
             Command::Forget { .. } => Command::Forget { contact: self.contact(), id: self.id() },
             Command::CountCopies { .. } => Command::CountCopies { pins_only: self.below(2) == 0 },
@@ -210,7 +215,10 @@ impl Choices<'_> {
                 peer_record: self.below(2) == 0,
             },
             Request::FindValue(_) => Request::FindValue(self.ask()),
-            Request::Store { .. } => Request::Store { entries: self.entries() },
+            Request::Store { .. } => Request::Store {
+                entries: self.entries(),
+                is_passed_on: self.below(2) == 0,
+            },
             Request::Offer { .. } => Request::Offer { entries: self.offered() },
             Request::Compare { .. } => Request::Compare { parts: self.parts() },
             Request::Fetch { .. } => Request::Fetch {
@@ -219,6 +227,11 @@ impl Choices<'_> {
             },
             Request::Space => Request::Space,
             Request::Forget { .. } => Request::Forget { id: self.id() },
+            Request::Call(_) => Request::Call(Call {
+                protocol: "any".into(),
+                key: [None, Some(self.key())][self.below(2)],
+                payload: "question".into(),
+            }),
         })
     }
 
@@ -361,6 +374,7 @@ impl Choices<'_> {
             Response::Compared { .. } => Response::Compared { differences: self.differences() },
             Response::Fetched { .. } => Response::Fetched { records: self.records() },
             Response::Space(_) => self.space(),
+            Response::Called { .. } => self.called(),
             Response::Rejected(_) => Response::Rejected(self.rejection()),
         })
     }
@@ -372,7 +386,7 @@ impl Choices<'_> {
             Request::Ping => self.pong(),
             Request::FindNode { .. } => self.nodes(),
             Request::FindValue(_) => self.values(),
-            Request::Store { entries } => self.stored(entries.len()),
+            Request::Store { entries, .. } => self.stored(entries.len()),
             Request::Offer { entries } => self.stored(entries.len()),
             Request::Compare { parts } => Response::Compared {
                 differences: parts.iter().map(|_| self.difference()).collect(),
@@ -381,6 +395,21 @@ impl Choices<'_> {
                 records: self.records(),
             },
             Request::Space | Request::Forget { .. } => self.space(),
+            Request::Call(_) => self.called(),
+        }
+    }
+
+    fn called(&mut self) -> Response<u32> {
+        let answers = [
+            CallAnswer::Payload("answer".into()),
+            CallAnswer::Nothing,
+            CallAnswer::NoHandler,
+            CallAnswer::Busy,
+            CallAnswer::Failed,
+        ];
+        Response::Called {
+            answer: answers[self.below(answers.len())].clone(),
+            closer: self.contacts(),
         }
     }
 
@@ -442,6 +471,8 @@ impl Choices<'_> {
             Failure::Busy,
             Failure::Malformed,
             Failure::Local,
+            Failure::Refused,
+            Failure::Excluded,
         ];
         all[self.below(all.len())]
     }
@@ -573,12 +604,13 @@ impl Driven {
                 self.now.unix = UnixTime::from_secs(far);
                 return Vec::new();
             }
-            11 => match choices.below(4) {
+            11 => match choices.below(5) {
                 0 => Input::Repair,
                 1 => Input::SetLeaving {
                     is_leaving: choices.below(2) == 0,
                 },
                 2 => Input::Forget { id: choices.id() },
+                3 => Input::Exclude { id: choices.id() },
                 _ => Input::SetMode {
                     client_mode: choices.below(2) == 0,
                 },

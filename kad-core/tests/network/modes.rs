@@ -132,6 +132,7 @@ fn a_client_rejects_every_request_and_names_its_mode() {
             Request::FindValue(ask),
             Request::Store {
                 entries: vec![record.into()],
+                is_passed_on: false,
             },
             Request::Compare { parts },
             Request::Fetch {

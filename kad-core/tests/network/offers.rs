@@ -157,6 +157,7 @@ fn offers_of_a_stranger_make_a_holder_send_no_more_than_the_publisher_has_paid_f
             0,
             Request::Store {
                 entries: vec![entry],
+                is_passed_on: false,
             },
         );
     }

@@ -22,7 +22,13 @@ pub(crate) fn few_holders() -> Config {
 /// A node's response to unsolicited records.
 fn sent(world: &mut Simulation, node: u32, records: &[Record]) -> Vec<Verdict> {
     let entries = records.iter().cloned().map(StoreEntry::from).collect();
-    match world.serve(node, Request::Store { entries }) {
+    match world.serve(
+        node,
+        Request::Store {
+            entries,
+            is_passed_on: false,
+        },
+    ) {
         Response::Stored { verdicts, .. } => verdicts,
         other => panic!("{other:?}"),
     }
@@ -78,9 +84,13 @@ fn a_node_takes_what_is_near_and_names_closer_nodes_for_what_is_not() {
         let key = record.key();
         for (rank, node) in world.closest(key).into_iter().enumerate() {
             let entries = vec![record.clone().into()];
-            let Response::Stored { verdicts, closer } =
-                world.serve(node, Request::Store { entries })
-            else {
+            let Response::Stored { verdicts, closer } = world.serve(
+                node,
+                Request::Store {
+                    entries,
+                    is_passed_on: false,
+                },
+            ) else {
                 panic!("no answer to a STORE")
             };
             match verdicts[..] {

@@ -149,7 +149,9 @@ fn fetched_and_pushed_records_count_against_the_peer_that_sent_them() {
         .collect();
     let store = &world.nodes[newcomer as usize].store;
     assert!(store.len() > 10, "{} were fetched", store.len());
-    assert!(store.all().all(|held| peers.contains(&held.source)));
+    let passing_on =
+        Vec::from_iter((0..newcomer).map(|node| Source::passed_on_by(&world.contact(node))));
+    assert!(store.all().all(|held| passing_on.contains(&held.source)));
     // What was sent to the others counts for the sender, but for the copies of those that have put
     // it.
     let others = world.nodes[..newcomer as usize].iter();
@@ -158,7 +160,12 @@ fn fetched_and_pushed_records_count_against_the_peer_that_sent_them() {
         .flat_map(|node| node.store.all())
         .filter(|held| !held.source.is_unknown())
     {
-        assert!(peers.contains(&held.source), "{:?}", held.raw);
+        let mut senders = peers.iter().chain(&passing_on);
+        assert!(
+            senders.any(|sender| *sender == held.source),
+            "{:?}",
+            held.raw
+        );
         sent += 1;
     }
     assert!(sent > records.len(), "{sent}");

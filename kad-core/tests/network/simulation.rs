@@ -101,7 +101,7 @@ impl Uplink {
 /// About as many as a request has on a wire.
 fn request_bytes(request: &Request) -> usize {
     let records = match request {
-        Request::Store { entries } => entries.as_slice(),
+        Request::Store { entries, .. } => entries.as_slice(),
         _ => &[],
     };
     let records = records

@@ -24,7 +24,7 @@ pub struct NatConfig {
     pub is_passive: bool,
     /// Whether all peers are members of one's own network. The node then keeps a path to each of up
     /// to 64 peers, sends DHT requests over it, and relays for them without reservations and
-    /// without the limits of [`relay`](Self::relay). It has no effect without a membership. Default
+    /// without the limits of [`relay`](Self::relay). It has no effect unless the gate has a rule. Default
     /// no.
     pub links_members: bool,
     /// Interval of refreshes at relays. Default 15 seconds: Linux forgets an unanswered UDP flow

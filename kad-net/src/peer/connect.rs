@@ -172,6 +172,10 @@ pub(crate) async fn connect(
     hints: &AddressHints,
     protocol: Protocol,
 ) -> Result<Connection, ConnectError> {
+    let gate = &network.transport.admission.gate;
+    if gate.is_banned_at(to, None) {
+        return Err(ConnectError::of_refusal(gate.ban_error()).unwrap_or(ConnectError::Excluded));
+    }
     let guard = network.sessions.get_or_open(to)?;
     // The search lasts while the session has connections.
     let connection = guard.session().new_connection(protocol)?;
@@ -181,24 +185,23 @@ pub(crate) async fn connect(
         .map(|candidate| candidate.address);
     let addresses: Vec<_> = named.chain(hints.local.iter().copied()).collect();
     let failed = async {
-        Ok(
-            match links::get_or_open(network, to, &addresses, Duration::ZERO) {
-                Some(link) => {
-                    link.failed(network.transport.limits.handshake_timeout)
-                        .await
-                }
-                None => {
-                    search::start(network, to, peer_record, hints)?
-                        .failed()
-                        .await
-                }
+        match links::get_or_open(network, to, &addresses, Duration::ZERO) {
+            Some(link) => {
+                let reason = link
+                    .failed(network.transport.limits.handshake_timeout)
+                    .await;
+                ConnectError::Unreachable { reason }
+            }
+            None => match search::start(network, to, peer_record, hints) {
+                Ok(mut search) => search.failed().await,
+                Err(error) => error,
             },
-        )
+        }
     };
     tokio::select! {
         biased;
         opened = guard.session().open(&connection) => opened.map(|()| connection),
-        reason = failed => reason.and_then(|reason| Err(ConnectError::Unreachable { reason })),
+        error = failed => Err(error),
     }
 }
 

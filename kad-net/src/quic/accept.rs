@@ -99,13 +99,14 @@ fn admit(state: &TransportState, incoming: Incoming) -> Option<(Incoming, Permit
     Some((incoming, permit))
 }
 
-/// Completes the handshake within its timeout and authenticates the peer. A stranger gets no
-/// further.
+/// Completes the handshake within its timeout and authenticates the peer. A peer that is not
+/// admitted gets no further.
 async fn handshake(
     state: &TransportState,
     incoming: Incoming,
     config: Option<Arc<ServerConfig>>,
 ) -> Option<(Connection, NodeId)> {
+    let from = incoming.remote_address();
     let connecting = match config {
         Some(config) => incoming.accept_with(config),
         None => incoming.accept(),
@@ -117,19 +118,12 @@ async fn handshake(
         .ok()?;
     match tls::peer_id(&connection) {
         Some(peer) if peer != state.local => {
-            if let Some(membership) = &state.membership {
-                let left = state
-                    .limits
-                    .handshake_timeout
-                    .saturating_sub(started.elapsed());
-                timeout(left, admission::admit(membership, &connection))
-                    .await
-                    .ok()?
-                    .ok()?;
-            }
+            let left = (state.limits.handshake_timeout).saturating_sub(started.elapsed());
+            let admitting = admission::admit(state, &connection, state.peer_address(peer, from));
+            timeout(left, admitting).await.ok()?.ok()?;
             return Some((connection, peer));
         }
-        Some(local) => state.duplicates.check(&connection, local, &state.tasks),
+        Some(_) => state.duplicates.check(&connection),
         None => {}
     }
     state.counters.wrong_identity.fetch_add(1, Relaxed);
@@ -162,14 +156,20 @@ pub(super) async fn serve(
     _open: GaugeGuard,
 ) {
     state.extension.pooled(&pooled);
-    if let Some(membership) = state.membership.clone() {
+    let peer = state.peer_address(pooled.peer, pooled.address);
+    tokio::select! {
+        biased;
         // Reservations and circuits end with the connection.
-        state.tasks.spawn(admission::close_on_revocation(
-            membership,
-            pooled.connection.clone(),
-            pooled.peer,
-        ));
+        () = state.admission.close_when_refused(&pooled.connection, peer) => {}
+        () = serve_requests(&state, &pooled) => {}
     }
+    state.admission.on_closed(&pooled.connection);
+    state.duplicates.on_closed(&pooled.connection, pooled.peer);
+    state.pool.remove(&pooled);
+    state.extension.disconnected();
+}
+
+async fn serve_requests(state: &Arc<TransportState>, pooled: &Arc<PooledConnection>) {
     loop {
         let linger = async {
             pooled.draining_started().await;
@@ -206,7 +206,4 @@ pub(super) async fn serve(
             state.tasks.spawn(receive);
         }
     }
-    state.duplicates.on_closed(&pooled.connection);
-    state.pool.remove(&pooled);
-    state.extension.disconnected();
 }

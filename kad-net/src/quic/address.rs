@@ -84,6 +84,10 @@ impl Address for QuicAddress {
         std::array::from_fn(|i| AddressGroups::of_ip(self.0.get(i)?.ip()))
     }
 
+    fn hosts(&self) -> impl Iterator<Item = IpAddr> {
+        self.0.iter().map(SocketAddr::ip)
+    }
+
     fn overlaps(&self, other: &Self) -> bool {
         self.0.iter().any(|socket| other.0.contains(socket))
     }

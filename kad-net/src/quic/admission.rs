@@ -1,151 +1,132 @@
-//! Admits only members: the exchange of certificates on the first stream of each connection, after
-//! the TLS handshake.
+//! Applies the [gate](crate::admission) to connections: its exchange is their first requests.
 //!
-//! ```text
-//!   caller                                   callee
-//!     │ ── 0x04, concealed certificate ──────► │   a stranger that was dialled learns no name
-//!     │ ◄──────────── certificate, version ─── │   a stranger that calls gets nothing
-//!     │ ── certificate, version ─────────────► │   leaves with the first request
-//! ```
-//!
-//! The certificates are not in the TLS handshake, where the callee would present its own first. TLS
-//! has proven both keys, so a copied certificate is useless. The exchange takes one round trip; the
-//! callers bound its time.
+//! A node with a rule serves nothing else on a connection before it has admitted the peer, so a
+//! stranger holds only the permit of a handshake. The metadata is not in the TLS handshake, where
+//! the callee would present itself first. The exchange takes one round trip; the callers of this
+//! module bound its time.
 
-use kad_core::wire::parse_software_version;
-use kad_core::{NodeId, PublicKey};
-use quinn::{Connection, ConnectionError, RecvStream, SendStream, Side};
+use bytes::Bytes;
+use quinn::{Connection, RecvStream, SendStream, Side};
 
+use super::connection_gate::read_introduce;
 use super::error::{QuicError, code};
-use super::tls;
-use crate::membership::{Certificate, Membership, Revocation};
+use super::rpc::STREAM_RPC;
+use super::state::TransportState;
+use crate::admission::{AdmissionError, Gate, PeerAddress};
+use crate::wire::admission::{Introduce, MAX_FRAME};
 
-/// The first byte of the stream.
-const STREAM_ADMISSION: u8 = 0x04;
-
-/// The longest introduction in bytes. A certificate and a version take less than half; the rest is
-/// for later releases.
-const MAX_INTRODUCTION: usize = 1024;
-
-/// Exchanges the certificates. Closes the connection unless both ends are members.
+/// Runs the exchange if this end needs it. Closes the connection unless the peer is admitted.
 pub(crate) async fn admit(
-    membership: &Membership,
+    state: &TransportState,
     connection: &Connection,
+    peer: PeerAddress,
 ) -> Result<(), QuicError> {
-    let key = tls::peer_key(connection).ok_or(QuicError::OtherNetwork)?;
-    let revocation = || revocation(membership, NodeId::from_public_key(&key));
-    let exchanged = match connection.side() {
-        _ if revocation().is_some() => None,
-        Side::Client => call(membership, connection, key).await,
-        Side::Server => answer(membership, connection, key).await,
-    };
-    read_close_reason(membership, connection);
-    match (revocation(), exchanged, connection.close_reason()) {
-        (Some(revocation), ..) => {
-            connection.close(code::REVOKED, &revocation.to_bytes());
-            Err(QuicError::Revoked {
-                id: revocation.id(),
-            })
+    let admission = &state.admission;
+    // A stream that is dropped before the connection is closed would arrive as an empty answer.
+    let mut streams = Vec::new();
+    let exchange = async {
+        admission.gate.check_bans(peer)?;
+        match connection.side() {
+            Side::Client if admission.introduces() => call(state, connection, peer).await,
+            Side::Server if !admission.gate.has_rule() => Ok(()),
+            // The peer introduces itself on the path of this connection.
+            Side::Server if state.extension.is_carrier(connection) => {
+                admission.gate.admitted(peer.id).await;
+                Ok(())
+            }
+            Side::Server => answer(&admission.gate, connection, peer, &mut streams).await,
+            Side::Client => Ok(()),
         }
-        (None, Some(()), _) => Ok(()),
-        (None, None, Some(error)) => Err(QuicError::from_dial(&error)),
-        (None, None, None) => {
-            connection.close(code::NOT_A_MEMBER, b"");
-            Err(QuicError::OtherNetwork)
+    };
+    let Err(error) = exchange.await else {
+        return Ok(());
+    };
+    if let Some(reason) = connection.close_reason() {
+        admission.on_closed(connection);
+        state.duplicates.on_closed(connection, peer.id);
+        return Err(QuicError::from_dial(&reason));
+    }
+    match error {
+        QuicError::Busy | QuicError::Admission(AdmissionError::Undecided) => {
+            connection.close(code::BUSY, b"");
+        }
+        _ => admission.refuse(connection, peer),
+    }
+    Err(error)
+}
+
+async fn call(
+    state: &TransportState,
+    connection: &Connection,
+    peer: PeerAddress,
+) -> Result<(), QuicError> {
+    let gate = state.admission.gate.clone();
+    let waits = gate.introduces_first();
+    let mut recv = send_request(connection, gate.first_request()).await?;
+    let judging = async move {
+        let answer = recv
+            .read_to_end(MAX_FRAME)
+            .await
+            .map_err(|error| match error {
+                quinn::ReadToEndError::Read(quinn::ReadError::Reset(code)) => {
+                    QuicError::from_code(code)
+                }
+                _ => AdmissionError::Malformed.into(),
+            })?;
+        Ok::<_, QuicError>(gate.on_introduction(peer, &answer.into()).await?)
+    };
+    if !waits {
+        state.tasks.spawn(async move { drop(judging.await) });
+        return Ok(());
+    }
+    if let Some(second) = judging.await? {
+        // It leaves with the first request. A refusal closes the connection.
+        send_request(connection, second).await?;
+    }
+    Ok(())
+}
+
+/// Sends a request, and returns the stream of its answer.
+async fn send_request(connection: &Connection, frame: Bytes) -> Result<RecvStream, QuicError> {
+    let (mut send, recv) = connection.open_bi().await.map_err(QuicError::lost)?;
+    let mut chunks = [Bytes::from_static(&[STREAM_RPC]), frame];
+    send.write_all_chunks(&mut chunks)
+        .await
+        .map_err(QuicError::lost)?;
+    send.finish().map_err(QuicError::lost)?;
+    Ok(recv)
+}
+
+/// Answers the metadata of a caller, or its proof and then its metadata.
+async fn answer(
+    gate: &Gate,
+    connection: &Connection,
+    peer: PeerAddress,
+    streams: &mut Vec<(SendStream, RecvStream)>,
+) -> Result<(), QuicError> {
+    for is_first in [true, false] {
+        let accepted = connection.accept_bi().await.map_err(QuicError::lost)?;
+        let (send, recv) = streams.push_mut(accepted);
+        let mut stream_type = [0];
+        let is_request =
+            recv.read_exact(&mut stream_type).await.is_ok() && stream_type == [STREAM_RPC];
+        if !is_request {
+            break;
+        }
+        let Some(request) = read_introduce(recv).await else {
+            break;
+        };
+        let is_proof = matches!(request, Introduce::Proof(_));
+        if is_proof && !is_first {
+            break;
+        }
+        let introduction = gate.on_introduce(peer, request).await?;
+        // A caller does not read the answer to its second request.
+        let _ = send.write_chunk(introduction).await;
+        let _ = send.finish();
+        if !is_proof {
+            return Ok(());
         }
     }
-}
-
-async fn call(membership: &Membership, connection: &Connection, key: PublicKey) -> Option<()> {
-    let (mut send, mut recv) = connection.open_bi().await.ok()?;
-    let concealed = [
-        &[STREAM_ADMISSION][..],
-        &membership.certificate().concealed(),
-    ]
-    .concat();
-    send.write_all(&concealed).await.ok()?;
-    read_introduction(membership, &mut recv, key).await?;
-    introduce(membership, &mut send).await
-}
-
-async fn answer(membership: &Membership, connection: &Connection, key: PublicKey) -> Option<()> {
-    let (mut send, mut recv) = connection.accept_bi().await.ok()?;
-    let mut first = [0; 1 + Certificate::CONCEALED_BYTES];
-    let is_member = recv.read_exact(&mut first).await.is_ok()
-        && first[0] == STREAM_ADMISSION
-        && Certificate::verify_concealed(&first[1..], &key, &membership.authority());
-    if !is_member {
-        // A dropped stream would arrive first, as an empty answer.
-        read_close_reason(membership, connection);
-        connection.close(code::NOT_A_MEMBER, b"");
-        return None;
-    }
-    introduce(membership, &mut send).await?;
-    read_introduction(membership, &mut recv, key).await
-}
-
-async fn introduce(membership: &Membership, send: &mut SendStream) -> Option<()> {
-    let mut introduction = membership.certificate().to_bytes();
-    introduction.extend(env!("CARGO_PKG_VERSION").bytes());
-    send.write_all(&introduction).await.ok()?;
-    send.finish().ok()
-}
-
-async fn read_introduction(
-    membership: &Membership,
-    recv: &mut RecvStream,
-    key: PublicKey,
-) -> Option<()> {
-    let introduction = recv.read_to_end(MAX_INTRODUCTION).await.ok()?;
-    let (certificate, rest) = Certificate::parse(&introduction)?;
-    let is_member = certificate.key() == key && membership.insert(certificate);
-    // The fields of later releases follow a zero byte.
-    let version = rest
-        .split(|&byte| byte == 0)
-        .next()
-        .and_then(parse_software_version);
-    is_member
-        .then(|| membership.set_version(NodeId::from_public_key(&key), version.map(str::to_owned)))
-}
-
-/// The revocation of this node, or else of the peer.
-pub(crate) fn revocation(membership: &Membership, peer: NodeId) -> Option<Revocation> {
-    [membership.certificate().id(), peer]
-        .into_iter()
-        .find_map(|id| membership.revocation(id))
-}
-
-/// Waits until this node or the peer is revoked; without a membership, for ever.
-pub(crate) async fn revoked(membership: Option<&Membership>, peer: NodeId) -> Revocation {
-    let Some(membership) = membership else {
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        revocation = membership.revoked(peer) => revocation,
-        revocation = membership.revoked(membership.certificate().id()) => revocation,
-    }
-}
-
-/// Closes an admitted connection when one of its ends is revoked. Returns once the connection is
-/// closed.
-pub(crate) async fn close_on_revocation(
-    membership: Membership,
-    connection: Connection,
-    peer: NodeId,
-) {
-    tokio::select! {
-        revocation = revoked(Some(&membership), peer) => connection.close(code::REVOKED, &revocation.to_bytes()),
-        _ = connection.closed() => read_close_reason(&membership, &connection),
-    }
-}
-
-/// Accepts the revocation with which a peer has closed a connection. It is signed, so no peer can
-/// invent it.
-fn read_close_reason(membership: &Membership, connection: &Connection) {
-    if let Some(ConnectionError::ApplicationClosed(close)) = connection.close_reason()
-        && close.error_code == code::REVOKED
-        && let Some(revocation) = Revocation::parse(&close.reason)
-    {
-        membership.revoke(revocation);
-    }
+    Err(AdmissionError::Malformed.into())
 }

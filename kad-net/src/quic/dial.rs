@@ -232,6 +232,12 @@ pub(crate) async fn handshake(
             QuicError::NoSocket
         }
     })?;
+    if let Some(peer) = expected {
+        state
+            .admission
+            .gate
+            .check_bans(state.peer_address(peer, socket))?;
+    }
     // Before the first packet, so that the answer does not count as unsolicited.
     state.extension.contacting(socket.ip());
     let connecting = endpoint
@@ -248,14 +254,12 @@ pub(crate) async fn handshake(
     };
     let error = match expected {
         _ if found == state.local => {
-            state.duplicates.check(&connection, found, &state.tasks);
+            state.duplicates.check(&connection);
             QuicError::SelfDial
         }
         Some(expected) if found != expected => QuicError::WrongIdentity { expected, found },
         _ => {
-            if let Some(membership) = &state.membership {
-                admission::admit(membership, &connection).await?;
-            }
+            admission::admit(state, &connection, state.peer_address(found, socket)).await?;
             if !state.admit_process(&connection, found).await {
                 return Err(QuicError::unreachable(
                     "it is a second process with the peer's key",
@@ -274,7 +278,7 @@ const fn specificity(error: &QuicError) -> u8 {
     match error {
         QuicError::Busy => 4,
         QuicError::WrongIdentity { .. } => 3,
-        QuicError::OtherNetwork | QuicError::Revoked { .. } => 2,
+        QuicError::OtherNetwork | QuicError::Admission(_) => 2,
         QuicError::NoSocket => 0,
         _ => 1,
     }

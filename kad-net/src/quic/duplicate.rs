@@ -4,37 +4,42 @@
 //! certificate, the connected process is pinged. If it answers, the new process is refused.
 //! Otherwise the peer has restarted.
 //!
+//! The refusal carries a proof, as any peer could claim that there is another process. The
+//! connected process signs a challenge that only the two ends of the new connection know, so no
+//! earlier run can have signed it.
+//!
 //! If the peer of a handshake proves this node's key, either this node has dialled itself or
-//! another node has the same key. Both ends of a TLS session can export the same keying material
-//! (RFC 8446, section 7.5), and no third party can. Each end records it here; if the other end is
-//! not recorded soon, it is in another process.
+//! another process has the same key. The certificate tells which: no third party can replace it, as
+//! the handshake signs it.
 
-use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::NodeId;
-use parking_lot::Mutex;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use kad_core::crypto::{Domain, SIGNATURE_BYTES, hash};
+use kad_core::{Keypair, NodeId};
 use quinn::{Connection, ConnectionError};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::broadcast;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::address::canonical;
 use super::error::code;
-use super::tasks::TaskTracker;
 
-/// Handshakes with this node's key that are checked at once; further ones are not.
-const MAX_PENDING: usize = 16;
+/// Label of the keying material that a connected process signs.
+const CHALLENGE_LABEL: &[u8] = b"EXPORTER-nautilus-kad-running-process";
 
-/// Time for the other end of a handshake to appear: half a round trip, on a busy machine.
-const OTHER_END_TIMEOUT: Duration = Duration::from_millis(500);
+/// The first byte of a stream that requests the proof of a running process.
+pub(crate) const STREAM_PROOF: u8 = 0x04;
 
-/// Label of the exported keying material.
-const LABEL: &[u8] = b"EXPORTER-nautilus-kad-own-key";
+/// A random number that distinguishes a process from other processes with its key.
+type ProcessId = [u8; 8];
+
+/// Bytes of a proof: the id of the process, and its signature.
+const PROOF_BYTES: usize = size_of::<ProcessId>() + SIGNATURE_BYTES;
 
 /// The time for a connected process to answer a ping, besides four round trips for a
 /// retransmission. A peer that has restarted at another address waits this long.
@@ -52,34 +57,42 @@ const MAX_CONFLICTS: usize = 16;
 /// A sign that another process had this node's key first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyConflict {
-    /// This node has dialled that process, which has proven the key.
+    /// That process has proven the key: in a handshake with this node, or by the signature in the
+    /// refusal of a peer.
     Proven,
-    /// The peer at this address has refused this node for that reason. A malicious peer can lie.
-    ReportedBy(SocketAddr),
+    /// A peer has refused this node for that reason, but has no proof. A malicious peer can lie.
+    Reported {
+        /// The id of the peer.
+        peer: NodeId,
+        /// The address of its connection.
+        address: SocketAddr,
+    },
 }
 
 #[derive(Debug)]
 pub(crate) struct Duplicates {
-    /// Handshakes with this node's key of which one end was recorded.
-    pending: Mutex<HashSet<[u8; 32]>>,
+    keypair: Keypair,
+    process: ProcessId,
+    /// The TLS certificate of this process.
+    certificate: CertificateDer<'static>,
     is_reported: AtomicBool,
     conflicts: broadcast::Sender<KeyConflict>,
     /// Refused connections of peers.
     refusals: AtomicU64,
 }
 
-impl Default for Duplicates {
-    fn default() -> Self {
+impl Duplicates {
+    pub(crate) fn new(keypair: Keypair, certificate: CertificateDer<'static>) -> Self {
         Self {
-            pending: Mutex::default(),
+            keypair,
+            process: RandomState::new().hash_one(()).to_be_bytes(),
+            certificate,
             is_reported: AtomicBool::default(),
             conflicts: broadcast::Sender::new(MAX_CONFLICTS),
             refusals: AtomicU64::default(),
         }
     }
-}
 
-impl Duplicates {
     /// Whether a new connection may be used beside the existing connections to its peer. Closes the
     /// connections of the process that loses.
     pub(crate) async fn admit(
@@ -103,7 +116,8 @@ impl Duplicates {
                 .for_each(|other| other.close(code::UNUSED, b""));
             return true;
         }
-        new.close(code::DUPLICATE_KEY, b"");
+        let proof = request_proof(new, &others).await;
+        new.close(code::DUPLICATE_KEY, &proof.unwrap_or_default());
         let refusals = self.refusals.fetch_add(1, Relaxed) + 1;
         if refusals.is_power_of_two() {
             tracing::warn!(%peer, %address, refusals, "a second process with the key of a connected peer was refused");
@@ -112,72 +126,71 @@ impl Duplicates {
     }
 
     /// Reports a conflict if the peer has closed this connection for that reason.
-    pub(crate) fn on_closed(&self, connection: &Connection) {
-        if connection.close_reason().as_ref().is_some_and(is_refusal) {
-            // The application need not subscribe.
-            let _ = self.conflicts.send(KeyConflict::ReportedBy(canonical(
-                connection.remote_address(),
-            )));
+    pub(crate) fn on_closed(&self, connection: &Connection, peer: NodeId) {
+        let Some(ConnectionError::ApplicationClosed(close)) = connection.close_reason() else {
+            return;
+        };
+        if close.error_code != code::DUPLICATE_KEY {
+            return;
         }
+        let is_proven = challenge(connection)
+            .is_some_and(|challenge| self.is_of_other_process(&close.reason, &challenge));
+        let conflict = if is_proven {
+            KeyConflict::Proven
+        } else {
+            let address = canonical(connection.remote_address());
+            KeyConflict::Reported { peer, address }
+        };
+        // The application need not subscribe.
+        let _ = self.conflicts.send(conflict);
+    }
+
+    /// The proof that this process is running now.
+    pub(crate) fn prove(&self, challenge: &[u8; 32]) -> Bytes {
+        let signature = self.keypair.sign(&signed(&self.process, challenge));
+        [&self.process[..], &signature].concat().into()
+    }
+
+    fn is_of_other_process(&self, proof: &[u8], challenge: &[u8; 32]) -> bool {
+        let Some((process, signature)) = proof.split_first_chunk() else {
+            return false;
+        };
+        let key = self.keypair.public();
+        let is_signed = |signature| key.verifies(&signed(process, challenge), signature);
+        *process != self.process && signature.try_into().is_ok_and(is_signed)
     }
 
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<KeyConflict> {
         self.conflicts.subscribe()
     }
 
-    /// Records one end of a handshake in which the peer has proven this node's key. Warns once if
-    /// the other end is not in this process.
-    pub(crate) fn check(
-        self: &Arc<Self>,
-        connection: &Connection,
-        local: NodeId,
-        tasks: &TaskTracker,
-    ) {
-        let mut material = [0; 32];
-        let exported = connection.export_keying_material(&mut material, LABEL, b"");
-        if exported.is_err() || self.is_reported() || !self.is_first_end(material) {
+    /// Checks a handshake in which the peer has proven this node's key. Warns once if the peer is
+    /// another process. That process had the key first if this node has dialled it.
+    pub(crate) fn check(&self, connection: &Connection) {
+        let is_other_process =
+            certificates(connection).is_some_and(|chain| !chain.contains(&self.certificate));
+        if !is_other_process {
             return;
         }
-        let duplicates = self.clone();
-        let address = connection.remote_address();
-        let has_dialled = connection.side().is_client();
-        tasks.spawn(async move {
-            sleep(OTHER_END_TIMEOUT).await;
-            let is_unmatched = duplicates.take(&material);
-            if !is_unmatched {
-                return;
-            }
-            let was_reported = duplicates.is_reported.swap(true, Relaxed);
-            if !was_reported {
-                tracing::warn!(
-                    id = %local,
-                    %address,
-                    "another node is using this node's key; if its data directory is a copy, stop \
-                     the copy, delete the file 'key' there and start it again: it then gets an \
-                     identity of its own"
-                );
-                if has_dialled {
-                    let _ = duplicates.conflicts.send(KeyConflict::Proven);
-                }
-            }
-        });
+        let was_reported = self.is_reported.swap(true, Relaxed);
+        if was_reported {
+            return;
+        }
+        tracing::warn!(
+            id = %self.keypair.node_id(),
+            address = %connection.remote_address(),
+            "another node is using this node's key; if its data directory is a copy, stop the copy, \
+             delete the file 'key' there and start it again: it then gets an identity of its own"
+        );
+        if connection.side().is_client() {
+            // The application need not subscribe.
+            let _ = self.conflicts.send(KeyConflict::Proven);
+        }
     }
 
     /// Whether another node with this node's key was detected.
     pub(crate) fn is_reported(&self) -> bool {
         self.is_reported.load(Relaxed)
-    }
-
-    /// Records the first end of a handshake, or removes it when the second appears. Returns whether
-    /// it was recorded.
-    fn is_first_end(&self, material: [u8; 32]) -> bool {
-        let mut pending = self.pending.lock();
-        !pending.remove(&material) && pending.len() < MAX_PENDING && pending.insert(material)
-    }
-
-    /// Removes a handshake. Returns whether it was recorded.
-    fn take(&self, material: &[u8; 32]) -> bool {
-        self.pending.lock().remove(material)
     }
 }
 
@@ -190,6 +203,37 @@ fn certificates(connection: &Connection) -> Option<Vec<CertificateDer<'static>>>
     Some(*connection.peer_identity()?.downcast().ok()?)
 }
 
+fn challenge(connection: &Connection) -> Option<[u8; 32]> {
+    let mut challenge = [0; 32];
+    let exported = connection.export_keying_material(&mut challenge, CHALLENGE_LABEL, b"");
+    exported.ok().map(|()| challenge)
+}
+
+fn signed(process: &ProcessId, challenge: &[u8; 32]) -> [u8; 32] {
+    hash(Domain::RunningProcess, &[process, challenge])
+}
+
+/// Asks the connected process for its proof, which the peer of the `new` connection verifies.
+async fn request_proof(new: &Connection, connected: &[Connection]) -> Option<Vec<u8>> {
+    let request = &[&[STREAM_PROOF][..], &challenge(new)?].concat();
+    let ask = |connection: Connection| async move {
+        let (mut send, mut recv) = connection.open_bi().await.ok()?;
+        send.write_all(request).await.ok()?;
+        send.finish().ok()?;
+        recv.read_to_end(PROOF_BYTES).await.ok()
+    };
+    let requests: FuturesUnordered<_> = connected.iter().cloned().map(ask).collect();
+    let mut proofs = requests.filter_map(std::future::ready);
+    timeout(answer_timeout(connected), proofs.next())
+        .await
+        .ok()?
+}
+
+fn answer_timeout(connections: &[Connection]) -> Duration {
+    let rtt = connections.iter().map(Connection::rtt).max();
+    PING_TIMEOUT + 4 * rtt.unwrap_or_default().min(MAX_PING_RTT)
+}
+
 /// Pings over all connections, and returns whether an acknowledgement arrives in time.
 async fn any_answers(connections: &[Connection]) -> bool {
     let acknowledgements = || -> u64 {
@@ -198,13 +242,8 @@ async fn any_answers(connections: &[Connection]) -> bool {
             .map(|each| each.stats().frame_rx.acks)
             .sum()
     };
-    let rtt = connections
-        .iter()
-        .map(Connection::rtt)
-        .max()
-        .unwrap_or_default();
     let before = acknowledgements();
-    let deadline = Instant::now() + PING_TIMEOUT + 4 * rtt.min(MAX_PING_RTT);
+    let deadline = Instant::now() + answer_timeout(connections);
     for connection in connections {
         // This fails for a connection that has just ended.
         let _ = connection.send_datagram(Bytes::new());
@@ -225,16 +264,18 @@ async fn any_answers(connections: &[Connection]) -> bool {
 mod tests {
     use super::*;
 
+    fn process(key: u8) -> Duplicates {
+        Duplicates::new(Keypair::from_secret(&[key; 32]), Vec::new().into())
+    }
+
     #[test]
-    fn a_handshake_with_both_ends_here_is_no_other_node() {
-        let duplicates = Duplicates::default();
-        assert!(duplicates.is_first_end([1; 32]));
-        assert!(!duplicates.is_first_end([1; 32]));
-        assert!(!duplicates.take(&[1; 32]));
-        // One end alone stays until it is taken.
-        assert!(duplicates.is_first_end([2; 32]));
-        assert!(duplicates.take(&[2; 32]));
-        let pending = (0..=MAX_PENDING).filter(|&n| duplicates.is_first_end([n as u8 + 3; 32]));
-        assert_eq!(pending.count(), MAX_PENDING);
+    fn only_a_fresh_signature_of_another_process_with_the_key_is_a_proof() {
+        let own = process(1);
+        let is_proof = |proof: &[u8]| own.is_of_other_process(proof, &[7; 32]);
+        assert!(is_proof(&process(1).prove(&[7; 32])));
+        assert!(!is_proof(&process(1).prove(&[8; 32])), "of an earlier run");
+        assert!(!is_proof(&own.prove(&[7; 32])), "of this process");
+        assert!(!is_proof(&process(2).prove(&[7; 32])), "of another key");
+        assert!(!is_proof(b""));
     }
 }

@@ -14,6 +14,7 @@ use quinn::{
     IdleTimeout, MtuDiscoveryConfig, NoneTokenStore, ServerConfig, TokioRuntime, TransportConfig,
     VarInt,
 };
+use rustls::pki_types::CertificateDer;
 
 use super::config::QuicLimits;
 use super::error::BindError;
@@ -31,6 +32,8 @@ pub(crate) struct Setup {
     pub(super) probing_server: Arc<ServerConfig>,
     /// TLS client configuration of application connections.
     pub(crate) application_tls: Arc<QuicClientConfig>,
+    /// The TLS certificate of this process.
+    pub(super) certificate: CertificateDer<'static>,
     pub(crate) reset: ResetKey,
     /// Paces large requests of all DHT connections.
     pub(crate) uplink: Arc<Uplink>,
@@ -83,6 +86,7 @@ impl Setup {
             probing_client,
             probing_server: Arc::new(probing_server),
             application_tls: tls.application,
+            certificate: tls.certificate,
             reset: ResetKey(hash(Domain::ConnectionReset, &[&keypair.secret()])),
             uplink,
             max_upload: limits.max_upload.map(RateLimit::new).map(Arc::new),

@@ -8,12 +8,16 @@ use kad_core::raw::Failure;
 use quinn::ConnectionError::{self, ApplicationClosed, ConnectionClosed};
 use quinn::{TransportErrorCode, VarInt};
 
+use crate::admission::AdmissionError;
 use crate::transport::{MAX_FRAME, TransportError};
 
 /// Why a request over QUIC failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum QuicError {
+    /// One end does not admit the other.
+    #[error(transparent)]
+    Admission(#[from] AdmissionError),
     /// The answer is larger than a frame.
     #[error("the answer is larger than {MAX_FRAME} bytes")]
     AnswerTooLarge,
@@ -53,12 +57,6 @@ pub enum QuicError {
         /// The code.
         code: u64,
     },
-    /// The authority has revoked this node or the peer.
-    #[error("the member {id} is revoked")]
-    Revoked {
-        /// The revoked node.
-        id: NodeId,
-    },
     /// There was no answer in time.
     #[error("no answer: {reason}")]
     Unreachable {
@@ -81,6 +79,7 @@ impl TransportError for QuicError {
     /// ([`Failure::Local`]), as others may reach the contact.
     fn failure(&self) -> Failure {
         match self {
+            Self::Admission(error) => error.failure(),
             Self::Busy => Failure::Busy,
             Self::Closed
             | Self::FrameTooLarge { .. }
@@ -88,9 +87,7 @@ impl TransportError for QuicError {
             | Self::SelfDial
             | Self::PoolFull => Failure::Local,
             Self::Lost { .. } | Self::Unreachable { .. } => Failure::Unreachable,
-            Self::OtherNetwork | Self::Revoked { .. } | Self::WrongIdentity { .. } => {
-                Failure::WrongIdentity
-            }
+            Self::OtherNetwork | Self::WrongIdentity { .. } => Failure::WrongIdentity,
             Self::AnswerTooLarge | Self::Refused { .. } => Failure::Malformed,
         }
     }
@@ -131,8 +128,8 @@ impl QuicError {
     pub(crate) fn from_connection(error: &ConnectionError) -> Self {
         match error {
             ApplicationClosed(close) if close.error_code == code::BUSY => Self::Busy,
-            ApplicationClosed(close) if close.error_code == code::NOT_A_MEMBER => {
-                Self::OtherNetwork
+            ApplicationClosed(close) if code::is_refusal(close.error_code) => {
+                AdmissionError::Refused.into()
             }
             ApplicationClosed(close) if close.error_code == code::DUPLICATE_KEY => {
                 Self::lost("another running process uses the key of this node")
@@ -179,12 +176,17 @@ pub(crate) mod code {
     pub(crate) const WRONG_IDENTITY: VarInt = VarInt::from_u32(6);
     /// The node shuts down.
     pub(crate) const SHUTDOWN: VarInt = VarInt::from_u32(7);
-    /// The peer has presented no valid member certificate.
-    pub(crate) const NOT_A_MEMBER: VarInt = VarInt::from_u32(8);
-    /// One end is revoked. The reason phrase is the revocation.
-    pub(crate) const REVOKED: VarInt = VarInt::from_u32(9);
-    /// Another process with the key of the peer is connected.
+    /// The peer has not introduced itself, or is not admitted.
+    pub(crate) const NOT_ADMITTED: VarInt = VarInt::from_u32(8);
+    /// One end is banned for good. The reason phrase is the notice.
+    pub(crate) const EXPELLED: VarInt = VarInt::from_u32(9);
+    /// Another process with the key of the peer is connected. The reason phrase is its proof.
     pub(crate) const DUPLICATE_KEY: VarInt = VarInt::from_u32(12);
+
+    /// Whether a connection was closed because its peer is not admitted.
+    pub(crate) fn is_refusal(code: VarInt) -> bool {
+        [NOT_ADMITTED, EXPELLED].contains(&code)
+    }
 
     // For application connections.
 

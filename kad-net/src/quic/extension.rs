@@ -49,6 +49,16 @@ pub(crate) trait Extension: Send + Sync + 'static {
         false
     }
 
+    /// The host at which a relay sees the peer that has this virtual address.
+    fn host_behind_relay(&self, _virtual_address: SocketAddr) -> Option<IpAddr> {
+        None
+    }
+
+    /// Whether an inbound connection carries the streams of an application, and belongs to a path.
+    fn is_carrier(&self, _connection: &quinn::Connection) -> bool {
+        false
+    }
+
     /// Returns the connection if it is for DHT requests.
     fn connected(&self, inbound: InboundConnection) -> Option<quinn::Connection> {
         Some(inbound.connection)

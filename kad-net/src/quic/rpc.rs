@@ -11,6 +11,7 @@ use kad_core::Contact;
 use quinn::{ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
 use tokio::time::{timeout, timeout_at};
 
+use super::duplicate::STREAM_PROOF;
 use super::error::{QuicError, code};
 use super::frame::{FrameSender, PROGRESS_INTERVAL, ReadFrameError, read_frame, read_part};
 use super::pool::ConnectionGuard;
@@ -243,6 +244,12 @@ pub(super) async fn receive(
             }
             code::BUSY
         }
+        Ok(bytes) if let Some(challenge) = challenge_in(&bytes) => {
+            let mut proof = [state.duplicates.prove(&challenge)];
+            // The peer may be gone.
+            let _ = timeout(state.limits.stream_deadline, sender.send(&mut proof)).await;
+            return;
+        }
         Ok(_) => {
             counters.unknown_streams.fetch_add(1, Relaxed);
             code::UNKNOWN_STREAM
@@ -254,6 +261,11 @@ pub(super) async fn receive(
     // An error means that the stream has ended already.
     let _ = recv.stop(code);
     sender.reset_code = code;
+}
+
+/// The challenge, if a stream asks for the proof that this process is running.
+fn challenge_in(stream: &[u8]) -> Option<[u8; 32]> {
+    stream.strip_prefix(&[STREAM_PROOF])?.try_into().ok()
 }
 
 /// Reads a stream to its end. The error is the code with which the request is refused; `None` if

@@ -2,7 +2,7 @@
 //! inbound requests.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -14,9 +14,10 @@ use parking_lot::Mutex;
 use quinn::Endpoint;
 use tokio::sync::mpsc;
 
-use super::address::{QuicAddress, is_virtual};
+use super::address::{QuicAddress, canonical, is_virtual};
 use super::clock::Clock;
 use super::config::QuicLimits;
+use super::connection_gate::ConnectionGate;
 use super::counters::SocketCounters;
 use super::dials::Dials;
 use super::dual_stack::AddressBook;
@@ -28,7 +29,7 @@ use super::frame::FrameSender;
 use super::gauge::{Gauge, GaugeGuard};
 use super::pool::{ConnectionGuard, Pool, PooledConnection};
 use super::tasks::TaskTracker;
-use crate::membership::Membership;
+use crate::admission::PeerAddress;
 use crate::semaphore::FairSemaphore;
 use crate::transport::{Inbound, WireAddress as _};
 
@@ -53,8 +54,7 @@ pub(crate) struct Queues {
 /// The state of a DHT transport.
 pub(crate) struct TransportState {
     pub(crate) local: NodeId,
-    /// `None` if any node of the network is admitted.
-    pub(crate) membership: Option<Membership>,
+    pub(crate) admission: Arc<ConnectionGate>,
     pub(crate) limits: QuicLimits,
     /// Whether the sockets are UDP sockets, so that the routes of the operating system apply.
     pub(crate) is_udp: bool,
@@ -110,6 +110,22 @@ impl TransportState {
         let mut existing = self.extension.connections_to(&peer);
         existing.extend(self.pool.get(&peer).map(|pooled| pooled.connection.clone()));
         self.duplicates.admit(connection, peer, existing).await
+    }
+
+    /// The peer of a connection with this remote address, as the gate sees it.
+    pub(crate) fn peer_address(&self, id: NodeId, remote: SocketAddr) -> PeerAddress {
+        let is_relayed = is_virtual(remote.ip());
+        let address = if is_relayed {
+            let host = self.extension.host_behind_relay(remote);
+            SocketAddr::new(host.unwrap_or_else(|| remote.ip()), 0)
+        } else {
+            canonical(remote)
+        };
+        PeerAddress {
+            id,
+            address,
+            is_relayed,
+        }
     }
 
     /// Whether a dial to this address would fail for lack of a route.

@@ -27,7 +27,7 @@ pub(crate) const SERVER_NAME: &str = "nkad";
 
 /// The versions of the protocol, newest first. A server chooses the first version that the client
 /// offers too. The list must contain the newest version of the previous release.
-const VERSIONS: &[u32] = &[10];
+const VERSIONS: &[u32] = &[11];
 
 /// Prefixes of the ALPN protocol names of DHT and application connections. The version and the
 /// network follow.
@@ -40,6 +40,8 @@ pub(crate) struct Tls {
     pub(crate) client: Arc<QuicClientConfig>,
     pub(crate) application: Arc<QuicClientConfig>,
     pub(crate) server: Arc<QuicServerConfig>,
+    /// The certificate of all three, whose random serial number is that of this process alone.
+    pub(crate) certificate: CertificateDer<'static>,
 }
 
 impl Tls {
@@ -48,7 +50,8 @@ impl Tls {
         network: NetworkId,
     ) -> Result<Self, Box<dyn std::error::Error>> {
         let pkcs8 = pkcs8(keypair);
-        let chain = vec![certificate(&pkcs8)?];
+        let certificate = certificate(&pkcs8)?;
+        let chain = vec![certificate.clone()];
         let key = || PrivateKeyDer::Pkcs8(pkcs8.clone_key());
         let provider = Arc::new(provider());
         let algorithms = provider.signature_verification_algorithms;
@@ -82,6 +85,7 @@ impl Tls {
             client: Arc::new(client.try_into()?),
             application: Arc::new(application.try_into()?),
             server: Arc::new(server.try_into()?),
+            certificate,
         })
     }
 }
@@ -91,7 +95,7 @@ pub(crate) fn peer_id(connection: &quinn::Connection) -> Option<NodeId> {
     peer_key(connection).as_ref().map(NodeId::from_public_key)
 }
 
-pub(super) fn peer_key(connection: &quinn::Connection) -> Option<PublicKey> {
+fn peer_key(connection: &quinn::Connection) -> Option<PublicKey> {
     let identity = connection
         .peer_identity()?
         .downcast::<Vec<CertificateDer<'static>>>()

@@ -28,7 +28,7 @@ fn connect(id: u8, protocol: &[u8]) -> Vec<u8> {
 }
 
 fn member(n: u8) -> Plain {
-    Plain::new(Some(&key(n)), &format!("nkad-app/10/{}", network()))
+    Plain::new(Some(&key(n)), &format!("nkad-app/11/{}", network()))
 }
 
 async fn open_with(connection: &quinn::Connection, bytes: &[u8]) -> (SendStream, RecvStream) {
@@ -93,7 +93,6 @@ async fn invalid_streams_are_reset_with_an_error_code() {
     long[18] = 65;
     long.push(b'x');
     for (bytes, code) in [
-        (vec![1, 7], UNKNOWN_STREAM),
         (vec![9], UNKNOWN_STREAM),
         (vec![3, 0], UNKNOWN_STREAM),
         (vec![3, 5], UNKNOWN_STREAM),
@@ -105,6 +104,10 @@ async fn invalid_streams_are_reset_with_an_error_code() {
         let (_send, mut recv) = open_with(&peer, &bytes).await;
         assert_eq!(reset_code(&mut recv).await, code, "{bytes:?}");
     }
+    // The only request that a path carries is INTRODUCE, and this is a PING.
+    let (mut send, mut recv) = open_with(&peer, &[1, 1, 1, 0, 0]).await;
+    send.finish().unwrap();
+    assert_eq!(reset_code(&mut recv).await, UNKNOWN_STREAM);
     // A stream that ends within its header.
     let (mut send, mut recv) = open_with(&peer, &connect(7, b"test")[..9]).await;
     send.finish().unwrap();

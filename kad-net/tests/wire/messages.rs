@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use kad_core::raw::{
-    Difference, FindValue, Fingerprint, Found, MAX_CLOSER, MAX_OFFER_HOLDERS,
+    Call, CallAnswer, Difference, FindValue, Fingerprint, Found, MAX_CLOSER, MAX_OFFER_HOLDERS,
     MAX_PEER_RECORD_BYTES, MAX_RECORDS, Offered, Prefix, Rejection, ReplicaClass, Request,
     Response, Segment, StoreEntry, Want,
 };
@@ -232,7 +232,9 @@ pub(crate) fn request() -> impl Strategy<Value = Request> {
             (key(), any::<bool>()).prop_map(|(target, peer_record)| Request::FindNode { target, peer_record })
         },
         Request::FindValue(_) => find_value().prop_map(Request::FindValue),
-        Request::Store { .. } => entries().prop_map(|entries| Request::Store { entries }),
+        Request::Store { .. } => {
+            (entries(), any::<bool>()).prop_map(|(entries, is_passed_on)| Request::Store { entries, is_passed_on })
+        },
         Request::Offer { .. } => vec(offered(), 0..=MAX_RECORDS).prop_map(|entries| Request::Offer { entries }),
         Request::Compare { .. } => parts().prop_map(|parts| Request::Compare { parts }),
         Request::Fetch { .. } => {
@@ -240,7 +242,26 @@ pub(crate) fn request() -> impl Strategy<Value = Request> {
         },
         Request::Space => Just(Request::Space),
         Request::Forget { .. } => id().prop_map(|id| Request::Forget { id }),
+        Request::Call(_) => call().prop_map(Request::Call),
     }
+}
+
+fn call() -> impl Strategy<Value = Call> {
+    (0..=64usize, option::of(key()), payload()).prop_map(|(length, key, payload)| Call {
+        protocol: "p".repeat(length),
+        key,
+        payload: payload.into(),
+    })
+}
+
+fn call_answer() -> impl Strategy<Value = CallAnswer> {
+    prop_oneof![
+        payload().prop_map(|payload| CallAnswer::Payload(payload.into())),
+        Just(CallAnswer::Nothing),
+        Just(CallAnswer::NoHandler),
+        Just(CallAnswer::Busy),
+        Just(CallAnswer::Failed),
+    ]
 }
 
 fn record_error() -> impl Strategy<Value = RecordError> {
@@ -415,7 +436,10 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
             };
             // Both are answered alike.
             let asked = match verdicts.len() % 2 {
-                0 => Request::Store { entries },
+                0 => Request::Store {
+                    entries,
+                    is_passed_on: false,
+                },
                 _ => Request::Offer {
                     entries: vec![offered; verdicts.len()],
                 },
@@ -463,6 +487,9 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
             )
         },
     );
+    let called = (call(), call_answer(), contacts(family)).prop_map(|(call, answer, closer)| {
+        (Request::Call(call), Response::Called { answer, closer })
+    });
     let rejection = prop_oneof![
         Just(Rejection::Unsupported),
         Just(Rejection::Busy),
@@ -480,6 +507,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
         (_, Response::Compared { .. }) => compared,
         (_, Response::Fetched { .. }) => fetched,
         (_, Response::Space(_)) => space,
+        (_, Response::Called { .. }) => called,
         (_, Response::Rejected(_)) => rejected,
     };
     exchange.boxed()

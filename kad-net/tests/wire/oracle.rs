@@ -6,7 +6,8 @@
 
 use bytes::Bytes;
 use kad_core::raw::{
-    Difference, FindValue, Fingerprint, Found, Rejection, Request, Response, Segment, Want,
+    CallAnswer, Difference, FindValue, Fingerprint, Found, Rejection, Request, Response, Segment,
+    Want,
 };
 use kad_core::{Contact, Kind, Record, RecordError, Verdict};
 use proptest::prelude::*;
@@ -155,6 +156,16 @@ fn rejection(rejection: Rejection) -> u8 {
     }
 }
 
+fn call_answer(answer: &CallAnswer) -> (u8, Vec<u8>) {
+    match answer {
+        CallAnswer::Payload(payload) => (0, payload.to_vec()),
+        CallAnswer::Nothing => (1, Vec::new()),
+        CallAnswer::NoHandler => (2, Vec::new()),
+        CallAnswer::Busy => (3, Vec::new()),
+        CallAnswer::Failed => (4, Vec::new()),
+    }
+}
+
 fn none() -> Extensions {
     Vec::new()
 }
@@ -177,7 +188,8 @@ proptest! {
             Request::FindValue(find) => {
                 oracle!(&frame, (FindValueBody, Extensions), (find_value(find), none()));
             }
-            Request::Store { entries } => {
+            Request::Store { entries, is_passed_on } => {
+                prop_assert_eq!(frame[2], u8::from(*is_passed_on) * 2);
                 let entries = entries
                     .iter()
                     .map(|entry| (record(entry.record.as_ref().unwrap()), entry.expected))
@@ -205,6 +217,11 @@ proptest! {
             }
             Request::Space => oracle!(&frame, Extensions, none()),
             Request::Forget { id } => oracle!(&frame, ([u8; 32], Extensions), (id.to_bytes(), none())),
+            Request::Call(call) => {
+                let key = call.key.map(kad_core::Key::to_bytes);
+                let protocol = call.protocol.clone().into_bytes();
+                oracle!(&frame, (Option<Id>, Vec<u8>, Vec<u8>, Extensions), (key, protocol, call.payload.to_vec(), none()));
+            }
         }
     }
 
@@ -273,6 +290,10 @@ proptest! {
                     (Vec<(u8, u64)>, Contacts<V4>, Extensions),
                     (verdicts, contacts(closer, v4), none())
                 );
+            }
+            Response::Called { answer, closer } => {
+                let (status, payload) = call_answer(answer);
+                oracle!(&frame, (u8, Vec<u8>, Contacts<V4>, Extensions), (status, payload, contacts(closer, v4), none()));
             }
             Response::Space(space) => oracle!(&frame, (u64, u8, Extensions), (space.free, space.storing_nodes, none())),
             Response::Rejected(reason) => oracle!(&frame, (u8, Extensions), (rejection(*reason), none())),

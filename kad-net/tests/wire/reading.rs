@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kad_core::raw::{
-    Difference, FindValue, Fingerprint, Found, Prefix, Request, Response, StoreEntry, Want,
+    Call, Difference, FindValue, Fingerprint, Found, Prefix, Request, Response, StoreEntry, Want,
 };
 use kad_core::{Contact, Key, Kind, Record, Verdict};
 use kad_net::wire::Scope;
@@ -19,7 +19,7 @@ const MEMORY_PER_BYTE: usize = 48;
 /// the encoder.
 pub(crate) fn try_request(frame: &Bytes) -> Option<Request> {
     let incoming = codec().decode_request(NOW, frame.clone()).ok()?;
-    if let Request::Store { entries } = &incoming.request {
+    if let Request::Store { entries, .. } = &incoming.request {
         let memory = entries.capacity() * size_of::<StoreEntry>();
         assert!(
             memory <= MEMORY_PER_BYTE * frame.len(),
@@ -43,7 +43,9 @@ pub(crate) fn try_answer(frame: &Bytes, asked: &Request) -> Option<Response<Sock
     let response = codec().decode_response(NOW, frame.clone(), asked).ok()?;
     let memory = match &response {
         Response::Pong { .. } | Response::Space(_) | Response::Rejected(_) => 0,
-        Response::Nodes { closer, .. } => closer.capacity() * size_of::<Contact<Sockets>>(),
+        Response::Nodes { closer, .. } | Response::Called { closer, .. } => {
+            closer.capacity() * size_of::<Contact<Sockets>>()
+        }
         Response::Values { found, closer, .. } => {
             found.capacity() * size_of::<Found>()
                 + closer.capacity() * size_of::<Contact<Sockets>>()
@@ -98,7 +100,7 @@ pub(crate) fn try_nat_answer(frame: &Bytes, asked: &NatRequest) -> Option<NatRes
 }
 
 /// One request of each kind, as what was asked.
-pub(crate) fn questions() -> [Request; 10] {
+pub(crate) fn questions() -> [Request; 11] {
     let find = FindValue {
         key: Key::default(),
         kind: Kind::Provider,
@@ -120,6 +122,7 @@ pub(crate) fn questions() -> [Request; 10] {
         Request::FindValue(digests),
         Request::Store {
             entries: Vec::new(),
+            is_passed_on: false,
         },
         Request::Offer {
             entries: Vec::new(),
@@ -135,5 +138,10 @@ pub(crate) fn questions() -> [Request; 10] {
         Request::Forget {
             id: Key::default().to_node_id(),
         },
+        Request::Call(Call {
+            protocol: "any".into(),
+            key: Some(Key::default()),
+            payload: Bytes::new(),
+        }),
     ]
 }

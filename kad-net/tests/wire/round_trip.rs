@@ -68,6 +68,7 @@ fn the_largest_messages_fit_into_a_frame() {
             record: Ok(record),
             expected: Some(u64::MAX),
         }],
+        is_passed_on: false,
     };
     let frame = codec().encode_request(NOW, true, &store).unwrap();
     assert_eq!(codec().decode_request(NOW, frame).unwrap().request, store);
@@ -100,7 +101,16 @@ fn what_is_beyond_the_bounds_of_the_core_is_not_encoded() {
         EncodeError::TooManyElements("verdicts")
     );
 
-    let store = |entries| codec().encode_request(NOW, false, &Request::Store { entries });
+    let store = |entries| {
+        codec().encode_request(
+            NOW,
+            false,
+            &Request::Store {
+                entries,
+                is_passed_on: false,
+            },
+        )
+    };
     let entry = StoreEntry {
         refused_key: None,
         record: Ok(largest_record()),
@@ -127,10 +137,11 @@ fn records_share_the_memory_of_their_frame() {
             record: Ok(largest_record()),
             expected: None,
         }],
+        is_passed_on: false,
     };
     let frame = codec().encode_request(NOW, false, &store).unwrap();
     let memory = frame.as_ptr_range();
-    let Request::Store { entries } = codec().decode_request(NOW, frame).unwrap().request else {
+    let Request::Store { entries, .. } = codec().decode_request(NOW, frame).unwrap().request else {
         panic!("a STORE");
     };
     let record = entries[0].record.as_ref().unwrap();
@@ -146,12 +157,14 @@ fn an_immutable_record_loses_the_time_that_passes() {
             record: Ok(record),
             expected: None,
         }],
+        is_passed_on: false,
     };
     let later = NOW + std::time::Duration::from_secs(3600);
     // It is passed on an hour later, to a node whose clock is a year ahead.
     let ahead = later + std::time::Duration::from_secs(365 * 24 * 3600);
     let frame = codec().encode_request(later, false, &store).unwrap();
-    let Request::Store { entries } = codec().decode_request(ahead, frame).unwrap().request else {
+    let Request::Store { entries, .. } = codec().decode_request(ahead, frame).unwrap().request
+    else {
         panic!("a STORE");
     };
     let left = entries[0]

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use kad_core::raw::{
-    Difference, FindValue, Fingerprint, Found, Offered, Prefix, Rejection, Request, Response,
-    Segment, Space, StoreEntry, Want,
+    Call, CallAnswer, Difference, FindValue, Fingerprint, Found, Offered, Prefix, Rejection,
+    Request, Response, Segment, Space, StoreEntry, Want,
 };
 use kad_core::record::{Content, immutable_key, mutable_key};
 use kad_core::{
@@ -18,6 +18,7 @@ use kad_core::{
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::nat::observation::NatMapping;
 use kad_net::peer_record::PeerRecord;
+use kad_net::wire::admission::{Introduce, Introduction};
 
 use super::messages::{LONGEST, NOW, Sockets, Tags, codec, keypair, rules};
 
@@ -206,6 +207,28 @@ fn fetch() -> Request {
     }
 }
 
+fn call(key: Option<Key>) -> Request {
+    Request::Call(Call {
+        protocol: "echo/1".into(),
+        key,
+        payload: "hello".into(),
+    })
+}
+
+fn introduces() -> [(&'static str, Introduce); 2] {
+    [
+        ("introduce, metadata", Introduce::Metadata("v2".into())),
+        ("introduce, proof", Introduce::Proof("proof".into())),
+    ]
+}
+
+fn introductions() -> [(&'static str, Introduction); 2] {
+    [
+        ("introduction", Introduction::Metadata("v3".into())),
+        ("not_admitted", Introduction::NotAdmitted(Bytes::new())),
+    ]
+}
+
 /// Each request of the document.
 fn requests() -> Vec<(&'static str, bool, Request)> {
     let page = FindValue {
@@ -251,7 +274,24 @@ fn requests() -> Vec<(&'static str, bool, Request)> {
             Request::FindValue(newer),
         ),
         ("find_value, providers", false, Request::FindValue(page)),
-        ("store", false, Request::Store { entries }),
+        (
+            "store",
+            false,
+            Request::Store {
+                entries,
+                is_passed_on: false,
+            },
+        ),
+        (
+            "store, passed on",
+            false,
+            Request::Store {
+                entries: vec![entry(immutable(), None)],
+                is_passed_on: true,
+            },
+        ),
+        ("call", false, call(None)),
+        ("call with key", false, call(Some(immutable().key()))),
         ("offer", false, offer()),
         ("compare", false, compare()),
         ("fetch", false, fetch()),
@@ -297,6 +337,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
     let target = immutable_key(Content::PLAIN, b"hello");
     let store = |count| Request::Store {
         entries: vec![entry(immutable(), None); count],
+        is_passed_on: false,
     };
     let verdicts = vec![
         Verdict::Stored,
@@ -450,6 +491,22 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
             }),
         ),
         (
+            "called, payload",
+            call(None),
+            Response::Called {
+                answer: CallAnswer::Payload("hello".into()),
+                closer: Vec::new(),
+            },
+        ),
+        (
+            "called, no handler",
+            call(Some(target)),
+            Response::Called {
+                answer: CallAnswer::NoHandler,
+                closer: closer(),
+            },
+        ),
+        (
             "rejected, unsupported",
             Request::Ping,
             Response::Rejected(Rejection::Unsupported),
@@ -547,6 +604,12 @@ fn what_the_document_prints_is_what_the_codec_writes() {
             hex(&codec().encode_response(NOW, &response).unwrap()),
         ));
     }
+    for (name, request) in introduces() {
+        written.push((name.into(), hex(&request.encode().unwrap())));
+    }
+    for (name, answer) in introductions() {
+        written.push((name.into(), hex(&answer.encode().unwrap())));
+    }
     let mut block = String::new();
     for (name, value) in &written {
         writeln!(block, "{name} = {value}").expect("a string takes everything");
@@ -570,6 +633,12 @@ fn what_the_document_prints_is_what_the_codec_reads() {
             (client_mode, request),
             "{name}"
         );
+    }
+    for (name, request) in introduces() {
+        assert_eq!(Introduce::decode(&frame(name)), Ok(request));
+    }
+    for (name, answer) in introductions() {
+        assert_eq!(Introduction::decode(&frame(name)), Ok(answer));
     }
     for (name, asked, response) in answers() {
         assert_eq!(

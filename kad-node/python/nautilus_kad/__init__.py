@@ -22,9 +22,23 @@ from ._errors import (
 )
 from ._node import Node, Opening
 from ._process import program
-from ._types import Entry, Member, NameVersion, Pin, Provider, Providers, Record, Service, Status, StoredFile, Written
+from ._types import (
+    Ban,
+    Entry,
+    Member,
+    NameVersion,
+    Pin,
+    Provider,
+    Providers,
+    Record,
+    Service,
+    Status,
+    StoredFile,
+    Written,
+)
 
 __all__ = [
+    "Ban",
     "Conflict",
     "Deleted",
     "Entry",

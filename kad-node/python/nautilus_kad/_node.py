@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Generator, Sequence
 from pathlib import Path
 from typing import Any
 
+from ._bans import Bans
 from ._endpoint import DataDirectory, Url
 from ._errors import NotRunning, Unavailable, invalid
 from ._files import Files
@@ -48,7 +49,7 @@ def _any_port() -> list[str]:
     return ["0.0.0.0:0", "[::]:0"]
 
 
-class Node(Pairs, Files, Services):
+class Node(Pairs, Bans, Files, Services):
     """The client of a node, from `Node.start` or `Node.attach`.
 
     Calls raise subclasses of `KadError`, and `OSError` for local files. Any call may be cancelled, for example by

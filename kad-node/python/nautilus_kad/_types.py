@@ -132,6 +132,14 @@ class Service:
 
 
 @dataclass(frozen=True)
+class Ban:
+    """The ban of a node id or of a subnet."""
+
+    target: str
+    expires: datetime
+
+
+@dataclass(frozen=True)
 class Member:
     """A member of the network; `state` is "online", "offline" or "revoked"."""
 

@@ -140,6 +140,7 @@ impl From<NodeError> for Problem {
             NodeError::Record(RecordError::BadLifetime) => {
                 problem(Code::NetworkLimit).with_hint(LIFETIME_REMEDY)
             }
+            NodeError::TooManyBans(_) => problem(Code::Conflict),
             NodeError::LifetimeTooShort { .. } => problem(Code::NetworkLimit),
             NodeError::Denied(_) | NodeError::Record(RecordError::Denied) => problem(Code::Denied),
             NodeError::Record(_) => problem(Code::InvalidRecord),

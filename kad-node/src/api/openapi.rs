@@ -15,6 +15,8 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
 #[derive(OpenApi)]
 #[openapi(components(schemas(
     Alive,
+    Ban,
+    Bans,
     ChangedService,
     Forgotten,
     Forwarded,
@@ -65,6 +67,10 @@ fn operations() -> Vec<Operation> {
             .json::<Alive>(200),
         op("get /v1/peers", "listPeers", "List the routing table").json::<Peers>(200),
         op("delete /v1/peers/{id}", "forgetPeer", "Stop counting a machine that is gone for good").json::<Forgotten>(200),
+        op("get /v1/bans", "listBans", "List the timed bans").json::<Bans>(200),
+        op("put /v1/bans/{target}", "ban", "Ban a node or a subnet for a time: close its connections, and replace its copies")
+            .query::<BanQuery>().json::<Ban>(200),
+        op("delete /v1/bans/{target}", "unban", "Lift a timed ban").json::<Ban>(200),
         op("post /v1/network", "createNetwork", "Create a network of members with a new authority key, and restart as its first member")
             .authority().query::<NewNetworkQuery>().json::<Membership>(200),
         op("put /v1/network", "joinNetwork", "Restart as a member; the body is the join file")
@@ -208,6 +214,7 @@ impl Operation {
                     ("listener", _) => ("The name of a member, or a node id.", None),
                     ("number", _) => ("The `Kad-Tunnel` header of an upgrade.", Some("^[0-9]+$")),
                     ("pair", _) => ("Any 1 to 1,024 bytes. Slashes need not be encoded.", None),
+                    ("target", _) => ("A node id, an IP address, or a subnet such as `203.0.113.0/24`.", None),
                     ("topic", _) => ("A key, or any other text as a topic.", None),
                     _ => panic!("{name} has no description"),
                 };

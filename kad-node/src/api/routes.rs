@@ -1,5 +1,6 @@
 //! The routes of the API.
 
+mod bans;
 mod browsers;
 mod events;
 mod files;
@@ -58,6 +59,8 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/alive", get(node::alive))
         .route("/v1/peers", get(node::peers))
         .route("/v1/peers/{id}", delete(node::forget))
+        .route("/v1/bans", get(bans::list))
+        .route("/v1/bans/{*target}", put(bans::add).delete(bans::remove))
         .route("/v1/network", post(members::create_network).put(members::join_network))
         .route("/v1/members", get(members::list))
         .route("/v1/members/{member}", get(members::get).post(members::add).delete(members::revoke))

@@ -185,6 +185,11 @@ pub(super) fn named(node: &Node, contact: &crate::Contact<QuicAddress>) -> Conta
             .members()
             .name_of(contact.id)
             .map(|name| name.to_string()),
+        // The metadata of a member is its certificate, which the name stands for.
+        metadata: node
+            .metadata_of(contact.id)
+            .filter(|metadata| !metadata.is_empty() && !node.is_member())
+            .map(|metadata| super::types::Value::new(&metadata)),
         ..contact.into()
     }
 }
@@ -195,6 +200,7 @@ impl From<&crate::Contact<QuicAddress>> for Contact {
             id: contact.id.to_string(),
             name: None,
             addresses: addresses(&contact.address),
+            metadata: None,
         }
     }
 }

@@ -4,6 +4,7 @@ mod assemble;
 mod bootstrap;
 mod closed_network;
 mod connectivity;
+mod gate;
 mod local_network;
 mod mainline;
 mod network_kind;
@@ -18,9 +19,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kad_core::raw::{Config, NetworkKind};
 use kad_core::record::{RecordType, RecordTypeId, RecordTypes};
 use kad_core::{Keypair, NetworkId, Parameters};
+use kad_net::admission::GateConfig;
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{
     DatagramSocket, NatConfig, QuicAddress, QuicConfig, QuicLimits, QuicTransport,
@@ -30,6 +33,7 @@ use kad_net::{Transport, WireAddress as _};
 use kad_store::store::PutRule;
 use kad_store::{Backend, Limits};
 
+use self::assemble::Network;
 use self::bootstrap::BootstrapAddresses;
 pub(crate) use self::closed_network::ClosedNetwork;
 pub use self::local_network::Mdns;
@@ -39,6 +43,7 @@ use self::recorded::Recorded;
 use crate::dht::connectivity::join::CHECK_TIMEOUT;
 use crate::dht::connectivity::mode::Reachability;
 use crate::dht::connectivity::saved_contacts;
+use crate::dht::engine::handlers::{Call, HandlerList};
 use crate::dht::environment::Environment;
 use crate::dht::node::Applications;
 use crate::dht::node::CatchPanics;
@@ -46,7 +51,7 @@ use crate::dht::storage::data_directory::DataDirectory;
 use crate::dht::storage::saved_state::{Document, SavedState};
 use crate::dht::storage::validator::{GuardedValidator, Validator};
 
-use crate::{DenyList, ModePolicy, Node, Peer, SpawnError, identity};
+use crate::{DenyList, ModePolicy, Node, Peer, Protocol, SpawnError, identity};
 
 /// The name of the default network.
 pub const DEFAULT_NETWORK: &str = "nautilus";
@@ -101,6 +106,8 @@ pub struct Builder {
     signers: Vec<Keypair>,
     validator: Option<Arc<GuardedValidator>>,
     deny_list: Option<DenyList>,
+    gate: GateConfig,
+    handlers: HandlerList,
     scope: Option<Scope>,
     max_subkeys: u32,
     max_storage: Option<u64>,
@@ -148,6 +155,8 @@ impl Default for Builder {
             signers: Vec::new(),
             validator: None,
             deny_list: None,
+            gate: GateConfig::default(),
+            handlers: HandlerList::default(),
             scope: None,
             max_subkeys: Limits::default().max_subkeys,
             max_storage: None,
@@ -371,8 +380,36 @@ impl Builder {
         self
     }
 
-    /// Keys and publishers whose records this node refuses; stored ones are removed before it
-    /// starts. Default none. [`Node::set_deny_list`] replaces the list.
+    /// Serves the [calls](Node::call) and [queries](Node::query) of a protocol. A later handler of
+    /// the protocol replaces this one.
+    ///
+    /// The handler returns at most 256 KiB, or `None` if it has no answer. It has 10 s for a call and
+    /// 2 s for a query, and must not block its thread. A panic, or a missed deadline, fails only that
+    /// request. Up to 128 requests run at once, of which one subnet gets half at most; further
+    /// requests are answered as busy.
+    ///
+    /// ```
+    /// use kad_node::{Node, Protocol};
+    ///
+    /// let echo = Protocol::new("example.org/echo/1")?;
+    /// let builder = Node::builder().handler(echo, |call| async move { Some(call.payload) });
+    /// # Ok::<_, kad_node::InvalidProtocol>(())
+    /// ```
+    #[must_use]
+    pub fn handler<F>(
+        mut self,
+        protocol: Protocol,
+        handler: impl Fn(Call) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Option<Bytes>> + Send + 'static,
+    {
+        self.handlers.insert(protocol, handler);
+        self
+    }
+
+    /// Keys and publishers whose records this node refuses, and peers that it bans. Stored records
+    /// are removed before the node starts. Default none. [`Node::set_deny_list`] replaces the list.
     #[must_use]
     pub fn deny_list(mut self, list: DenyList) -> Self {
         self.deny_list = Some(list);
@@ -589,7 +626,9 @@ impl Builder {
         } else {
             Scope::Any
         };
+        let gate = self.open_gate(keypair.node_id(), &saved).await?;
         let mut config = QuicConfig {
+            gate: gate.clone(),
             socket: self.socket.clone(),
             limits: self.effective_quic_limits(),
             nat: self.nat_config(scope, !contacts.is_empty()),
@@ -603,7 +642,6 @@ impl Builder {
                 &applications,
             )
             .await?;
-        config.membership = self.transport_membership(&keypair);
         let bound = if has_default_listen {
             bind_default(&mut config, self.default_port)
         } else {
@@ -633,15 +671,13 @@ impl Builder {
         let reachability = self
             .nat
             .then(|| Reachability::follow(transport.reachability().network_report(), &store.tasks));
-        self.assemble(
-            keypair,
-            transport.clone(),
-            store,
+        let network = Network {
+            transport: transport.clone(),
+            gate,
             reachability,
-            Some(transport),
-            applications,
-        )
-        .await
+            quic: Some(transport),
+        };
+        self.assemble(keypair, network, store, applications).await
     }
 
     /// Sets the kind of network, and makes the node standalone if it has no network. Returns the
@@ -682,11 +718,11 @@ impl Builder {
         transport: T,
         applications: Applications<T::Address>,
     ) -> Result<Node<T::Address>, SpawnError> {
-        if self.closed_network.is_some() {
-            return Err(SpawnError::Parameters(
-                "a member needs the node's own QUIC transport",
-            ));
-        }
+        self.apply_closed_network();
+        let keypair = self
+            .closed_network
+            .as_ref()
+            .map_or(keypair, |network| network.keypair.clone());
         let local = transport.local().id;
         let own = keypair.node_id();
         if local != own {

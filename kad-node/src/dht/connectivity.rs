@@ -14,4 +14,5 @@ pub(crate) mod mode;
 pub(crate) mod peer_record;
 #[cfg(feature = "port-mapping")]
 pub(crate) mod port_mapping;
+pub(super) mod saved_bans;
 pub(crate) mod saved_contacts;

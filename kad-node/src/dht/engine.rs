@@ -2,9 +2,11 @@
 //! its other tasks.
 
 pub(crate) mod address_filter;
+pub(crate) mod call_streams;
 pub(crate) mod claims;
 pub(crate) mod driver;
 pub(crate) mod handle;
+pub(crate) mod handlers;
 pub(crate) mod join_state;
 pub(super) mod postponed;
 pub(super) mod rpc;

@@ -6,7 +6,8 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kad_core::{NodeId, QueryError, RecordError, RecordTypeId};
+use kad_core::{NodeId, QueryError, RecordError, RecordTypeId, TooManyBans};
+use kad_net::admission::InvalidGateConfig;
 use kad_net::quic::BindError;
 use kad_store::StoreError;
 
@@ -73,6 +74,9 @@ pub enum SpawnError {
     /// The parameters of the network are invalid.
     #[error("invalid network parameters: {0}")]
     Parameters(&'static str),
+    /// The metadata or the proof is too long.
+    #[error(transparent)]
+    Gate(#[from] InvalidGateConfig),
     /// [`Builder::record_type`](crate::Builder::record_type) was called twice with this id.
     #[error("two record types have the id {}; give each type its own", .0.to_u8())]
     DuplicateType(RecordTypeId),
@@ -150,6 +154,9 @@ pub enum NodeError {
     /// The node has stopped, or is about to.
     #[error("the node has stopped")]
     Stopped,
+    /// The ban does not apply.
+    #[error(transparent)]
+    TooManyBans(#[from] TooManyBans),
     /// No usable node answers at an address.
     #[error(transparent)]
     Peer(Box<PeerError>),

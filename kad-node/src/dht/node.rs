@@ -2,6 +2,7 @@
 
 mod announcer;
 pub(super) mod application;
+mod call;
 #[cfg(feature = "files")]
 mod capacity;
 mod connect;
@@ -15,7 +16,9 @@ mod local;
 mod locate;
 mod many;
 mod mutable;
+mod peers;
 mod pinning_writes;
+mod query;
 mod records;
 mod renew;
 mod results;
@@ -27,8 +30,8 @@ mod write;
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kad_core::raw::{
@@ -37,10 +40,11 @@ use kad_core::raw::{
 use kad_core::{Contact, Key, Keypair, NetworkId, NodeId, Parameters, Rules, UnixTime, outcome};
 use parking_lot::Mutex;
 
+use kad_net::admission::Gate;
 use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{QuicAddress, QuicTransport};
-use kad_net::wire::Scope;
+use kad_net::wire::{Codec, Scope};
 use kad_net::{BoxFuture, TransportStats};
 use kad_store::{Reader, StoreError};
 use tokio::sync::broadcast;
@@ -48,6 +52,7 @@ use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 
 pub(super) use self::application::Applications;
+pub use self::call::CallError;
 pub(crate) use self::connect::PeerConnector;
 pub use self::connect::{ConnectError, Destination};
 pub use self::copies::CopyCount;
@@ -59,7 +64,9 @@ pub use self::local::{LocalRecord, Revalidated};
 pub use self::locate::NodeAddresses;
 pub use self::many::{BatchReport, KeyOutcome};
 pub use self::mutable::MutableOptions;
+pub use self::peers::Ban;
 pub(super) use self::pinning_writes::PinningWrites;
+pub use self::query::{Answers, PeerAnswer};
 pub use self::records::topic_key;
 #[cfg(feature = "files")]
 pub(crate) use self::renew::Renewed;
@@ -79,6 +86,7 @@ use crate::dht::connectivity::peer_record::PublisherHandle;
 use crate::dht::engine::address_filter::{AddressFilter, IgnoredAddress};
 use crate::dht::engine::driver::DriverCommand;
 use crate::dht::engine::handle::DriverHandle;
+use crate::dht::engine::handlers::Handlers;
 use crate::dht::engine::join_state::JoinState;
 use crate::dht::environment::Environment;
 use crate::dht::error::{JoinError, NodeError, NodeFailure};
@@ -86,6 +94,7 @@ use crate::dht::peer::Peer;
 use crate::dht::storage::deny::DenyList;
 use crate::dht::storage::hooks::AllStoreHooks;
 use crate::dht::storage::policy::Policy;
+use crate::dht::storage::saved_state::SavedState;
 use crate::dht::storage::{self, Storage, StorageStats};
 use crate::dht::tasks::{TaskGuard, Tasks};
 
@@ -136,6 +145,11 @@ pub(super) struct Inner<A> {
     /// The origin of the clock of `write_limits`.
     pub(super) started: Instant,
     pub(super) policy: Arc<Policy>,
+    pub(super) gate: Gate,
+    pub(super) handlers: Arc<Handlers>,
+    pub(super) codec: Codec,
+    /// Weak, as it holds the lock of the data directory, which ends with the running node.
+    pub(super) saved: Weak<SavedState>,
     pub(super) addresses: Arc<AddressFilter>,
     /// The external address that the user has given.
     pub(super) external_address: Option<SocketAddr>,
@@ -301,6 +315,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Store`] if the store could not be read or written: the list applies, but some
     /// records were not removed.
     pub async fn set_deny_list(&self, list: DenyList) -> Result<u64, NodeError> {
+        self.inner.gate.set_listed_bans(list.bans());
         self.inner.policy.set_deny_list(list);
         let node = self.clone();
         let purge = tokio::spawn(async move {
@@ -434,8 +449,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 
     /// Waits until this node is refused, within 30 s of its start, because another running process
-    /// has its key. The program should then [shut it down](Self::shutdown). In an open network,
-    /// only the refusals of bootstrap nodes count.
+    /// has its key. The program should then [shut it down](Self::shutdown). Only a fresh signature of
+    /// that process counts; the word of a peer is logged.
     pub async fn refused_as_duplicate(&self) {
         let mut conflict = self.inner.key_conflict.clone();
         if conflict
@@ -447,8 +462,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
     }
 
-    /// Whether this node has met another process with its key, or was refused for that reason,
-    /// since its start.
+    /// Whether this node has had proof of another process with its key since its start.
     #[must_use]
     pub fn has_duplicate_key(&self) -> bool {
         *self.inner.key_conflict.borrow() != Conflict::None
@@ -494,7 +508,14 @@ impl<A: kad_net::WireAddress> Node<A> {
     pub async fn closest(&self, target: Key) -> Result<Closest<A>, NodeError> {
         let (outcome::Closest(contacts), stats) =
             self.inner.engine.ask(Command::FindNode { target }).await?;
-        Ok(Closest { contacts, stats })
+        let with_metadata =
+            |contact: &Contact<A>| Some((contact.id, self.metadata_of(contact.id)?));
+        let metadata = contacts.iter().filter_map(with_metadata).collect();
+        Ok(Closest {
+            contacts,
+            metadata,
+            stats,
+        })
     }
 
     /// Like [`closest`](Self::closest), with each request of the lookup. If no node answers, the
@@ -575,20 +596,22 @@ impl<A: kad_net::WireAddress> Node<A> {
             .await
     }
 
-    /// The contacts of the routing table with their measurements.
+    /// The contacts of the routing table with their measurements and metadata.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
     pub async fn peers(&self) -> Result<Vec<PeerInfo<A>>, NodeError> {
+        let gate = self.inner.gate.clone();
         self.inner
             .engine
-            .inspect(|machine| {
+            .inspect(move |machine| {
                 let entries = machine.table().contacts();
                 entries
                     .map(|entry| PeerInfo {
                         contact: entry.contact.clone(),
                         rtt: entry.rtt,
                         failures: entry.failures,
+                        metadata: gate.metadata(entry.contact.id),
                     })
                     .collect()
             })

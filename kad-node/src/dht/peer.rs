@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use kad_core::{Contact, NodeId};
-use kad_net::{Transport, WireAddress as _};
+use kad_net::{Transport, TransportError as _, WireAddress as _};
 use tokio::time::timeout;
 
 /// The number of addresses of one host name that are tried.
@@ -210,7 +210,7 @@ pub(crate) async fn identify_at<T: Transport>(
     address: &T::Address,
 ) -> Result<Contact<T::Address>, PeerErrorKind> {
     match timeout(IDENTIFY_TIMEOUT, transport.identify(address)).await {
-        Ok(result) => result.map_err(|error| PeerErrorKind::Transport(Arc::new(error))),
+        Ok(result) => result.map_err(|error| PeerErrorKind::Transport(error.into_cause())),
         Err(_) => Err(PeerErrorKind::Timeout),
     }
 }

@@ -247,6 +247,7 @@ pub(super) fn is_transient(error: &NodeError) -> bool {
         | NodeError::LifetimeTooShort { .. }
         | NodeError::Conflict { .. }
         | NodeError::Store(_)
+        | NodeError::TooManyBans(_)
         | NodeError::Stopped
         | NodeError::Panicked(_)
         | NodeError::Peer(_) => false,

@@ -4,18 +4,18 @@
 use std::net::{IpAddr, SocketAddr};
 
 use kad_core::{Keypair, NodeId};
-use kad_net::WireAddress as _;
-use kad_net::membership::{MAX_MEMBERS, MemberName, Membership, Revocation};
+use kad_net::WireAddress;
 use kad_net::wire::Scope;
 
 use super::entries::{Entries, certificate_entry};
 use super::join_file::JoinFile;
+use super::membership::{MAX_MEMBERS, MemberName, Membership, Revocation};
 use super::pin_list::PinList;
 use super::reference::{NameOrId, ResolveError};
 use super::{Members, upkeep};
 use crate::identity::{self, KeyFileError};
 use crate::members::shared_set::Collection;
-use crate::{NodeError, Peer};
+use crate::{NodeError, Peer, QuicAddress};
 
 /// The addresses in a join file. The first member that answers supplies the other members.
 const MAX_BOOTSTRAP: usize = 16;
@@ -111,7 +111,7 @@ pub enum MemberError {
     Node(#[from] NodeError),
 }
 
-impl Members<'_> {
+impl<A: WireAddress> Members<'_, A> {
     /// The join file of this node as the first member of a new network, with its present key and
     /// parameters. Nothing changes until the node is started again with
     /// [`Builder::membership`](crate::Builder::membership).
@@ -233,7 +233,6 @@ impl Members<'_> {
         }
         let revocation = Revocation::new(authority, id);
         membership.revoke(revocation);
-        upkeep::drop_revoked(node).await?;
         let holders = node
             .shared()
             .insert(Collection::Revocations, &revocation.to_bytes())
@@ -278,7 +277,7 @@ impl Members<'_> {
             .peers()
             .await?
             .iter()
-            .filter(|peer| !peer.contact.address.is_relayed())
+            .filter(|peer| !is_relayed(&peer.contact.address))
         {
             sockets.extend(peer.contact.address.sockets());
         }
@@ -322,4 +321,9 @@ impl Members<'_> {
         }
         addresses
     }
+}
+
+/// Whether an address only says that its node is reached through a relay.
+fn is_relayed(address: &impl WireAddress) -> bool {
+    QuicAddress::new(address.sockets()).is_some_and(|address| address.is_relayed())
 }

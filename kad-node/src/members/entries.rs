@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kad_core::NodeId;
-use kad_net::membership::{Certificate, Membership, Revocation};
 use kad_store::{Meta, StoreError};
 
 use super::join_file::JoinFile;
+use super::membership::{Certificate, Membership, Revocation};
 use crate::Peer;
 use crate::members::shared_set::rows::{self as shared, Collection};
 

@@ -8,12 +8,12 @@ use futures::future::BoxFuture;
 use kad_core::raw::Content;
 use kad_core::{QueryError, Record, Rules};
 use kad_net::WireAddress;
-use kad_net::membership::Membership;
 use kad_store::{Backend, Meta, Store, StoreError};
 use tokio::sync::Mutex;
 
 use super::entries::Entries;
 use super::join_file::JoinFile;
+use super::membership::Membership;
 use super::pin_list::PinList;
 use super::shared_set::gossip;
 use super::shared_set::rows::{SharedRows, revocation_of};
@@ -59,7 +59,6 @@ pub(crate) struct State {
 /// What makes a node a member.
 pub(super) struct Member {
     pub(super) file: JoinFile,
-    /// Shared with the transport.
     pub(super) membership: Membership,
 }
 
@@ -75,7 +74,7 @@ impl State {
                 id: file.network_id(),
                 parameters: file.parameters,
                 keypair: file.keypair().clone(),
-                membership: membership.clone(),
+                gate: membership.gate().clone(),
                 copies: file.copies,
                 stores: file.certificate().stores(),
                 bootstrap: file.bootstrap.clone(),

@@ -8,10 +8,10 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use kad_core::{Key, Keypair, NetworkId, Parameters, PublicKey};
-use kad_net::membership::{Certificate, MemberName, Membership, Revocation};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+use super::membership::{Certificate, MemberName, Membership, Revocation};
 use crate::Peer;
 use crate::atomic_file::{self, Existing};
 
@@ -146,9 +146,9 @@ impl JoinFile {
             && self.certificate.name() == current.certificate.name()
     }
 
-    /// A new membership for a transport.
+    /// A new membership, with the revocations of this file.
     pub(crate) fn membership(&self) -> Membership {
-        let membership = Membership::new(self.authority, self.certificate.clone());
+        let membership = Membership::new(self.authority, &self.certificate);
         for revocation in &self.revocations {
             membership.revoke(*revocation);
         }

@@ -4,7 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use kad_core::NodeId;
-use kad_net::membership::MemberName;
+
+use super::membership::MemberName;
 
 /// The name of a member, or the id of any node. [`Members::resolve`](super::Members::resolve)
 /// returns the id.

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use kad_net::membership::Certificate;
 use tokio::time::timeout;
 
 use super::Members;
 use super::authority::MemberError;
+use super::membership::Certificate;
 use super::reference::NameOrId;
-use crate::{Contact, NodeError, PathReport, QuicAddress};
+use crate::{Contact, NodeError, PathReport, WireAddress};
 
 /// A member that is not found, or does not answer, within this time is offline.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,7 +37,7 @@ pub struct MemberStatus {
     pub free_bytes: Option<u64>,
 }
 
-impl Members<'_> {
+impl<A: WireAddress> Members<'_, A> {
     /// Asks all members, and returns them by name, the revoked members last. Takes at most 3 s for
     /// every 32 members.
     ///
@@ -99,11 +99,7 @@ impl Members<'_> {
     }
 
     /// Fills in what the member answers.
-    async fn measure(
-        &self,
-        contact: Option<Contact<QuicAddress>>,
-        status: &mut MemberStatus,
-    ) -> Option<()> {
+    async fn measure(&self, contact: Option<Contact<A>>, status: &mut MemberStatus) -> Option<()> {
         let node = self.node;
         let id = status.certificate.id();
         let contact = match contact {

@@ -1,5 +1,5 @@
-//! The task of a member: it keeps the transport, the store and the storing nodes in agreement about
-//! the members, and dials the members that have an address.
+//! The task of a member: it keeps the gate and the store in agreement about the members,
+//! and dials the members that have an address.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -8,12 +8,12 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt as _};
 
 use kad_net::WireAddress;
-use kad_net::membership::Membership;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::entries::{Entries, certificate_entry};
 use super::join_file::JoinFile;
+use super::membership::Membership;
 use crate::members::shared_set::Collection;
 use crate::{Node, NodeError, Peer};
 
@@ -22,9 +22,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Addresses that are dialled at once.
 const MAX_DIALS: usize = 16;
-
-/// The wait for the failure of a request to a revoked member.
-const REMOVAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Runs until it is dropped, and does nothing more once the node is revoked.
 pub(super) async fn run<A: WireAddress>(
@@ -36,8 +33,6 @@ pub(super) async fn run<A: WireAddress>(
     let connect = async {
         loop {
             sleep(RETRY_DELAY).await;
-            // A response that was under way during a revocation makes its member count again.
-            let _ = drop_revoked(node).await;
             dial(node, file, &entries).await;
         }
     };
@@ -92,7 +87,6 @@ async fn reconcile<A: WireAddress>(
     file: &JoinFile,
 ) -> Result<Entries, NodeError> {
     let entries = load(node, membership).await?;
-    drop_revoked(node).await?;
     for revocation in membership.revocations() {
         if !entries.revoked.contains(&revocation.id()) {
             node.shared()
@@ -115,23 +109,6 @@ pub(super) async fn load<A: WireAddress>(
     let membership = membership.clone();
     node.read_meta(move |meta| Entries::load(meta, &membership))
         .await
-}
-
-/// Removes the revoked members from the storing nodes and from the routing table.
-pub(super) async fn drop_revoked<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError> {
-    for storing in node.storing_nodes().await? {
-        let id = storing.contact.id;
-        if node.members().is_revoked(id) {
-            node.forget_locally(id).await?;
-        }
-    }
-    for peer in node.peers().await? {
-        if node.members().is_revoked(peer.contact.id) {
-            // The transport refuses the request, which removes the contact.
-            let _ = timeout(REMOVAL_TIMEOUT, node.ping(peer.contact)).await;
-        }
-    }
-    Ok(())
 }
 
 /// Dials the absent members that were added with an address, as a new server cannot dial a member

@@ -176,7 +176,7 @@ impl Server {
                         Ok(stream) => {
                             tunnels.spawn(self.clone().serve(Tunnel::remote(stream, connection.clone()), source));
                         }
-                        Err(ConnectionError::Revoked | ConnectionError::NoPath { .. }) => return,
+                        Err(ConnectionError::NotAdmitted | ConnectionError::NoPath { .. }) => return,
                         // Data that has arrived is still written to the target.
                         Err(_) => is_open = false,
                     },

@@ -60,7 +60,10 @@ fn store(criterion: &mut Criterion) {
             record,
             expected: None,
         }];
-        let request = Request::Store { entries };
+        let request = Request::Store {
+            entries,
+            is_passed_on: false,
+        };
         let frame = codec
             .encode_request(NOW, false, &request)
             .expect("one record");

@@ -94,6 +94,7 @@ async fn an_endless_file_is_refused_before_anything_is_written() {
                 record: Ok(record),
                 expected: None,
             }],
+            is_passed_on: false,
         };
         let stored = answer_to(&peer, &target(&daemon), frame(&store), &store).await;
         assert!(

@@ -146,6 +146,7 @@ fn every_guarantee_names_a_test_that_exists() {
         "kad-node",
         "tests/api",
         "tests/e2e",
+        "tests/interop",
         "tests/netns",
         "tests/sim",
     ] {

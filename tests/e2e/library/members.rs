@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use kad_node::members::{MemberError, MemberOptions};
-use kad_node::{ConnectionError, Protocol};
+use kad_node::{ConnectionError, Node, Protocol, PutOptions, testing};
 use tokio::time::timeout;
 
-use crate::members::{authority, network};
+use super::support::{MINUTE, copies, has_contact};
+use crate::members::{authority, join_file, network};
 
 #[tokio::test]
 async fn a_revocation_ends_the_connections_of_applications_at_other_members() {
@@ -22,7 +23,7 @@ async fn a_revocation_ends_the_connections_of_applications_at_other_members() {
         .await
         .unwrap();
     let closed = timeout(Duration::from_secs(60), connection.closed()).await;
-    assert_eq!(closed, Ok(ConnectionError::Revoked));
+    assert_eq!(closed, Ok(ConnectionError::NotAdmitted));
 }
 
 #[tokio::test]
@@ -45,4 +46,44 @@ async fn of_two_concurrent_additions_of_a_name_one_is_refused() {
         ),
         "{results:?}"
     );
+}
+
+#[test]
+fn members_refuse_strangers_and_a_revoked_member_on_another_transport() {
+    testing::run(1, async |network| {
+        network.set_latency(Duration::from_millis(30)..=Duration::from_millis(70));
+        let mut nodes = Vec::new();
+        for name in ["server", "home", "office", "stolen"] {
+            let builder = Node::builder().membership(join_file(name, true));
+            nodes.push(network.start(builder).await.unwrap());
+        }
+        network.sleep(MINUTE).await;
+        assert_eq!(nodes[0].members().list().await.unwrap().len(), 4);
+        let stranger = network.start(Node::builder()).await.unwrap();
+        assert!(stranger.ping(*nodes[0].local()).await.is_err());
+        assert!(nodes[0].ping(*stranger.local()).await.is_err());
+
+        // The member is off during its revocation, and is notified by its first refusal.
+        let stolen = nodes.pop().unwrap();
+        let id = stolen.id();
+        network.crash(&stolen).await;
+        nodes[0]
+            .members()
+            .revoke(&authority(), &id.into())
+            .await
+            .unwrap();
+        network.sleep(MINUTE).await;
+        let stolen = network.restart(&stolen).await.unwrap();
+        network.sleep(MINUTE).await;
+        assert!(stolen.members().is_revoked(id));
+        for node in &nodes {
+            assert!(!node.unban(id).await.unwrap());
+            assert!(!has_contact(node, id).await);
+            assert!(stolen.ping(*node.local()).await.is_err());
+        }
+        assert!(stolen.put("loot", PutOptions::default()).await.is_err());
+        let options = PutOptions::default().wait_for_all(true);
+        let stored = nodes[1].put("value", options).await.unwrap();
+        assert_eq!(copies(&nodes, stored.key).await, 3);
+    });
 }

@@ -119,7 +119,7 @@ fn fetched_records_count_towards_the_share_of_the_peer_that_served_them() {
         network.sleep(2 * HOUR).await;
         let stats = third.stats().await.unwrap();
         assert_eq!((stats.storage.records, stats.core.records_pulled), (5, 5));
-        let peers = [&first, &second].map(|node| Source::of(node.local()));
+        let peers = [&first, &second].map(|node| Source::passed_on_by(node.local()));
         assert!(
             held(&backend)
                 .iter()

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from blake3 import blake3
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from . import wire
 from .records import Identity, Network
 from .transport import Connection
 
-ADMISSION_STREAM = b"\x04"
 NOT_A_MEMBER, REVOKED = 8, 9
 
 
@@ -61,11 +61,11 @@ class Member:
         network = Network(authority.hex(), file["k"], file["max_lifetime_seconds"], file["max_value"], file["copies"])
         return cls(Identity(key), Certificate.parse(certificate), authority, network)
 
-    async def introduce(self, connection: Connection) -> Certificate:
+    async def introduce(self, connection: Connection, version: bytes = b"python") -> Certificate:
         """Exchanges certificates as the caller, and returns the peer's. Raises NoAnswer or InvalidSignature."""
-
-        def conclude(answer: bytes) -> bytes:
-            Certificate.parse(answer).verify(self.authority, connection.peer_key)
-            return bytes(self.certificate) + b"python"
-
-        return Certificate.parse(await connection.exchange(ADMISSION_STREAM + self.certificate.concealed, conclude))
+        proof = self.certificate.key + self.certificate.concealed
+        introduction = await connection.request(wire.Introduce(proof, is_proof=True), client_mode=False)
+        certificate = Certificate.parse(introduction.metadata)
+        certificate.verify(self.authority, connection.peer_key)
+        await connection.request(wire.Introduce(bytes(self.certificate) + version), client_mode=False)
+        return certificate

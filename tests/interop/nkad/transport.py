@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 
 from aioquic.asyncio.protocol import QuicConnectionProtocol
@@ -161,22 +160,17 @@ class Connection(QuicConnectionProtocol):
         """Sends a request and reads its answer. Raises Busy, NoAnswer, StreamWasReset or wire.Malformed."""
         return wire.decode_answer(await self.exchange(REQUEST_STREAM + wire.encode(request, client_mode)))
 
-    async def exchange(self, data: bytes, conclude: Callable[[bytes], bytes] | None = None) -> bytes:
-        """Sends these bytes on a stream of their own and returns all that comes back. `conclude` turns that answer
-        into the last bytes of the stream."""
+    async def exchange(self, data: bytes) -> bytes:
+        """Sends these bytes on a stream of their own and returns all that comes back."""
         if not self.is_open:
             raise NoAnswer("the connection has ended")
         stream = self._quic.get_next_available_stream_id()
         answer = asyncio.get_running_loop().create_future()
         self._answers[stream] = (answer, bytearray())
-        self._quic.send_stream_data(stream, data, end_stream=conclude is None)
+        self._quic.send_stream_data(stream, data, end_stream=True)
         self.transmit()
         try:
-            received = await asyncio.wait_for(answer, ANSWER_SECONDS)
-            if conclude:
-                self._quic.send_stream_data(stream, conclude(received), end_stream=True)
-                self.transmit()
-            return received
+            return await asyncio.wait_for(answer, ANSWER_SECONDS)
         except TimeoutError:
             self._give_up(stream)
             raise NoAnswer("no answer in time") from None

@@ -11,13 +11,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import ClassVar, TypeVar
+from typing import ClassVar, TypeVar, get_args
 
 T = TypeVar("T")
 
 VERSION = 1
 CLIENT_MODE = 0x01
 PARTIAL = 0x02
+PASSED_ON = 0x02
 MUST_UNDERSTAND = 0xF0
 
 MAX_FRAME = 278528
@@ -36,6 +37,10 @@ PARTS = 16
 MAX_EXTENSIONS = 16
 MAX_EXTENSION_BYTES = 4096
 MAX_PEER_RECORD_BYTES = 2048
+MAX_PROTOCOL = 64
+MAX_CALL_BYTES = 262144
+MAX_METADATA = 4096
+MAX_PROOF = 512
 
 EXTENSION_PEER_RECORD = 1
 EXTENSION_EXTERNAL_ADDRESS = 2
@@ -561,6 +566,7 @@ class Entry:
 class Store:
     KIND: ClassVar[int] = 0x04
     entries: list[Entry]
+    is_passed_on: bool = False
 
     def write(self, to: Writer) -> None:
         to.list(self.entries, lambda entry: entry.write(to))
@@ -795,6 +801,102 @@ class Changes:
 
 
 @dataclass(frozen=True)
+class Call:
+    KIND: ClassVar[int] = 0x0A
+    key: bytes | None
+    protocol: str
+    payload: bytes
+
+    def write(self, to: Writer) -> None:
+        to.option(self.key, to.fixed)
+        to.list_of_bytes(self.protocol.encode())
+        to.list_of_bytes(self.payload)
+
+    @staticmethod
+    def read(source: Reader) -> Call:
+        key = source.option(lambda: source.fixed(32))
+        try:
+            protocol = source.list_of_bytes(MAX_PROTOCOL).decode()
+        except UnicodeDecodeError as error:
+            raise Malformed("a protocol name that is not UTF-8") from error
+        return Call(key, protocol, source.list_of_bytes(MAX_CALL_BYTES))
+
+
+class CallStatus(IntEnum):
+    PAYLOAD = 0
+    NOTHING = 1
+    NO_HANDLER = 2
+    BUSY = 3
+    FAILED = 4
+
+
+@dataclass(frozen=True)
+class Called:
+    KIND: ClassVar[int] = 0x8A
+    status: int
+    payload: bytes = b""
+    contacts: list[Contact] = field(default_factory=list)
+
+    def write(self, to: Writer) -> None:
+        to.u8(self.status)
+        to.list_of_bytes(self.payload)
+        write_contacts(to, self.contacts)
+
+    @staticmethod
+    def read(source: Reader) -> Called:
+        return Called(source.u8(), source.list_of_bytes(MAX_CALL_BYTES), read_contacts(source))
+
+
+@dataclass(frozen=True)
+class Introduce:
+    """The metadata of a caller, or a proof in its place."""
+
+    KIND: ClassVar[int] = 0x11
+    content: bytes
+    is_proof: bool = False
+
+    def write(self, to: Writer) -> None:
+        to.u8(self.is_proof)
+        to.list_of_bytes(self.content)
+
+    @staticmethod
+    def read(source: Reader) -> Introduce:
+        match source.u8():
+            case 0:
+                return Introduce(source.list_of_bytes(MAX_METADATA))
+            case 1:
+                return Introduce(source.list_of_bytes(MAX_PROOF), is_proof=True)
+            case other:
+                raise Malformed(f"{other} is not a form of introduction")
+
+
+@dataclass(frozen=True)
+class Introduction:
+    KIND: ClassVar[int] = 0x91
+    metadata: bytes
+
+    def write(self, to: Writer) -> None:
+        to.list_of_bytes(self.metadata)
+
+    @staticmethod
+    def read(source: Reader) -> Introduction:
+        return Introduction(source.list_of_bytes(MAX_METADATA))
+
+
+@dataclass(frozen=True)
+class NotAdmitted:
+    KIND: ClassVar[int] = 0x92
+    notice: bytes = b""
+
+    def write(self, to: Writer) -> None:
+        to.list_of_bytes(self.notice)
+
+    @staticmethod
+    def read(source: Reader) -> NotAdmitted:
+        return NotAdmitted(source.list_of_bytes(MAX_PROOF))
+
+
+@dataclass(frozen=True)
 class Rejected:
     KIND: ClassVar[int] = 0xFF
     reason: int
@@ -807,10 +909,11 @@ class Rejected:
         return Rejected(source.u8())
 
 
-Request = Ping | FindNode | FindValue | Store | Offer | Compare | Fetch | Space | Forget | Watch
-Answer = Pong | Nodes | Values | Stored | Compared | Fetched | FreeSpace | Changes | Rejected
-REQUESTS = {kind.KIND: kind for kind in (Ping, FindNode, FindValue, Store, Offer, Compare, Fetch, Space, Forget, Watch)}
-ANSWERS = {kind.KIND: kind for kind in (Pong, Nodes, Values, Stored, Compared, Fetched, FreeSpace, Changes, Rejected)}
+Request = Ping | FindNode | FindValue | Store | Offer | Compare | Fetch | Space | Forget | Watch | Call | Introduce
+DhtAnswer = Pong | Nodes | Values | Stored | Compared | Fetched | FreeSpace | Changes | Called
+Answer = DhtAnswer | Introduction | NotAdmitted | Rejected
+REQUESTS = {kind.KIND: kind for kind in get_args(Request)}
+ANSWERS = {kind.KIND: kind for kind in get_args(Answer)}
 
 
 # Sections 3 and 4: frames.
@@ -820,6 +923,7 @@ def encode(message: Request | Answer, client_mode: bool = False, external_addres
     """The frame of a message, with its extensions. A request may name the external address of its sender."""
     to = Writer()
     flags = CLIENT_MODE * client_mode | PARTIAL * getattr(message, "is_partial", False)
+    flags |= PASSED_ON * getattr(message, "is_passed_on", False)
     to.fixed(bytes([VERSION, message.KIND, flags]))
     message.write(to)
     extensions = getattr(message, "extensions", {})
@@ -859,6 +963,8 @@ def _decode(frame: bytes, kinds: dict[int, type]) -> tuple[Request | Answer, int
         message = message.with_extensions(extensions)
     if isinstance(message, Values | Changes):
         message = replace(message, is_partial=bool(flags & PARTIAL))
+    if isinstance(message, Store):
+        message = replace(message, is_passed_on=bool(flags & PASSED_ON))
     if source.left:
         raise Malformed(f"{source.left} bytes are left over")
     return message, flags

@@ -9,7 +9,7 @@ from .namespace import LabError
 BUILD = "run `cargo build --workspace`, and add target/debug to PATH"
 
 REMEDIES = {
-    **dict.fromkeys(("kad-node", "public_network", "response_times", "lookups_during_put"), BUILD),
+    **dict.fromkeys(("kad-node", "calls", "public_network", "response_times", "lookups_during_put"), BUILD),
     "mainline": "run `cargo build --example mainline`, and add target/debug/examples to PATH",
     **dict.fromkeys(("ip", "tc", "nft", "ssh", "scp", "sshd"), "run `.ci/setup`"),
     **dict.fromkeys(("miniupnpd", "aria2c", "node"), "run `.ci/setup long`"),

@@ -106,7 +106,7 @@ impl Adversary for Lying {
                 next: None,
                 closer: lie(*key),
             },
-            Request::Store { entries } => {
+            Request::Store { entries, .. } => {
                 let target = entries
                     .iter()
                     .find_map(|entry| entry.record.as_ref().ok())
@@ -135,6 +135,10 @@ impl Adversary for Lying {
                 free: u64::MAX,
                 storing_nodes: 1,
             }),
+            Request::Call(_) => Response::Called {
+                answer: kad_core::raw::CallAnswer::Nothing,
+                closer: Vec::new(),
+            },
         })
     }
 }

@@ -42,7 +42,7 @@ impl Trace {
                 self.fold(2 ^ u64::from(*peer_record) << 32 ^ target.to_limbs()[0]);
             }
             Request::FindValue(ask) => self.fold(3 ^ ask.key.to_limbs()[0] ^ ask.min_seq),
-            Request::Store { entries } => {
+            Request::Store { entries, .. } => {
                 for entry in entries {
                     self.fold(
                         4 ^ entry
@@ -66,6 +66,7 @@ impl Trace {
                 }
             }
             Request::Space => self.fold(17),
+            Request::Call(call) => self.fold(20 ^ call.payload.len() as u64),
             Request::Forget { id } => self.fold(18 ^ id.to_key().to_limbs()[0]),
             Request::Fetch { segment, marks } => {
                 self.fold(12 ^ segment_bits(*segment));
@@ -92,6 +93,7 @@ impl Trace {
                 }
                 return;
             }
+            Response::Called { closer, .. } => (21, closer),
             Response::Space(space) => return self.fold(19 ^ space.free),
             Response::Fetched { records } => {
                 self.fold(14);

@@ -3,7 +3,9 @@
 use std::ops::{AddAssign, Sub};
 
 use kad_core::Contact;
-use kad_core::raw::{Difference, Fingerprint, Found, ID_BYTES, Request, Response, Segment};
+use kad_core::raw::{
+    CallAnswer, Difference, Fingerprint, Found, ID_BYTES, Request, Response, Segment,
+};
 
 use crate::SimAddress;
 
@@ -67,8 +69,10 @@ impl Traffic {
         self.li_bytes += 20;
         match request {
             Request::Ping => self.pings += 1,
-            Request::FindNode { .. } | Request::FindValue(_) => self.li_bytes += 4,
-            Request::Store { entries } => {
+            Request::FindNode { .. } | Request::FindValue(_) | Request::Call(_) => {
+                self.li_bytes += 4;
+            }
+            Request::Store { entries, .. } => {
                 self.stores += 1;
                 self.records += entries.len() as u64;
                 self.store_bytes += bytes;
@@ -95,7 +99,9 @@ impl Traffic {
         self.frame_bytes += bytes;
         self.li_bytes += 20;
         match response {
-            Response::Nodes { closer, .. } | Response::Values { closer, .. } => {
+            Response::Nodes { closer, .. }
+            | Response::Values { closer, .. }
+            | Response::Called { closer, .. } => {
                 self.li_bytes += 4 * closer.len() as u64;
             }
             Response::Stored { closer, .. } => {
@@ -184,6 +190,10 @@ fn record(record: &kad_core::Record) -> u64 {
     remaining + number(bytes) + bytes
 }
 
+fn byte_string(bytes: &[u8]) -> u64 {
+    number(bytes.len() as u64) + bytes.len() as u64
+}
+
 /// Bytes of a request's frame.
 #[must_use]
 pub fn request_bytes(request: &Request) -> u64 {
@@ -197,7 +207,7 @@ pub fn request_bytes(request: &Request) -> u64 {
                 let after = 1 + ask.after.map_or(0, |_| ID_BYTES as u64);
                 ID_BYTES as u64 + 2 + number(ask.min_seq) + after
             }
-            Request::Store { entries } => {
+            Request::Store { entries, .. } => {
                 let entry = |entry: &kad_core::raw::StoreEntry| {
                     entry.record.as_ref().map_or(0, record) + 1 + entry.expected.map_or(0, number)
                 };
@@ -217,6 +227,10 @@ pub fn request_bytes(request: &Request) -> u64 {
             Request::Fetch { segment: at, marks } => segment(*at) + list(marks),
             Request::Space => 0,
             Request::Forget { .. } => 32,
+            Request::Call(call) => {
+                let key = 1 + call.key.map_or(0, |_| ID_BYTES as u64);
+                key + byte_string(call.protocol.as_bytes()) + byte_string(&call.payload)
+            }
         }
 }
 
@@ -259,6 +273,13 @@ pub fn response_bytes(response: &Response<SimAddress>) -> u64 {
             }
             Response::Stored { verdicts, closer } => {
                 number(verdicts.len() as u64) + 2 * verdicts.len() as u64 + contacts(closer)
+            }
+            Response::Called { answer, closer } => {
+                let payload = match answer {
+                    CallAnswer::Payload(payload) => &payload[..],
+                    _ => &[],
+                };
+                1 + byte_string(payload) + contacts(closer)
             }
             Response::Compared { differences } => {
                 let one = |difference: &Difference| match difference {
@@ -353,6 +374,10 @@ mod tests {
                 .collect()
         };
         match response {
+            Response::Called { answer, closer } => Response::Called {
+                answer,
+                closer: all(closer),
+            },
             Response::Pong { unix, observed, .. } => Response::Pong {
                 unix,
                 observed: socket(observed),
@@ -428,9 +453,11 @@ mod tests {
             Request::FindValue(page),
             Request::Store {
                 entries: vec![entry(10, None)],
+                is_passed_on: false,
             },
             Request::Store {
                 entries: vec![entry(300, Some(0)), entry(65_536 - 300, Some(300))],
+                is_passed_on: false,
             },
             Request::Compare {
                 parts: vec![

@@ -307,7 +307,10 @@ impl Listing {
             let entries = records.into_iter().map(StoreEntry::from).collect();
             return Some(QueryAction::Ask(
                 peers[peer].contact.clone(),
-                Request::Store { entries },
+                Request::Store {
+                    entries,
+                    is_passed_on: true,
+                },
             ));
         }
         let tallies: Vec<Tally> = self.tallies(peers, policy).collect();

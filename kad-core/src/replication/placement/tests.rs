@@ -47,7 +47,7 @@ fn is_settled(placement: &RegionPlacement<u32>) -> bool {
 
 /// The records of a STORE.
 fn records(request: Request) -> Vec<Record> {
-    let Request::Store { entries } = request else {
+    let Request::Store { entries, .. } = request else {
         panic!("{request:?}");
     };
     entries

@@ -64,6 +64,7 @@ fn most_specific(failures: &[(Target, QuicError)]) -> DialError {
     for (target, error) in failures {
         match error {
             QuicError::Closed => return DialError::Closed,
+            QuicError::Admission(error) => return DialError::Admission(*error),
             QuicError::WrongIdentity { .. } | QuicError::OtherNetwork => {
                 specific = Some(DialError::OtherNode {
                     address: target.address,

@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 
 use kad_core::Contact;
 
+use crate::admission::AdmissionError;
 use crate::peer::reachability::circuits::RelayError;
+use crate::peer::session::connection::error::ConnectError;
 use crate::quic::address::QuicAddress;
 use crate::quic::error::QuicError;
 use crate::wire::nat::NatRefusal;
@@ -27,6 +29,8 @@ pub(crate) enum DialError {
     },
     #[error("its relays have only IPv4 and this machine only IPv6, or the other way round")]
     OtherFamily,
+    #[error("{0}")]
+    Admission(AdmissionError),
     #[error("there are too many paths to it")]
     TooMany,
     #[error("the transport is closed")]
@@ -34,6 +38,14 @@ pub(crate) enum DialError {
 }
 
 impl DialError {
+    /// The error if the peer was reached, and one end has refused the other.
+    pub(crate) const fn refusal(&self) -> Option<ConnectError> {
+        match self {
+            Self::Admission(error) => ConnectError::of_refusal(*error),
+            _ => None,
+        }
+    }
+
     pub(crate) const fn is_relay_busy(&self) -> bool {
         matches!(
             self,

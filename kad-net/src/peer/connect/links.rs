@@ -28,9 +28,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::peer::PeerNetwork;
 use crate::peer::session::{PeerSession, SessionGuard};
 use crate::quic::address::{QuicAddress, is_virtual};
+use crate::quic::dial;
 use crate::quic::error::{QuicError, code};
 use crate::quic::pool::{ConnectionGuard, PooledConnection};
-use crate::quic::{admission, dial};
 use crate::transport::WireAddress as _;
 
 /// Links of a node. Full: further members are dialled at their addresses only, with a warning.
@@ -151,7 +151,7 @@ fn no_path() -> QuicError {
 }
 
 /// Returns the link to a peer, which dials these addresses too. A new link begins its search after
-/// `delay`. `None` outside a network of members, after a revocation, and if no further link or
+/// `delay`. `None` outside a network of members, for a banned peer, and if no further link or
 /// session is possible.
 pub(super) fn get_or_open(
     network: &Arc<PeerNetwork>,
@@ -160,7 +160,7 @@ pub(super) fn get_or_open(
     delay: Duration,
 ) -> Option<Arc<Link>> {
     let links = network.links.as_ref()?;
-    if admission::revocation(network.transport.membership.as_ref()?, peer).is_some() {
+    if network.transport.admission.gate.is_banned_at(peer, None) {
         return None;
     }
     let mut all = links.all.lock();
@@ -195,7 +195,7 @@ pub(super) fn get_or_open(
     Some(link)
 }
 
-/// Keeps a path and a DHT connection, until the link is unused, an end is revoked, or the session
+/// Keeps a path and a DHT connection, until the link is unused, the peer is banned, or the session
 /// has ended.
 async fn run(network: Arc<PeerNetwork>, link: Arc<Link>, delay: Duration) {
     let searching = async {
@@ -204,7 +204,7 @@ async fn run(network: Arc<PeerNetwork>, link: Arc<Link>, delay: Duration) {
     };
     tokio::select! {
         () = searching => {}
-        _ = admission::revoked(network.transport.membership.as_ref(), link.session().peer) => {}
+        () = network.transport.admission.gate.banned(link.session().peer) => {}
         () = paths::retry_direct(&network, &link) => {}
         () = follow::best_path(&network, &link) => {}
     }

@@ -50,6 +50,7 @@ pub(crate) async fn open(
         result = handshake => result.map_err(|error| match error {
             QuicError::Closed => DialError::Closed,
             QuicError::WrongIdentity { .. } | QuicError::OtherNetwork => failed(RelayError::OtherNode),
+            QuicError::Admission(error) => DialError::Admission(error),
             _ => failed(RelayError::PeerSilent),
         })?,
         // The peer refused it or is gone.

@@ -61,7 +61,8 @@ impl SearchInput {
 struct FailedSearch {
     /// The generation of the search's input.
     generation: u64,
-    reason: String,
+    /// `None` until a search has failed.
+    error: Option<ConnectError>,
 }
 
 /// A call of [`start`] that waits for a path.
@@ -71,12 +72,14 @@ pub(crate) struct PendingSearch {
 }
 
 impl PendingSearch {
-    /// Waits until a search with the record of this call has failed. Returns the reason.
-    pub(crate) async fn failed(&mut self) -> String {
+    /// Waits until a search with the record of this call has failed.
+    pub(crate) async fn failed(&mut self) -> ConnectError {
         while self.latest_failure.changed().await.is_ok() {
             let failure = self.latest_failure.borrow_and_update();
-            if failure.generation >= self.generation {
-                return failure.reason.clone();
+            if failure.generation >= self.generation
+                && let Some(error) = &failure.error
+            {
+                return error.clone();
             }
         }
         // The search has ended without a failure.
@@ -226,8 +229,17 @@ async fn try_all(
     if session.best().borrow().is_some() {
         return Ok(());
     }
-    let reason = describe_failure(&peer_record, &errors);
-    Err(FailedSearch { generation, reason })
+    let error = errors
+        .iter()
+        .find_map(DialError::refusal)
+        .unwrap_or_else(|| {
+            let reason = describe_failure(&peer_record, &errors);
+            ConnectError::Unreachable { reason }
+        });
+    Err(FailedSearch {
+        generation,
+        error: Some(error),
+    })
 }
 
 enum Found {

@@ -1,8 +1,10 @@
 //! Accepts paths and application connections, and serves the control streams of every path.
 //!
 //! ```text
+//!   first byte 0x01 ─► INTRODUCE
 //!   first byte 0x02 ─► requests about NAT traversal (CANDIDATES)
 //!   first byte 0x03 ─► a `Header`: CONNECT, KNOWN or PATH
+//!   first byte 0x04 ─► the request for the proof that this process is running
 //!   all else ────────► reset, and counted
 //! ```
 
@@ -14,13 +16,15 @@ use kad_core::raw::Source;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 
 use super::admission::Admission;
+use super::connection::error::ConnectionError;
 use super::header::{Answer, ConnectionId, Header, STREAM_APPLICATION, read_array};
 use super::path::PathInfo;
 use super::{Path, PeerSession};
+use crate::admission::PeerAddress;
 use crate::peer::PeerNetwork;
-use crate::quic::admission;
+use crate::quic::duplicate::STREAM_PROOF;
 use crate::quic::error::code;
-use crate::quic::rpc::STREAM_NAT;
+use crate::quic::rpc::{STREAM_NAT, STREAM_RPC};
 
 /// A request about NAT traversal on a path; its first byte is already read.
 pub(crate) struct NatStream {
@@ -92,33 +96,51 @@ pub(crate) fn accept_path(
     }
 }
 
-/// Serves a path until it ends.
+/// Serves a path until it ends. A refusal by either end ends the session.
 pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<Path>) {
-    let connection = path.connection.clone();
-    if let Some(membership) = session.all.membership.clone() {
-        session.all.tasks.spawn(admission::close_on_revocation(
-            membership,
-            connection.clone(),
-            session.peer,
-        ));
-    }
-    loop {
-        tokio::select! {
-            accepted = connection.accept_bi() => {
-                let Ok((send, recv)) = accepted else { break };
-                session.all.tasks.spawn(serve_stream(session.clone(), path.clone(), send, recv));
-            }
-            // Datagrams are only pings.
-            datagram = connection.read_datagram() => if datagram.is_err() { break },
-        }
+    let connection = &path.connection;
+    let gate = &session.all.gate;
+    let Some(peer) = session.all.peer_address(session.peer, connection) else {
+        return;
+    };
+    let has_introduced = gate.introduces() || connection.side().is_server();
+    let is_refused = tokio::select! {
+        biased;
+        () = gate.close_when_refused(connection, peer) => true,
+        // Without an introduction, the next path begins with one.
+        () = accept_streams(&session, &path, peer) => gate.on_closed(connection) && has_introduced,
+    };
+    if is_refused {
+        session.end(&ConnectionError::NotAdmitted, code::NOT_ADMITTED);
     }
     if let Some(quinn::ConnectionError::ApplicationClosed(close)) = connection.close_reason()
         && close.error_code == code::SHUTDOWN
     {
         session.peer_has_shut_down();
     }
-    session.all.duplicates.on_closed(&connection);
+    session.all.duplicates.on_closed(connection, session.peer);
     session.wake();
+}
+
+async fn accept_streams(session: &Arc<PeerSession>, path: &Arc<Path>, peer: PeerAddress) {
+    loop {
+        tokio::select! {
+            accepted = path.connection.accept_bi() => {
+                let Ok((send, recv)) = accepted else { break };
+                session.all.tasks.spawn(serve_stream(session.clone(), path.clone(), peer, send, recv));
+            }
+            // Datagrams are only pings.
+            datagram = path.connection.read_datagram() => if datagram.is_err() { break },
+        }
+    }
+}
+
+/// The beginning of a control stream.
+enum Opening {
+    Introduce,
+    Nat,
+    Header(Header),
+    Challenge([u8; 32]),
 }
 
 /// Serves one control stream, whose header has to arrive in time. The limit on open streams bounds
@@ -126,20 +148,33 @@ pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<Path>) {
 async fn serve_stream(
     session: Arc<PeerSession>,
     path: Arc<Path>,
+    peer: PeerAddress,
     mut send: SendStream,
     mut recv: RecvStream,
 ) {
-    let read_header = async {
+    let deadline = session.all.limits.stream_deadline;
+    let read_opening = async {
         match read_array(&mut recv).await? {
-            [STREAM_APPLICATION] => Header::read(&mut recv).await.map(Some),
-            [STREAM_NAT] => Ok(None),
+            [STREAM_RPC] => Ok(Opening::Introduce),
+            [STREAM_NAT] => Ok(Opening::Nat),
+            [STREAM_APPLICATION] => Header::read(&mut recv).await.map(Opening::Header),
+            [STREAM_PROOF] => read_array(&mut recv).await.map(Opening::Challenge),
             _ => Err(code::UNKNOWN_STREAM),
         }
     };
-    let header = tokio::time::timeout(session.all.limits.stream_deadline, read_header).await;
-    let header = match header.unwrap_or(Err(code::TOO_SLOW)) {
-        Ok(Some(header)) => header,
-        Ok(None) => {
+    let opening = tokio::time::timeout(deadline, read_opening).await;
+    let header = match opening.unwrap_or(Err(code::TOO_SLOW)) {
+        Ok(Opening::Header(header)) => header,
+        Ok(Opening::Introduce) => {
+            let answering = session.all.gate.answer_late(peer, &mut send, &mut recv);
+            let answered = tokio::time::timeout(deadline, answering).await;
+            if let Err(code) = answered.unwrap_or(Err(code::TOO_SLOW)) {
+                session.all.refused_streams.fetch_add(1, Relaxed);
+                reset(&mut send, &mut recv, code);
+            }
+            return;
+        }
+        Ok(Opening::Nat) => {
             let stream = NatStream {
                 session: session.clone(),
                 path,
@@ -147,6 +182,13 @@ async fn serve_stream(
                 recv,
             };
             return (session.all.nat_handler)(stream);
+        }
+        Ok(Opening::Challenge(challenge)) => {
+            // The peer may be gone.
+            let _ = send
+                .write_chunk(session.all.duplicates.prove(&challenge))
+                .await;
+            return;
         }
         Err(code) => {
             session.all.refused_streams.fetch_add(1, Relaxed);

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::collections::hash_map::{Entry, RandomState};
 use std::hash::BuildHasher;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use kad_core::NodeId;
 use kad_core::raw::{Source, eviction_victim};
@@ -19,9 +19,10 @@ use super::header::{Answer, ConnectionId};
 use super::listener::{ListenError, Registration};
 use super::windows::Windows;
 use super::{PeerSession, SessionGuard};
-use crate::membership::Membership;
+use crate::admission::PeerAddress;
 use crate::peer::virtual_socket::EndpointFactory;
 use crate::quic::config::QuicLimits;
+use crate::quic::connection_gate::ConnectionGate;
 use crate::quic::duplicate::Duplicates;
 use crate::quic::error::code;
 use crate::quic::state::TransportState;
@@ -46,7 +47,9 @@ const LOGGED_REFUSALS: u64 = 32;
 /// The sessions of a transport.
 pub(crate) struct SessionTable {
     pub(crate) local: NodeId,
-    pub(crate) membership: Option<Membership>,
+    pub(crate) gate: Arc<ConnectionGate>,
+    /// The transport, which finds the hosts behind relays.
+    transport: Weak<TransportState>,
     pub(crate) limits: QuicLimits,
     inner: Mutex<Inner>,
     pub(crate) nat_handler: NatHandler,
@@ -87,14 +90,28 @@ impl Inner {
 }
 
 impl SessionTable {
+    /// The peer of a path, as the gate sees it; `None` if the transport is closed.
+    pub(crate) fn peer_address(
+        &self,
+        peer: NodeId,
+        path: &quinn::Connection,
+    ) -> Option<PeerAddress> {
+        Some(
+            self.transport
+                .upgrade()?
+                .peer_address(peer, path.remote_address()),
+        )
+    }
+
     pub(crate) fn new(
-        transport: &TransportState,
+        transport: &Arc<TransportState>,
         endpoints: EndpointFactory,
         nat_handler: NatHandler,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: transport.local,
-            membership: transport.membership.clone(),
+            gate: transport.admission.clone(),
+            transport: Arc::downgrade(transport),
             limits: transport.limits.clone(),
             inner: Mutex::default(),
             nat_handler,

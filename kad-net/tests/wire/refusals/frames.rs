@@ -20,7 +20,14 @@ fn a_frame_that_is_cut_short_is_refused_at_every_length() {
         2
     ];
     let whole = codec()
-        .encode_request(NOW, false, &Request::Store { entries })
+        .encode_request(
+            NOW,
+            false,
+            &Request::Store {
+                entries,
+                is_passed_on: false,
+            },
+        )
         .unwrap();
     for length in 0..whole.len() {
         assert_eq!(
@@ -50,7 +57,7 @@ fn an_unknown_version_is_refused() {
 
 #[test]
 fn an_unknown_kind_is_unsupported_and_not_malformed() {
-    for kind in [0, 10, 0x7f, 0x80, 0x81, 0xff] {
+    for kind in [0, 11, 0x7f, 0x80, 0x81, 0xff] {
         let refused = request(&[1, kind, 0, 0]).unwrap_err();
         assert_eq!(refused, DecodeError::UnknownKind(kind));
         assert_eq!(refused.rejection(), Rejection::Unsupported);
@@ -189,6 +196,7 @@ fn an_answer_to_another_request_is_refused() {
     );
     let store = Request::Store {
         entries: Vec::new(),
+        is_passed_on: false,
     };
     let verdicts = vec![Verdict::Stored];
     let closer = Vec::new();

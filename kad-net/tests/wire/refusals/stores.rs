@@ -12,7 +12,14 @@ fn a_bad_record_of_a_store_costs_only_its_own_entry() {
     let good = StoreEntry::from(good);
     let entries = vec![good.clone(), good.clone()];
     let mut frame = codec()
-        .encode_request(NOW, false, &Request::Store { entries })
+        .encode_request(
+            NOW,
+            false,
+            &Request::Store {
+                entries,
+                is_passed_on: false,
+            },
+        )
         .unwrap()
         .to_vec();
     let last = frame.len() - 3;
@@ -20,7 +27,13 @@ fn a_bad_record_of_a_store_costs_only_its_own_entry() {
     let mut bad = good.clone();
     bad.refuse(RecordError::BadSignature);
     let entries = vec![good, bad];
-    assert_eq!(request(&frame), Ok(Request::Store { entries }));
+    assert_eq!(
+        request(&frame),
+        Ok(Request::Store {
+            entries,
+            is_passed_on: false
+        })
+    );
 }
 
 #[test]
@@ -32,6 +45,7 @@ fn verdicts_and_rejections_of_later_versions_can_be_read() {
     };
     let asked = Request::Store {
         entries: vec![entry; 2],
+        is_passed_on: false,
     };
     // Verdict 99 with a detail, and a refusal for reason 99.
     let read = answer(&[1, 0x84, 0, 2, 99, 251, 0, 1, 5, 99, 0, 0], &asked);

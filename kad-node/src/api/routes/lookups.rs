@@ -45,6 +45,7 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<String>) -
     // A lookup does not return its own node, and a member has no peer record.
     let own = || NodeAddresses {
         contact: Some(node.local().clone()),
+        metadata: None,
         peer_record: None,
         expires: None,
         stats,
@@ -117,7 +118,9 @@ fn describe_request(
     use outcome::RequestOutcome::{Abandoned, Answered, Failed};
     let (outcome, contacts) = match request.outcome {
         Answered { contacts } => (RequestOutcome::Answered, contacts),
-        Failed(Failure::Busy | Failure::Malformed) => (RequestOutcome::Refused, 0),
+        Failed(Failure::Busy | Failure::Malformed | Failure::Refused | Failure::Excluded) => {
+            (RequestOutcome::Refused, 0)
+        }
         Failed(_) => (RequestOutcome::Unreachable, 0),
         Abandoned => (RequestOutcome::Abandoned, 0),
     };

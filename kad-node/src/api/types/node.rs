@@ -186,6 +186,9 @@ pub struct Contact {
     pub name: Option<String>,
     /// Its UDP addresses.
     pub addresses: Vec<String>,
+    /// The metadata that it has presented to this node, unless it is a member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<super::Value>,
 }
 
 /// The routing table.
@@ -212,6 +215,33 @@ pub struct Peer {
     pub round_trip_ms: Option<f64>,
     /// Requests that have failed since its last answer.
     pub failures: u8,
+}
+
+/// The parameters of a ban.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+pub struct BanQuery {
+    /// How long the ban lasts.
+    pub ttl: super::Lifetime,
+}
+
+/// The timed bans in force.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Bans {
+    /// The bans, ids before subnets.
+    pub bans: Vec<Ban>,
+}
+
+/// The ban of a node or a subnet.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Ban {
+    /// A node id, or a subnet such as `203.0.113.0/24`.
+    pub target: String,
+    /// When the ban ends.
+    pub expires: super::Timestamp,
 }
 
 /// A machine that no longer counts.

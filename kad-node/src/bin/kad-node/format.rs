@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use comfy_table::{Table, presets};
 use kad_core::UnixTime;
-use kad_node::api::types::{Copies, Mode, Timestamp};
+use kad_node::api::types::{Contact, Copies, Mode, Timestamp};
 use kad_node::files::directory::Totals;
 
 use crate::untrusted::Untrusted;
@@ -51,6 +51,32 @@ impl Columns {
 impl Display for Columns {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0.trim_fmt())
+    }
+}
+
+/// The head of a column for [`metadata`]; empty if no contact has any.
+pub(crate) fn metadata_head<'a>(contacts: impl IntoIterator<Item = &'a Contact>) -> &'static str {
+    if contacts
+        .into_iter()
+        .any(|contact| contact.metadata.is_some())
+    {
+        "metadata"
+    } else {
+        ""
+    }
+}
+
+/// The metadata of a contact if it is a short text, otherwise its size. `--json` has all of it.
+pub(crate) fn metadata(contact: &Contact) -> String {
+    let Some(metadata) = &contact.metadata else {
+        return String::new();
+    };
+    match &metadata.value {
+        Some(text) if text.len() <= 40 => text.clone(),
+        _ => {
+            let bytes = metadata.to_bytes().unwrap_or_default();
+            format!("({})", counted(bytes.len() as u64, "byte"))
+        }
     }
 }
 

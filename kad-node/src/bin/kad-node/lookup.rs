@@ -110,7 +110,14 @@ fn describe_node(text: &mut Columns, node: &FoundNode) {
 }
 
 fn closest(key: Key, lookup: &Lookup) -> String {
-    let mut table = Columns::with_head(&["closest peers", "shared bits", "copy", "addresses"]);
+    let metadata = format::metadata_head(&lookup.closest);
+    let mut table = Columns::with_head(&[
+        "closest peers",
+        "shared bits",
+        "copy",
+        "addresses",
+        metadata,
+    ]);
     for peer in &lookup.closest {
         let bits = peer
             .id
@@ -126,6 +133,7 @@ fn closest(key: Key, lookup: &Lookup) -> String {
             &bits.to_string(),
             copy,
             &peer.addresses.join(", "),
+            &format::metadata(peer),
         ]);
     }
     table.to_string()

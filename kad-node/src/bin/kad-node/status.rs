@@ -227,7 +227,14 @@ pub(crate) async fn peers(args: NodeArgs) -> CommandResult {
             "the node has no peers; 'kad-node status' says what to do".to_owned(),
         ));
     }
-    let mut table = Columns::with_head(&["node id", "shared bits", "round trip", "addresses"]);
+    let metadata = format::metadata_head(found.peers.iter().map(|peer| &peer.contact));
+    let mut table = Columns::with_head(&[
+        "node id",
+        "shared bits",
+        "round trip",
+        "addresses",
+        metadata,
+    ]);
     for peer in &found.peers {
         let round_trip = match peer.round_trip_ms {
             _ if peer.failures > 0 => "no answer".to_owned(),
@@ -239,6 +246,7 @@ pub(crate) async fn peers(args: NodeArgs) -> CommandResult {
             &peer.prefix_bits.to_string(),
             &round_trip,
             &peer.contact.addresses.join(", "),
+            &format::metadata(&peer.contact),
         ]);
     }
     Ok(Output::new(found, table.to_string()))

@@ -7,6 +7,7 @@ use kad_core::raw::{Config, Kademlia, WRITER_BURST, WriteLimits};
 use kad_core::table::GroupLimits;
 use kad_core::{Contact, Keypair, Rules};
 use kad_net::Transport;
+use kad_net::admission::{Gate, Gated};
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
 use parking_lot::Mutex;
@@ -20,9 +21,11 @@ use super::shutdown::Supervisor;
 use crate::dht::connectivity::mode::{Reachability, initial_mode};
 use crate::dht::connectivity::{mesh, saved_contacts};
 use crate::dht::engine::address_filter::AddressFilter;
+use crate::dht::engine::call_streams;
 use crate::dht::engine::claims::Claims;
 use crate::dht::engine::driver::{Driver, DriverParts};
 use crate::dht::engine::handle::{DriverHandle, Startup};
+use crate::dht::engine::handlers::Handlers;
 use crate::dht::engine::join_state::{JoinState, RecentContacts, TableState};
 use crate::dht::engine::postponed::repair_postponed;
 use crate::dht::engine::rpc::Rpc;
@@ -38,6 +41,16 @@ const MAX_COMMANDS: usize = 256;
 /// Events that are buffered for a slow receiver, which then misses the oldest ones.
 const MAX_EVENTS: usize = 1024;
 
+/// How a starting node reaches its peers.
+pub(super) struct Network<T: Transport> {
+    pub(super) transport: Arc<T>,
+    pub(super) gate: Gate,
+    /// `None` if the transport does not detect it.
+    pub(super) reachability: Option<watch::Receiver<Reachability<T::Address>>>,
+    /// `transport` with its concrete type, if it is QUIC.
+    pub(super) quic: Option<Arc<QuicTransport>>,
+}
+
 impl Builder {
     /// Opens the store without a data directory, and starts a node on another transport than its
     /// own QUIC.
@@ -49,24 +62,34 @@ impl Builder {
         applications: Applications<T::Address>,
     ) -> Result<Node<T::Address>, SpawnError> {
         let saved = self.saved_state(None).await?;
+        let gate = self.open_gate(keypair.node_id(), &saved).await?;
         let store = self
             .open_store(Some(keypair.node_id()), saved, &applications)
             .await?;
-        self.assemble(keypair, transport, store, reachability, None, applications)
-            .await
+        let network = Network {
+            transport,
+            gate,
+            reachability,
+            quic: None,
+        };
+        self.assemble(keypair, network, store, applications).await
     }
 
-    /// Starts a node on a transport that belongs to `keypair`. `reachability` is set if the
-    /// transport detects it, and `quic` if the transport is QUIC.
+    /// Starts a node on a transport that belongs to `keypair`.
     pub(super) async fn assemble<T: Transport>(
         self,
         keypair: Keypair,
-        transport: Arc<T>,
+        network: Network<T>,
         store: OpenStore,
-        reachability: Option<watch::Receiver<Reachability<T::Address>>>,
-        quic: Option<Arc<QuicTransport>>,
         applications: Applications<T::Address>,
     ) -> Result<Node<T::Address>, SpawnError> {
+        let Network {
+            transport,
+            gate,
+            reachability,
+            quic,
+        } = network;
+        let transport = Arc::new(Gated::new(transport, gate.clone()));
         let id = keypair.node_id();
         let network = self.network_id();
         let rules = self.rules();
@@ -106,7 +129,7 @@ impl Builder {
         let recent_contacts = RecentContacts::new(contacts);
         let member_connections = quic.as_ref().and_then(|quic| quic.member_connections());
         let links_members = member_connections.is_some();
-        if links_members {
+        if self.closed_network.is_some() {
             // Storing nodes are saved at each change, and contacts only every few minutes.
             for node in &storing_nodes {
                 recent_contacts.push(Contact::clone(&node.contact));
@@ -124,6 +147,7 @@ impl Builder {
             feed: feed(),
             engine: engine.downgrade(),
             codec: codec.clone(),
+            gate: gate.clone(),
             k: config.k,
             connections: limits.connections,
         };
@@ -132,10 +156,16 @@ impl Builder {
             .into_iter()
             .chain(self.signers.clone())
             .collect();
+        let handlers = Arc::new(Handlers::new(&self.handlers, gate.clone()));
+        if let Some(quic) = quic.as_ref().filter(|_| !handlers.is_empty()) {
+            let serving =
+                call_streams::serve(quic, handlers.clone(), codec.clone(), environment.clone());
+            tasks.spawn_finite("calls", serving);
+        }
         let driver = tokio::spawn(Driver::run(DriverParts {
             machine: Kademlia::new(id, config.clone(), seed, clock.now())
                 .with_storing_nodes(storing_nodes)
-                .with_shared_addresses(links_members),
+                .with_shared_addresses(self.closed_network.is_some()),
             clock,
             tasks: tasks.clone(),
             rpc: Arc::new(Rpc {
@@ -143,6 +173,8 @@ impl Builder {
                 codec: codec.clone(),
                 addresses: addresses.clone(),
                 claims: Claims::default(),
+                gate: gate.clone(),
+                handlers: handlers.clone(),
                 policy: policy.clone(),
                 hooks: hooks.clone(),
                 environment: environment.clone(),
@@ -203,9 +235,9 @@ impl Builder {
             engine: engine.downgrade(),
             transport: transport.clone(),
             storage: storage.clone(),
-            codec,
+            codec: codec.clone(),
             network,
-            saved,
+            saved: saved.clone(),
         };
         let running = supervisor.start(driver, supervisor_events, local_network);
         let inner = Inner {
@@ -219,6 +251,10 @@ impl Builder {
             mode,
             reachability,
             publisher,
+            gate,
+            handlers,
+            codec,
+            saved: Arc::downgrade(&saved),
             policy,
             signers,
             record_locks: RecordLocks::default(),
@@ -234,7 +270,7 @@ impl Builder {
             external_address: self.external_address,
             network_kind: config.network_kind,
             is_standalone: self.standalone_key.is_some(),
-            is_linked: self.closed_network.is_some(),
+            is_linked: links_members,
             applications,
             store_hooks: hooks,
             environment,

@@ -1,8 +1,8 @@
-//! Networks whose transport admits only certified nodes.
+//! Networks that admit only certified nodes.
 
 use kad_core::raw::NetworkKind;
 use kad_core::{Keypair, NetworkId, Parameters};
-use kad_net::membership::{Certificate, Membership};
+use kad_net::admission::Gate;
 
 use super::Builder;
 use crate::{ModePolicy, Peer, Scope};
@@ -13,8 +13,8 @@ pub(crate) struct ClosedNetwork {
     pub(crate) id: NetworkId,
     pub(crate) parameters: Parameters,
     pub(crate) keypair: Keypair,
-    /// Decides which nodes the transport admits.
-    pub(crate) membership: Membership,
+    /// Decides which nodes are admitted.
+    pub(crate) gate: Gate,
     /// The default of [`Builder::copies`].
     pub(crate) copies: usize,
     /// Whether the network lets this node store for other nodes.
@@ -37,18 +37,6 @@ impl Builder {
     pub(crate) fn closed_network(mut self, network: ClosedNetwork) -> Self {
         self.closed_network = Some(network);
         self
-    }
-
-    /// The membership by which the transport admits nodes. A standalone node and its local clients
-    /// all have the authority's key, and certify themselves.
-    pub(super) fn transport_membership(&self, keypair: &Keypair) -> Option<Membership> {
-        if let Some(network) = &self.closed_network {
-            return Some(network.membership.clone());
-        }
-        let authority = self.local_authority.as_ref()?;
-        let name = "local".parse().expect("the name is valid");
-        let certificate = Certificate::new(authority, name, keypair.public(), true);
-        Some(Membership::new(authority.public(), certificate))
     }
 
     /// Applies the closed network, whatever the order of the settings was.

@@ -49,13 +49,7 @@ impl<T: Transport> Connectivity<'_, T> {
     pub(super) fn detect_duplicate_key(&self) -> watch::Receiver<Conflict> {
         let (sender, conflict) = watch::channel(Conflict::None);
         if let Some(quic) = self.quic {
-            let bootstrap = self.builder.peers.clone();
-            let detecting = duplicate::detect(
-                quic.key_conflicts(),
-                self.config.network_kind,
-                bootstrap,
-                sender,
-            );
+            let detecting = duplicate::detect(quic.key_conflicts(), sender);
             self.tasks.spawn_finite("duplicate key", detecting);
         }
         conflict

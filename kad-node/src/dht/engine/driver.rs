@@ -8,11 +8,12 @@
 //!   timer ───────────►└────────┘◄──────────────────────────── completions ─────────────────────────┘
 //! ```
 //!
-//! Each turn handles a bounded batch of inputs, by priority: completions, the timer, commands, new
-//! requests of peers. So a request whose response has already arrived never times out. The driver
+//! Each turn handles a bounded batch of inputs, by priority: bans, completions, the timer, commands,
+//! new requests of peers. So a request whose response has already arrived never times out. The driver
 //! awaits only its channels.
 
 mod effects;
+mod exclusion;
 mod reads;
 
 use std::collections::BTreeMap;
@@ -21,10 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::raw::{
-    Command, Event, Failure, Input, Kademlia, Outbox, ReplyId, Request, RequestId, StoreId,
+    Call, CallAnswer, Command, Event, Failure, Input, Kademlia, Outbox, ReplyId, Request,
+    RequestId, StoreId,
 };
-use kad_core::{Contact, Keypair, QueryId, Record, UnixTime, Verdict};
+use kad_core::{Contact, Keypair, NodeId, QueryId, Record, UnixTime, Verdict};
 use kad_net::Transport;
+use kad_net::admission::PeerGuard;
 use kad_store::Reader;
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
@@ -60,6 +63,8 @@ pub(crate) enum DriverCommand<A> {
     Query {
         command: Command<A>,
         answer: oneshot::Sender<Event<A>>,
+        /// Takes the answers of peers to a [`Command::Query`].
+        peer_answers: Option<mpsc::Sender<(Contact<A>, CallAnswer)>>,
     },
     /// Cancel the queries whose callers have dropped their futures.
     Cancel,
@@ -84,6 +89,13 @@ enum Completion<A> {
     SlowRead(QueryId, StoreId, Reading),
     /// Any other result, which the state machine gets unchanged.
     Input(Input<A>),
+}
+
+/// A request of a peer that waits for the response of the state machine.
+struct PendingReply<T: Transport> {
+    reply: T::Reply,
+    /// The sender and the request of a query, whose handler runs once the contacts are known.
+    call: Option<(Contact<T::Address>, Call)>,
 }
 
 /// The parts of a driver that the builder provides.
@@ -114,7 +126,9 @@ pub(crate) struct Driver<T: Transport> {
     /// The tasks of requests in flight; the state machine limits their number.
     requests: BTreeMap<RequestId, AbortHandle>,
     /// Requests that wait for their response; the transport limits those of peers.
-    replies: BTreeMap<ReplyId, T::Reply>,
+    replies: BTreeMap<ReplyId, PendingReply<T>>,
+    /// Keeps the metadata and the verdicts of the contacts of the routing table.
+    guards: BTreeMap<NodeId, PeerGuard>,
     next_reply: u64,
     /// Limits the reads of pages of subkeys, each of which verifies up to 64 signatures. Without it,
     /// one host that asks for pages delays other requests by up to 360 ms.
@@ -141,6 +155,7 @@ impl<T: Transport> Driver<T> {
             queries: BTreeMap::new(),
             requests: BTreeMap::new(),
             replies: BTreeMap::new(),
+            guards: BTreeMap::new(),
             next_reply: 0,
             page_reads: Arc::new(page_reads),
             reads: Arc::new(Semaphore::new(MAX_READS)),
@@ -150,11 +165,16 @@ impl<T: Transport> Driver<T> {
         let mut results = Vec::with_capacity(BATCH_SIZE);
         let mut requests = Vec::with_capacity(BATCH_SIZE);
         let mut timer = pin!(sleep_until(driver.deadline));
+        let mut restrictions = driver.parts.rpc.gate.restrictions();
+        // The saved storing nodes may be banned.
+        restrictions.mark_changed();
         let mut running = true;
         let mut catching_up = None;
         while running {
             tokio::select! {
                 biased;
+                // First, so that no later command uses a peer that is banned.
+                Ok(()) = restrictions.changed() => driver.exclude_peers(),
                 _ = completed.recv_many(&mut results, BATCH_SIZE) => {
                     for completion in results.drain(..) {
                         driver.complete(completion);
@@ -221,7 +241,11 @@ impl<T: Transport> Driver<T> {
     /// Executes a command; returns false for a shutdown.
     fn execute(&mut self, command: DriverCommand<T::Address>) -> bool {
         match command {
-            DriverCommand::Query { command, answer } => self.start_query(command, answer),
+            DriverCommand::Query {
+                command,
+                answer,
+                peer_answers,
+            } => self.start_query(command, answer, peer_answers),
             DriverCommand::Cancel => {
                 let dropped: Vec<_> = self
                     .queries
@@ -260,7 +284,11 @@ impl<T: Transport> Driver<T> {
         }
         let reply_to = ReplyId(self.next_reply);
         self.next_reply += 1;
-        self.replies.insert(reply_to, reply);
+        let call = match &request {
+            Request::Call(call) => Some((from.clone(), call.clone())),
+            _ => None,
+        };
+        self.replies.insert(reply_to, PendingReply { reply, call });
         self.feed(Input::Request {
             from,
             client_mode,

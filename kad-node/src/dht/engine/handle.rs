@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kad_core::raw::{Command, Event, Input, Kademlia, Outcome, QueryStats};
+use kad_core::raw::{CallAnswer, Command, Event, Input, Kademlia, Outcome, QueryStats};
 use kad_core::{Contact, QueryError, QueryId, outcome};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -28,6 +28,8 @@ pub(crate) struct DriverHandle<A> {
     /// If set, queries of a starting node wait for the first contact.
     startup: Option<Startup>,
     pub(crate) observer: Arc<OnceLock<Observer>>,
+    /// Takes the answers of peers to the [`Command::Query`] of this handle.
+    peer_answers: Option<mpsc::Sender<(Contact<A>, CallAnswer)>>,
 }
 
 /// Gets the kind and the cost of each query that has ended.
@@ -75,6 +77,15 @@ impl<A: Clone> DriverHandle<A> {
             commands,
             startup,
             observer: Arc::default(),
+            peer_answers: None,
+        }
+    }
+
+    /// A handle for one [`Command::Query`], whose answers go to `sender`.
+    pub(crate) fn with_peer_answers(&self, sender: mpsc::Sender<(Contact<A>, CallAnswer)>) -> Self {
+        Self {
+            peer_answers: Some(sender),
+            ..self.clone()
         }
     }
 
@@ -127,7 +138,12 @@ impl<A: Clone> DriverHandle<A> {
         command: Command<A>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let (answer, outcome) = oneshot::channel();
-        self.send(DriverCommand::Query { command, answer }).await?;
+        self.send(DriverCommand::Query {
+            command,
+            answer,
+            peer_answers: self.peer_answers.clone(),
+        })
+        .await?;
         let mut guard = CancelOnDrop {
             commands: &self.commands,
             is_running: true,
@@ -238,7 +254,12 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
     /// once: callers stop with the node.
     pub(crate) async fn ask<T: Outcome<A>>(&self, command: Command<A>) -> Result<T, NodeError> {
         let (answer, outcome) = oneshot::channel();
-        self.send(DriverCommand::Query { command, answer }).await?;
+        self.send(DriverCommand::Query {
+            command,
+            answer,
+            peer_answers: None,
+        })
+        .await?;
         Ok(outcome_of(outcome.await.ok())?.1)
     }
 

@@ -10,16 +10,17 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::poll_immediate;
-use kad_core::raw::{Failure, Request, Response};
-use kad_core::{Contact, Record};
-
-use kad_net::wire::Codec;
+use kad_core::raw::{Call, Failure, Request, Response, Source};
+use kad_core::{Access, Contact, Record};
+use kad_net::admission::Gate;
 use kad_net::wire::watch::Watch;
+use kad_net::wire::{Codec, IncomingRequest};
 use kad_net::{Inbound, Reply as _, Transport, TransportError as _, WireAddress as _};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 use super::address_filter::AddressFilter;
 use super::claims::Claims;
+use super::handlers::Handlers;
 use crate::dht::environment::Environment;
 use crate::dht::storage::hooks::AllStoreHooks;
 use crate::dht::storage::policy::Policy;
@@ -31,6 +32,8 @@ pub(crate) struct Rpc<T: Transport> {
     pub(crate) codec: Codec,
     pub(crate) addresses: Arc<AddressFilter>,
     pub(crate) claims: Claims,
+    pub(crate) gate: Gate,
+    pub(crate) handlers: Arc<Handlers>,
     pub(crate) policy: Arc<Policy>,
     pub(crate) hooks: AllStoreHooks,
     pub(crate) environment: Environment,
@@ -101,6 +104,14 @@ impl<T: Transport> Rpc<T> {
             Failure::Malformed
         })?;
         self.addresses.filter(&to.address, response.contacts_mut());
+        if let Some(contacts) = response.contacts_mut() {
+            // A peer that the rule has refused is judged again when it is asked.
+            contacts.retain(|contact| match self.gate.access(contact) {
+                Some(Access::Client) => false,
+                Some(Access::Refused) => !self.gate.is_banned(contact),
+                Some(Access::Full) | None => true,
+            });
+        }
         if let Response::Fetched { records } = &response {
             self.on_received(records.iter());
         }
@@ -172,14 +183,22 @@ impl<T: Transport> Rpc<T> {
         let decoded = self.codec.decode_request(self.environment.now(), frame);
         drop(permit);
         match decoded {
+            // A node in client mode answers a call too, and the state machine has nothing to add.
+            Ok(IncomingRequest {
+                request: Request::Call(call),
+                ..
+            }) if call.key.is_none() => {
+                self.answer_call(&from, call, Vec::new(), reply);
+            }
             Ok(decoded) => {
-                if let Request::Store { entries } = &decoded.request {
+                if let Request::Store { entries, .. } = &decoded.request {
                     self.on_received(entries.iter().flat_map(|entry| &entry.record));
                 }
                 let request = self.policy.filter_request(decoded.request, from.id).await;
+                let is_server = self.gate.access(&from) == Some(Access::Full);
                 let incoming = Incoming {
                     from,
-                    client_mode: decoded.client_mode,
+                    client_mode: decoded.client_mode || !is_server,
                     request,
                     reply,
                 };
@@ -199,6 +218,33 @@ impl<T: Transport> Rpc<T> {
                 }
             }
         }
+    }
+
+    /// Runs the handler of a call in a task of its own, and sends its answer with these contacts.
+    pub(super) fn answer_call(
+        &self,
+        from: &Contact<T::Address>,
+        call: Call,
+        closer: Vec<Contact<T::Address>>,
+        mut reply: T::Reply,
+    ) {
+        let call = self.handlers.admit(from.id, Source::of(from), call);
+        if call.has_permit() {
+            // A slow handler must not take the transport's permits from other requests.
+            reply.defer();
+        }
+        let codec = self.codec.clone();
+        let environment = self.environment.clone();
+        let gate = self.gate.clone();
+        let from = from.clone();
+        tokio::spawn(async move {
+            let answer = call.answer().await;
+            match codec.encode_response(environment.now(), &Response::Called { answer, closer }) {
+                Ok(_) if gate.refuses(&from) => {}
+                Ok(frame) => reply.send(frame).await,
+                Err(error) => tracing::error!(%error, "a response could not be encoded"),
+            }
+        });
     }
 
     /// Passes a request to the driver, as one from the external address of its sender if that

@@ -10,6 +10,7 @@ use kad_core::raw::{
     Kademlia, MAX_RECORDS, Rejection, ReplicaClass, Response, Slot, Source, is_within_share,
 };
 use kad_core::record::MAX_MUTABLE_VALUE;
+use kad_net::admission::Gate;
 use kad_net::wire::Codec;
 use kad_net::wire::watch::{Changes, Filter, MAX_WAIT, Watch};
 use kad_net::{Inbound, Reply, WireAddress};
@@ -140,6 +141,7 @@ pub(crate) struct Watchers<A> {
     pub(crate) feed: ChangeFeed,
     pub(crate) engine: WeakDriverHandle<A>,
     pub(crate) codec: Codec,
+    pub(crate) gate: Gate,
     pub(crate) k: usize,
     /// The size of the transport's pool. Waiting peers occupy at most a quarter of it.
     pub(crate) connections: usize,
@@ -183,6 +185,7 @@ impl<A: WireAddress> Watchers<A> {
             }
             reply.defer();
             let watchers = self.clone();
+            let id = from.id;
             let task = tasks.spawn(async move {
                 let answer = match watchers.answer(frame).await {
                     Ok(changes) => changes.encode(),
@@ -192,11 +195,12 @@ impl<A: WireAddress> Watchers<A> {
                     ),
                 };
                 match answer {
+                    Ok(_) if watchers.gate.refuses(&from) => {}
                     Ok(frame) => reply.send(frame).await,
                     Err(error) => tracing::error!(%error, "a response could not be encoded"),
                 }
             });
-            waiting.insert(from.id, (source, task));
+            waiting.insert(id, (source, task));
         }
     }
 

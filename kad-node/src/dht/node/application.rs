@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use futures::future::{BoxFuture, ready};
 use kad_core::outcome::Synchronized;
-use kad_core::raw::{Command, Config, Input};
-use kad_core::{Contact, NodeId, Parameters};
+use kad_core::raw::{Command, Config};
+use kad_core::{Contact, Parameters};
 use kad_net::WireAddress;
 use kad_store::{Meta, Reader, StoreError};
 
@@ -140,10 +140,5 @@ impl<A: WireAddress> Node<A> {
         let command = Command::Synchronize { contact };
         let (outcome, _) = self.inner.engine.ask(command).await?;
         Ok(outcome)
-    }
-
-    /// Stops counting a storing node on this node alone.
-    pub(crate) async fn forget_locally(&self, id: NodeId) -> Result<(), NodeError> {
-        self.inner.engine.feed(Input::Forget { id }).await
     }
 }

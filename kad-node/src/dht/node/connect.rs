@@ -18,7 +18,7 @@ use kad_net::quic::{
     self, AddressHints, Admission, Connection, Listener, PathReport, Protocol, QuicAddress,
     QuicTransport,
 };
-use kad_net::{Transport as _, WireAddress as _};
+use kad_net::{Transport as _, WireAddress};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{broadcast::error::RecvError, watch};
 use tokio::time::{Instant, timeout};
@@ -35,6 +35,9 @@ const MAX_PEER_RECORDS: usize = 256;
 
 /// Timeout for dialling a peer in the local network.
 const LOCAL_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the lookup of a connected peer waits for its PING.
+const PING_HEAD_START: Duration = Duration::from_secs(1);
 
 /// How often the peer record of a connected peer is read while there is no path to it: a dozen
 /// times until the connection fails.
@@ -73,21 +76,21 @@ pub enum ConnectError {
     NoQuic,
 }
 
-/// A peer to connect to: its id, and its address if known.
+/// A peer to connect to or to call: its id, and its address if known.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Destination {
-    id: NodeId,
-    address: Option<QuicAddress>,
+pub struct Destination<A = QuicAddress> {
+    pub(super) id: NodeId,
+    pub(super) address: Option<A>,
 }
 
-impl From<NodeId> for Destination {
+impl<A> From<NodeId> for Destination<A> {
     fn from(id: NodeId) -> Self {
         Self { id, address: None }
     }
 }
 
-impl From<Contact<QuicAddress>> for Destination {
-    fn from(contact: Contact<QuicAddress>) -> Self {
+impl<A> From<Contact<A>> for Destination<A> {
+    fn from(contact: Contact<A>) -> Self {
         Self {
             id: contact.id,
             address: Some(contact.address),
@@ -95,8 +98,14 @@ impl From<Contact<QuicAddress>> for Destination {
     }
 }
 
-impl From<&Provider> for Destination {
-    fn from(provider: &Provider) -> Self {
+impl<A: Clone> From<&Contact<A>> for Destination<A> {
+    fn from(contact: &Contact<A>) -> Self {
+        contact.clone().into()
+    }
+}
+
+impl<A: Clone> From<&Provider<A>> for Destination<A> {
+    fn from(provider: &Provider<A>) -> Self {
         Self {
             id: provider.id,
             address: provider.address.clone(),
@@ -201,6 +210,29 @@ impl PeerRecordCache {
     }
 }
 
+impl<A: WireAddress> Node<A> {
+    /// The path that requests to a peer take, with its current round-trip time. `None` without a
+    /// QUIC connection, and for a member whose path has fallen silent, which takes up to 9 s to
+    /// detect. It sends nothing.
+    #[must_use]
+    pub fn path_to(&self, peer: NodeId) -> Option<PathReport> {
+        self.inner.quic.as_ref()?.path_to(&peer)
+    }
+
+    /// A peer that has answered its last request: from the routing table, or from its connection.
+    pub(super) async fn known_contact(&self, id: NodeId) -> Result<Option<Contact<A>>, NodeError> {
+        let in_table = self.inner.engine.inspect(move |machine| {
+            let known = machine.table().get(id).filter(|entry| entry.failures == 0);
+            known.map(|entry| entry.contact.clone())
+        });
+        let connected = || {
+            let path = self.path_to(id).filter(|path| path.relay.is_none())?;
+            Some(Contact::new(id, A::from_sockets(&[path.remote?])?))
+        };
+        Ok(in_table.await?.or_else(connected))
+    }
+}
+
 impl Node<QuicAddress> {
     /// Connects to a peer over the best path, and moves the connection to better paths as they are
     /// found, without interrupting it. Both ends verify the other's id, and the connection is
@@ -209,7 +241,7 @@ impl Node<QuicAddress> {
     /// other; a connection to a member fails after 5 s without a path.
     ///
     /// A [`Provider`] can be given instead of an id: its announced address is tried during the
-    /// lookup.
+    /// lookup. A peer that is still connected, such as a result of a recent lookup, needs no lookup.
     ///
     /// [`Connection::close`] delivers written data, and reports whether it arrived.
     /// [`Node::shutdown`] does not wait for that: it ends all connections and notifies the peers.
@@ -252,9 +284,21 @@ impl Node<QuicAddress> {
         }
         connector.peer_records().remove(&peer);
         let mut lookup = std::pin::pin!(self.resolve(peer));
-        let ping = std::pin::pin!(self.ping_first_address(peer, address));
-        let found = match select(ping, &mut lookup).await {
-            Either::Left((Some(contact), _)) => {
+        let mut ping = std::pin::pin!(self.ping_first_address(peer, address));
+        // A connected peer has answered lately, so it will most likely need no lookup.
+        let early = match self.path_to(peer) {
+            Some(_) => timeout(PING_HEAD_START, &mut ping).await.ok(),
+            None => None,
+        };
+        let first = match early {
+            Some(contact) => Either::Left(contact),
+            None => match select(&mut ping, &mut lookup).await {
+                Either::Left((contact, _)) => Either::Left(contact),
+                Either::Right((found, _)) => Either::Right(found),
+            },
+        };
+        let found = match first {
+            Either::Left(Some(contact)) => {
                 let found = KnownAddresses::at(contact);
                 match self.dial(connector, peer, &found, &protocol).await {
                     Err(quic::ConnectError::Unreachable { reason }) => {
@@ -264,10 +308,10 @@ impl Node<QuicAddress> {
                 }
                 lookup.await?
             }
-            Either::Left((None, _)) => lookup.await?,
-            Either::Right((Ok(found), _)) => found,
+            Either::Left(None) => lookup.await?,
+            Either::Right(Ok(found)) => found,
             // The lookup failed, but the peer may still answer at its announced address.
-            Either::Right((Err(error), ping)) => match timeout(LOCAL_DIAL_TIMEOUT, ping).await {
+            Either::Right(Err(error)) => match timeout(LOCAL_DIAL_TIMEOUT, ping).await {
                 Ok(Some(contact)) => KnownAddresses::at(contact),
                 _ => return Err(error),
             },
@@ -278,14 +322,6 @@ impl Node<QuicAddress> {
             connector.peer_records().remove(&peer);
         }
         Ok(connection?)
-    }
-
-    /// The path that requests to a peer take, with its current round-trip time. `None` without a
-    /// connection, and for a member whose path has fallen silent, which takes up to 9 s to detect.
-    /// It sends nothing.
-    #[must_use]
-    pub fn path_to(&self, peer: NodeId) -> Option<PathReport> {
-        self.inner.quic.as_ref()?.path_to(&peer)
     }
 
     /// Connects to a peer at the addresses that were found, and monitors the path to it.
@@ -371,14 +407,10 @@ impl Node<QuicAddress> {
         Some(contact)
     }
 
-    /// Waits until the routing table has a contact with this id.
+    /// Waits until the peer is known, or enters the routing table.
     async fn first_contact(&self, id: NodeId) -> Option<Contact<QuicAddress>> {
         let mut events = self.events();
-        let known = self.inner.engine.inspect(move |machine| {
-            let known = machine.table().get(id).filter(|entry| entry.failures == 0);
-            known.map(|entry| entry.contact.clone())
-        });
-        if let Some(known) = known.await.ok()? {
+        if let Some(known) = self.known_contact(id).await.ok()? {
             return Some(known);
         }
         loop {

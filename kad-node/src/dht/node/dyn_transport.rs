@@ -1,11 +1,22 @@
 //! The transport as a trait object, so that the type of a [`Node`](crate::Node) names only its
 //! addresses.
 
+use std::error::Error;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kad_core::Contact;
-use kad_net::{BoxFuture, Transport, TransportStats};
+use kad_core::raw::Failure;
+use kad_net::{BoxFuture, Transport, TransportError as _, TransportStats};
 
 use crate::dht::peer::{Peer, PeerError, identify};
+
+/// The error of a transport, without its type.
+#[derive(Debug)]
+pub(crate) struct ExchangeError {
+    pub(crate) failure: Failure,
+    pub(crate) cause: Arc<dyn Error + Send + Sync>,
+}
 
 /// The methods of a [`Transport`] that the handle of a node calls.
 pub(crate) trait DynTransport<A>: Send + Sync {
@@ -18,7 +29,7 @@ pub(crate) trait DynTransport<A>: Send + Sync {
         &'a self,
         to: &'a Contact<A>,
         frame: Bytes,
-    ) -> BoxFuture<'a, Result<Bytes, String>>;
+    ) -> BoxFuture<'a, Result<Bytes, ExchangeError>>;
 
     fn transport_stats(&self) -> TransportStats;
 }
@@ -35,13 +46,15 @@ impl<T: Transport> DynTransport<T::Address> for T {
         &'a self,
         to: &'a Contact<T::Address>,
         frame: Bytes,
-    ) -> BoxFuture<'a, Result<Bytes, String>> {
+    ) -> BoxFuture<'a, Result<Bytes, ExchangeError>> {
         Box::pin(async move {
-            Ok(self
-                .request(to, frame)
-                .await
-                .map_err(|error| error.to_string())?
-                .frame)
+            match self.request(to, frame).await {
+                Ok(answer) => Ok(answer.frame),
+                Err(error) => Err(ExchangeError {
+                    failure: error.failure(),
+                    cause: error.into_cause(),
+                }),
+            }
         })
     }
 

@@ -1,5 +1,6 @@
 //! Lookup of one node by its id.
 
+use bytes::Bytes;
 use kad_core::raw::{Command, QueryStats};
 use kad_core::{Contact, NodeId, UnixTime, outcome};
 use kad_net::peer_record::PeerRecord;
@@ -14,6 +15,8 @@ pub struct NodeAddresses<A> {
     /// The node itself, if it answered during the lookup: it is in server mode and can be dialled
     /// there.
     pub contact: Option<Contact<A>>,
+    /// Its [metadata](crate::Builder::metadata), if it has introduced itself to this node.
+    pub metadata: Option<Bytes>,
     /// The newest peer record that the nodes closest to its id hold. If it [has no
     /// addresses](PeerRecord::is_unreachable), the node has announced that it stops.
     pub peer_record: Option<PeerRecord<A>>,
@@ -45,6 +48,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(
             (contact.is_some() || peer_record.is_some()).then_some(NodeAddresses {
                 contact,
+                metadata: self.metadata_of(id),
                 peer_record,
                 expires,
                 stats,

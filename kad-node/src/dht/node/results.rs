@@ -1,5 +1,6 @@
 //! Results of queries.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +17,8 @@ use super::CopyCount;
 pub struct Closest<A> {
     /// At most k contacts, closest first.
     pub contacts: Vec<Contact<A>>,
+    /// The [metadata](crate::Builder::metadata) of the contacts that have introduced themselves.
+    pub metadata: BTreeMap<NodeId, Bytes>,
     /// Requests and time that the query took.
     pub stats: QueryStats,
 }
@@ -30,6 +33,8 @@ pub struct PeerInfo<A> {
     pub rtt: Option<Duration>,
     /// The requests that have failed since its last answer.
     pub failures: u8,
+    /// Its [metadata](crate::Builder::metadata), if it has introduced itself.
+    pub metadata: Option<Bytes>,
 }
 
 /// A node's answer to FIND_NODE.

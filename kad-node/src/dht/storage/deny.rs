@@ -1,4 +1,4 @@
-//! The deny list: keys and publishers that a node refuses to serve.
+//! The deny list: keys and publishers that a node refuses to serve, and peers that it bans.
 //!
 //! ```text
 //! # A key: records under it are not stored, served, fetched or published, and stored ones are removed.
@@ -6,18 +6,20 @@
 //! key 33769bd3b048f6610c18247e3f44991a04f5e64206903987511eb58931ed5474
 //! # Everything signed with this key: mutable records and announcements.
 //! publisher 8a88e3dd7409f195fd52db2d3cba5d72ca6709bf1d94121bf3748801b40f6f5c
-//! # The same, given the node id of the public key.
+//! # A peer, or all peers of a subnet: they get no answer, and hold no copies.
+//! ban 203.0.113.0/24
+//! # A node: its records are denied, and it is banned.
 //! node bc09b68598ce387dd670e96f78d4fd5e9830e6d020a75fa5ab348d46d00c230f
 //! ```
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use kad_core::raw::RawRecord;
-use kad_core::{Key, NodeId, ParseIdError, PublicKey, Record};
+use kad_core::{BanTarget, Key, NodeId, ParseIdError, PublicKey, Record};
 
 /// The most entries of a deny list. Each takes 64 bytes of memory, 4 MiB in all.
 pub const MAX_DENIED: usize = 65_536;
@@ -25,16 +27,18 @@ pub const MAX_DENIED: usize = 65_536;
 /// The largest file: [`MAX_DENIED`] lines with a comment on each.
 const MAX_BYTES: u64 = 16 << 20;
 
-/// Keys and publishers that a node does not serve. See
+/// Keys and publishers that a node does not serve, and peers that it bans. See
 /// [`Builder::deny_list`](crate::Builder::deny_list).
 ///
-/// The text form has one entry per line: `KEY` or `key KEY` denies a key, `publisher PUBLIC_KEY` or
-/// `node NODE_ID` all records of a publisher. Each value has 64 hexadecimal digits. `#` begins a
-/// comment.
+/// The text form has one entry per line: `KEY` or `key KEY` denies a key, and `publisher PUBLIC_KEY`
+/// all records of a publisher. `ban NODE_ID`, `ban IP` or `ban IP/LENGTH` [bans](crate::Node::ban)
+/// peers for as long as they are listed. `node NODE_ID` denies the records of a node, and bans it.
+/// Keys and ids have 64 hexadecimal digits. `#` begins a comment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DenyList {
     keys: HashSet<Key>,
     publishers: HashSet<NodeId>,
+    bans: BTreeSet<BanTarget>,
 }
 
 /// Why a deny list is invalid.
@@ -44,7 +48,7 @@ pub enum DenyListError {
     /// A line is malformed.
     #[error(
         "line {line} {what}; write a key in 64 hexadecimal digits, or 'publisher' and a public \
-         key, or 'node' and an id"
+         key, or 'node' and an id, or 'ban' and an id or a subnet"
     )]
     Line {
         /// Number of the line, from 1.
@@ -53,7 +57,7 @@ pub enum DenyListError {
         what: String,
     },
     /// The list has more than [`MAX_DENIED`] entries.
-    #[error("it exceeds the limit of {MAX_DENIED} keys and publishers")]
+    #[error("it exceeds the limit of {MAX_DENIED} keys, publishers and bans")]
     TooMany,
     /// The file is too large to be a valid list.
     #[error("it has {bytes} bytes, and a list of {MAX_DENIED} lines has fewer than {MAX_BYTES}")]
@@ -106,16 +110,26 @@ impl DenyList {
         self.publishers.insert(publisher);
     }
 
-    /// Number of keys and publishers.
+    /// Bans a node or a subnet.
+    pub fn ban(&mut self, target: impl Into<BanTarget>) {
+        self.bans.insert(target.into());
+    }
+
+    /// The banned nodes and subnets.
+    pub fn bans(&self) -> impl Iterator<Item = BanTarget> + Clone {
+        self.bans.iter().copied()
+    }
+
+    /// Number of keys, publishers and bans. A `node` line counts twice.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.keys.len() + self.publishers.len()
+        self.keys.len() + self.publishers.len() + self.bans.len()
     }
 
     /// Whether the list has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.publishers.is_empty()
+        self.len() == 0
     }
 
     /// Whether all records under a key are denied.
@@ -156,7 +170,15 @@ impl DenyList {
         let wrong = |_: ParseIdError| format!("is not a valid {word}");
         match word {
             "key" => self.deny_key(name.parse().map_err(wrong)?),
-            "node" => self.deny_publisher(name.parse().map_err(wrong)?),
+            "node" => {
+                let id = name.parse().map_err(wrong)?;
+                self.deny_publisher(id);
+                self.ban(id);
+            }
+            "ban" => {
+                let target: BanTarget = name.parse().map_err(|_| "bans no valid id or subnet")?;
+                self.ban(target);
+            }
             "publisher" => {
                 let key: PublicKey = name.parse().map_err(wrong)?;
                 self.deny_publisher(NodeId::from_public_key(&key));
@@ -195,12 +217,16 @@ mod tests {
         let one = "1a".repeat(32);
         let two = "2B".repeat(32);
         let id = NodeId::from_public_key(&public);
-        let text = format!("# none\n\n{one}\r\n  key {two} # why\nnode {one}\npublisher {public}");
+        let text = format!(
+            "# none\n\n{one}\r\n  key {two} # why\nnode {one}\npublisher {public}\nban 192.0.2.9/24\nban {two}"
+        );
         let list: DenyList = text.parse().unwrap();
         assert_eq!(
             (list.keys.len(), list.publishers.len(), list.len()),
-            (2, 2, 4)
+            (2, 2, 7)
         );
+        let bans = Vec::from_iter(list.bans().map(|target| target.to_string()));
+        assert_eq!(bans, [&one, &two.to_lowercase(), "192.0.2.0/24"]);
         assert!(
             list.contains_key(one.parse().unwrap())
                 && list.contains_key(two.to_lowercase().parse().unwrap())
@@ -224,6 +250,7 @@ mod tests {
             ("key\n", "line 1 is not a valid key"),
             ("\n\nowner 1a", "line 3 begins with 'owner'"),
             ("key 1a 2b", "line 1 has too many words"),
+            ("ban 192.0.2.0/33", "line 1 bans no valid id or subnet"),
             ("node zz", "line 1 is not a valid node"),
         ] {
             let error = error(text);

@@ -163,7 +163,7 @@ impl Policy {
     /// Replaces the records of a request that are not accepted with an error.
     pub(crate) async fn filter_request(&self, mut request: Request, from: NodeId) -> Request {
         match &mut request {
-            Request::Store { entries } => {
+            Request::Store { entries, .. } => {
                 let records = Vec::from_iter(entries.iter().flat_map(|entry| &entry.record));
                 let decisions = self.decide_all(records, RecordOrigin::Writer(from)).await;
                 let verified = entries.iter_mut().filter(|entry| entry.record.is_ok());

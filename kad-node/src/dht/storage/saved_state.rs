@@ -19,24 +19,31 @@ use super::Storage;
 use super::data_directory::DataDirectory;
 use crate::atomic_file;
 
-/// A larger file cannot be parsed.
-const MAX_BYTES: u64 = 1 << 20;
+/// A larger file cannot be parsed. The longest list of bans takes 1.5 MiB.
+const MAX_BYTES: u64 = 2 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Document {
     Defaults,
     Contacts,
     StoringNodes,
+    Bans,
 }
 
 impl Document {
-    const ALL: [Self; 3] = [Self::Defaults, Self::Contacts, Self::StoringNodes];
+    const ALL: [Self; 4] = [
+        Self::Defaults,
+        Self::Contacts,
+        Self::StoringNodes,
+        Self::Bans,
+    ];
 
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Defaults => "node.json",
             Self::Contacts => "contacts.json",
             Self::StoringNodes => "storing-nodes.json",
+            Self::Bans => "bans.json",
         }
     }
 

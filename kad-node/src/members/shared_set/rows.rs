@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use kad_core::raw::Content;
 use kad_core::{Key, Record};
-use kad_net::membership::Revocation;
 use kad_store::{Meta, Store, StoreError};
 use tokio::sync::watch;
 
+use crate::members::membership::Revocation;
 use crate::members::pin_list::PinList;
 
 /// The prefix of the rows with the entries that could not be read. The key of the entry follows.

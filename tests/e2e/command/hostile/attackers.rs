@@ -85,7 +85,7 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
                 next: None,
                 closer,
             },
-            Request::Store { entries } => Response::Stored {
+            Request::Store { entries, .. } => Response::Stored {
                 verdicts: vec![kad_core::Verdict::Full; entries.len()],
                 closer,
             },
@@ -103,6 +103,10 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
                 free: u64::MAX,
                 storing_nodes: 1,
             }),
+            Request::Call(_) => Response::Called {
+                answer: kad_core::raw::CallAnswer::NoHandler,
+                closer,
+            },
         },
         Err(error) => Response::Rejected(error.rejection()),
     };
@@ -150,7 +154,7 @@ impl Clients {
         number: u64,
         to: &Contact<QuicAddress>,
     ) -> Result<quinn::Connection, quinn::ConnectionError> {
-        let mut config = nodes::client(Some(&key(number)), &format!("nkad/10/{}", network()));
+        let mut config = nodes::client(Some(&key(number)), &format!("nkad/11/{}", network()));
         config.transport_config(self.transport.clone());
         let address = kad_net::WireAddress::sockets(&to.address)[0];
         self.endpoint

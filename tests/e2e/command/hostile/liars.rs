@@ -180,7 +180,10 @@ async fn holder() -> Node {
             expected: None,
         })
         .to_vec();
-    let asked = Request::Store { entries };
+    let asked = Request::Store {
+        entries,
+        is_passed_on: false,
+    };
     match answer_to(&from, holder.local(), frame(&asked), &asked).await {
         Response::Stored { verdicts, .. } => assert_eq!(verdicts, [Verdict::Stored; 2]),
         other => panic!("{other:?}"),

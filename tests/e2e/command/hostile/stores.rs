@@ -44,7 +44,10 @@ fn entry(record: Record) -> StoreEntry {
 }
 
 fn store(entries: Vec<StoreEntry>) -> Request {
-    Request::Store { entries }
+    Request::Store {
+        entries,
+        is_passed_on: false,
+    }
 }
 
 /// The frame with one changed byte of its record, counted from the end of the record.

@@ -17,7 +17,7 @@ fn check(input: &[u8]) -> bool {
         return false;
     };
     // The codec sends no refused record.
-    let has_refused = matches!(&request, Request::Store { entries } if entries.iter().any(|entry| entry.record.is_err()));
+    let has_refused = matches!(&request, Request::Store { entries, .. } if entries.iter().any(|entry| entry.record.is_err()));
     assert!(has_refused || codec().encode_request(NOW, false, &request).is_ok());
     true
 }

@@ -1,17 +1,23 @@
 //! Links between members.
 
 use super::*;
-use crate::membership::{Certificate, Membership};
+use crate::admission::{Applicant, Gate, GateConfig};
 use crate::peer::connect::links::get_or_open;
 use crate::peer::reachability::tests::{host, network};
 use crate::quic::QuicConfig;
 
-/// The node on host `n`, with a certificate of this authority.
-fn member(n: u8, authority: u8) -> QuicTransport {
-    let name = format!("host{n}").parse().unwrap();
-    let certificate = Certificate::new(&key(authority), name, key(n).public(), true);
+/// The node on host `n`, which admits the nodes of the same group.
+fn member(n: u8, group: u8) -> QuicTransport {
+    let rule = move |peer: Applicant| async move {
+        if peer.metadata[..] == [group] {
+            kad_core::Access::Full
+        } else {
+            kad_core::Access::Refused
+        }
+    };
     let mut config = QuicConfig::new(key(n), network(), vec![host(n)]);
-    config.membership = Some(Membership::new(key(authority).public(), certificate));
+    let gate = GateConfig::default().metadata(vec![group]).rule(rule);
+    config.gate = Gate::new(key(n).node_id(), gate).unwrap();
     config.nat.links_members = true;
     QuicTransport::bind(config).unwrap()
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use super::Protocol;
+use crate::admission::AdmissionError;
 
 /// Why no connection was opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -21,9 +22,12 @@ pub enum ConnectError {
     /// The peer is connected to another process with the key of this node.
     #[error("another running process uses the key of this node")]
     DuplicateKey,
-    /// The listener of the peer does not admit this node.
+    /// The peer, or its listener, does not admit this node.
     #[error("the peer does not admit this node")]
     NotAdmitted,
+    /// The rule or a ban of this node refuses the peer.
+    #[error("this node does not admit the peer")]
+    Excluded,
     /// The peer has no listener for this protocol.
     #[error("the peer was reached, but nothing there listens for {protocol}")]
     NotListening {
@@ -45,10 +49,20 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// The error for a refusal by either end; `None` if a later attempt may succeed.
+    pub(crate) const fn of_refusal(error: AdmissionError) -> Option<Self> {
+        match error {
+            AdmissionError::Refused => Some(Self::NotAdmitted),
+            AdmissionError::Excluded => Some(Self::Excluded),
+            AdmissionError::Undecided | AdmissionError::Malformed => None,
+        }
+    }
+
     /// The connection ended before it was open.
     pub(crate) fn from_end(error: ConnectionError) -> Self {
         match error {
             ConnectionError::TransportClosed => Self::Closed,
+            ConnectionError::NotAdmitted => Self::NotAdmitted,
             error => Self::Lost(error),
         }
     }
@@ -67,9 +81,9 @@ pub enum ConnectionError {
     /// The peer does not know it, because it restarted or had no path for too long.
     #[error("the peer does not know the connection any more: it was restarted, or had given it up")]
     Reset,
-    /// The authority of the network has revoked this node or the peer.
-    #[error("this node or the peer is no longer a member")]
-    Revoked,
+    /// One end has banned the other, or its rule refuses the other now.
+    #[error("this node or the peer is no longer admitted")]
+    NotAdmitted,
     /// The last path was lost, and no other one was found in time.
     #[error("the peer was lost, and not found again within {waited:?}")]
     NoPath {
@@ -90,7 +104,7 @@ impl From<ConnectionError> for io::Error {
             ConnectionError::LocallyClosed | ConnectionError::TransportClosed => {
                 io::ErrorKind::ConnectionAborted
             }
-            ConnectionError::Revoked => io::ErrorKind::PermissionDenied,
+            ConnectionError::NotAdmitted => io::ErrorKind::PermissionDenied,
             ConnectionError::NoPath { .. } => io::ErrorKind::TimedOut,
         };
         Self::new(kind, error)

@@ -4,13 +4,12 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Longest name in bytes, enough for a host name and a version.
-pub const MAX_PROTOCOL: usize = 64;
+pub use kad_core::raw::MAX_PROTOCOL;
 
 /// The name of an application protocol, such as `example.org/chat/1`: 1 to [`MAX_PROTOCOL`] bytes
 /// of UTF-8.
 ///
-/// Each connection is for one protocol that the peer listens for.
+/// Each connection is for one protocol that the peer listens for, and each call for one that it handles.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Protocol(Arc<str>);
 

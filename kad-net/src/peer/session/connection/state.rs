@@ -21,7 +21,7 @@ use crate::peer::virtual_socket::MigratingEndpoint;
 
 use crate::quic::error::code;
 use crate::quic::tasks::TaskToken;
-use crate::quic::{admission, tls};
+use crate::quic::tls;
 
 /// Open streams of each end by default. Full: opening waits.
 pub(crate) const MAX_STREAMS: usize = 64;
@@ -99,6 +99,7 @@ impl ConnectionState {
     pub(crate) fn end(&self, error: ConnectionError) {
         let code = match error {
             ConnectionError::TransportClosed => code::SHUTDOWN,
+            ConnectionError::NotAdmitted => code::NOT_ADMITTED,
             _ => code::CONNECTION_CLOSED,
         };
         self.ended.send_if_modified(|ended| {
@@ -122,6 +123,11 @@ impl ConnectionState {
     /// Ends the connection after an error of QUIC. Returns the first reason.
     pub(crate) fn on_quic_error(&self, error: &quinn::ConnectionError) -> ConnectionError {
         let by_quic = match error {
+            quinn::ConnectionError::ApplicationClosed(close)
+                if code::is_refusal(close.error_code) =>
+            {
+                ConnectionError::NotAdmitted
+            }
             quinn::ConnectionError::ApplicationClosed(close)
                 if close.error_code != code::SHUTDOWN =>
             {
@@ -189,7 +195,7 @@ impl ConnectionState {
         let mut migrating = None;
         let ended = tokio::select! {
             ended = self.follow_paths(&mut migrating, listener) => ended,
-            _ = admission::revoked(self.session.all.membership.as_ref(), self.session.peer) => Err(ConnectionError::Revoked),
+            () = self.session.all.gate.gate.banned(self.session.peer) => Err(ConnectionError::NotAdmitted),
         };
         if let Err(error) = ended {
             self.session.close_connection(&self, error);
@@ -213,6 +219,13 @@ impl ConnectionState {
             path = wait_for_path(&mut best) => path,
         };
         healthy.borrow_and_update();
+        // The connection can outlast its paths, so it must not rely on them to notice a refusal.
+        let all = &self.session.all;
+        let peer = all.peer_address(self.session.peer, &path.connection);
+        let refused = all
+            .gate
+            .refused(peer.ok_or(ConnectionError::TransportClosed)?);
+        tokio::pin!(refused);
         let mut connecting = None;
         if self.dialled {
             let endpoint = self.session.all.endpoints.migrating(path.target());
@@ -233,6 +246,7 @@ impl ConnectionState {
         loop {
             tokio::select! {
                 result = &mut serving => return result,
+                () = &mut refused => return Err(ConnectionError::NotAdmitted),
                 Some(is_known) = OptionFuture::from(known_request.as_mut()) => {
                     known_request = None;
                     if is_known {
@@ -285,7 +299,7 @@ impl ConnectionState {
             let quic = connecting
                 .await
                 .map_err(|error| self.on_quic_error(&error))?;
-            self.authenticate(&quic).await?;
+            self.authenticate(&quic)?;
             self.set_quic(quic);
         }
         let established =
@@ -315,18 +329,13 @@ impl ConnectionState {
     }
 
     /// Checks the peer of a dialled connection: a relay or another host on the path could have
-    /// answered the handshake.
-    async fn authenticate(&self, quic: &quinn::Connection) -> Result<(), ConnectionError> {
+    /// answered the handshake. The peer was admitted on the path.
+    fn authenticate(&self, quic: &quinn::Connection) -> Result<(), ConnectionError> {
         if tls::peer_id(quic) != Some(self.session.peer) {
             quic.close(code::WRONG_IDENTITY, b"");
             return Err(ConnectionError::Reset);
         }
-        match &self.session.all.membership {
-            Some(membership) => admission::admit(membership, quic)
-                .await
-                .map_err(|_| ConnectionError::ClosedByPeer),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Whether the server has confirmed the handshake.

@@ -92,7 +92,7 @@ pub(crate) struct Args {
     /// is not saved
     #[arg(long, value_name = "PID")]
     pub(super) parent: Option<u32>,
-    /// Deny list: a file of keys and publishers that this node does not serve; reloaded on SIGHUP
+    /// Deny list: a file of keys and publishers that this node does not serve, and of peers that it bans; reloaded on SIGHUP
     #[arg(long, value_name = "FILE")]
     deny: Option<PathBuf>,
     /// Keep records and pins in PostgreSQL: postgres://USER@HOST/DATABASE?schema=NAME, with the

@@ -65,6 +65,7 @@ impl Fixture {
     async fn answer_bootstrap(&mut self) {
         match self.commands.recv().await.unwrap() {
             DriverCommand::Query {
+                peer_answers: _,
                 command: Command::Bootstrap { contacts },
                 answer,
             } => {

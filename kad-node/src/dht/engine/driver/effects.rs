@@ -15,7 +15,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::{Completion, Driver};
+use super::{Completion, Driver, PendingReply};
 use crate::dht::engine::join_state::TableState;
 use crate::dht::peer::identify_at;
 
@@ -75,16 +75,21 @@ impl<T: Transport> Driver<T> {
         for contact in response.contacts_mut().into_iter().flatten() {
             self.parts.rpc.transport.add_confirmed_addresses(contact);
         }
-        if let Some(reply) = self.replies.remove(&reply_to) {
-            let codec = self.parts.rpc.codec.clone();
-            let now = self.parts.rpc.environment.now();
-            tokio::spawn(async move {
-                match codec.encode_response(now, &response) {
-                    Ok(frame) => reply.send(frame).await,
-                    Err(error) => tracing::error!(%error, "a response could not be encoded"),
-                }
-            });
+        let Some(PendingReply { reply, call }) = self.replies.remove(&reply_to) else {
+            return;
+        };
+        let rpc = &self.parts.rpc;
+        if let (Some((from, call)), Response::Called { closer, .. }) = (call, &mut response) {
+            return rpc.answer_call(&from, call, std::mem::take(closer), reply);
         }
+        let codec = rpc.codec.clone();
+        let now = rpc.environment.now();
+        tokio::spawn(async move {
+            match codec.encode_response(now, &response) {
+                Ok(frame) => reply.send(frame).await,
+                Err(error) => tracing::error!(%error, "a response could not be encoded"),
+            }
+        });
     }
 
     fn store(&mut self, now: Now, id: StoreId, op: StoreOp, started: Option<QueryId>) {
@@ -172,6 +177,11 @@ impl<T: Transport> Driver<T> {
             return self.end_query(ended.query, event);
         }
         match event {
+            Event::Answered {
+                query,
+                from,
+                answer,
+            } => return self.on_answered(query, from, answer),
             Event::Joined { contacts } => {
                 // A node joins again after a change of network, and to heal a partition.
                 match self.parts.table_state.send_replace(TableState::Joined) {
@@ -187,6 +197,7 @@ impl<T: Transport> Driver<T> {
             }
             Event::ContactAdded(ref contact) => {
                 tracing::debug!(id = %contact.id, address = %contact.address, "contact added");
+                self.on_contact_added(contact);
                 self.parts.recent_contacts.push(contact.clone());
                 if *self.parts.table_state.borrow() == TableState::Empty {
                     self.parts.table_state.send_replace(TableState::HasContacts);
@@ -207,7 +218,10 @@ impl<T: Transport> Driver<T> {
                 tracing::warn!(key = %record.key(), "a pinned record is not renewed, as this node lacks the key that has signed it");
             }
             Event::Repaired(_) => self.parts.rpc.policy.on_repaired(),
-            Event::ContactRemoved(id) => tracing::debug!(%id, "contact removed"),
+            Event::ContactRemoved(id) => {
+                tracing::debug!(%id, "contact removed");
+                self.guards.remove(&id);
+            }
             Event::StoringNodeReplaced(ref old) => self.greet_successor(old.clone()),
             Event::OwnIdSeen(ref seen) => self.dial_own_id(seen.address.clone()),
             _ => {}

@@ -10,11 +10,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::raw::{Command, Event, Input, Read, Slot, StoreId, StoreOp, StoreReply};
-use kad_core::{Kind, QueryId, UnixTime};
+use kad_core::raw::{
+    CallAnswer, Command, Event, Finished, Input, QueryStats, Read, Slot, StoreId, StoreOp,
+    StoreReply,
+};
+use kad_core::{Contact, Kind, QueryError, QueryId, UnixTime};
 use kad_net::Transport;
 use kad_store::answer::{self, Damage};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -34,6 +37,7 @@ pub(super) type Reading = JoinHandle<StoreReply>;
 /// A running query of the application.
 pub(super) struct Query<A> {
     pub(super) answer: oneshot::Sender<Event<A>>,
+    peer_answers: Option<mpsc::Sender<(Contact<A>, CallAnswer)>>,
     /// The command, if the query may go on without its local read.
     repeatable: Option<Command<A>>,
     /// The local read without which the query has gone on.
@@ -45,6 +49,7 @@ impl<T: Transport> Driver<T> {
         &mut self,
         command: Command<T::Address>,
         answer: oneshot::Sender<Event<T::Address>>,
+        peer_answers: Option<mpsc::Sender<(Contact<T::Address>, CallAnswer)>>,
     ) {
         let is_value = matches!(
             command,
@@ -59,6 +64,7 @@ impl<T: Transport> Driver<T> {
             command,
             Query {
                 answer,
+                peer_answers,
                 repeatable,
                 slow_read: None,
             },
@@ -87,6 +93,34 @@ impl<T: Transport> Driver<T> {
             // The caller may have dropped the future.
             _ => drop(query.answer.send(event)),
         }
+    }
+
+    /// Passes the answer of a peer to the caller of a query. If the caller has too many unread
+    /// answers, the query ends as incomplete.
+    pub(super) fn on_answered(
+        &mut self,
+        id: QueryId,
+        from: Contact<T::Address>,
+        answer: CallAnswer,
+    ) {
+        let sender = self
+            .queries
+            .get(&id)
+            .and_then(|query| query.peer_answers.as_ref());
+        let is_empty = matches!(answer, CallAnswer::Nothing | CallAnswer::NoHandler);
+        if is_empty || sender.is_none_or(|sender| sender.try_send((from, answer)).is_ok()) {
+            return;
+        }
+        let now = self.parts.clock.now();
+        self.parts
+            .machine
+            .handle(now, Input::Cancel { query: id }, &mut self.outbox);
+        let ended = Finished {
+            query: id,
+            result: Err(QueryError::Incomplete),
+            stats: QueryStats::default(),
+        };
+        self.end_query(id, Event::Closest(ended));
     }
 
     pub(super) fn on_slow_read(&mut self, query: QueryId, id: StoreId, reading: Reading) {

@@ -261,7 +261,8 @@ impl<A: WireAddress> Requester<A> {
         let limit = ANSWER_TIMEOUT + request.cursor.map_or(Duration::ZERO, |_| MAX_WAIT);
         let frame = request.encode().map_err(|error| error.to_string())?;
         let answer = timeout(limit, node.transport.exchange(&self.holder, frame)).await;
-        Changes::decode(&answer.map_err(|error| error.to_string())??)
+        let answer = answer.map_err(|error| error.to_string())?;
+        Changes::decode(&answer.map_err(|error| error.cause.to_string())?)
             .map_err(|error| error.to_string())
     }
 

@@ -59,8 +59,12 @@ async fn refused_records_are_removed_from_a_store_request() {
     ];
     let request = Request::Store {
         entries: entries.iter().cloned().map(Into::into).collect(),
+        is_passed_on: false,
     };
-    let Request::Store { entries: filtered } = policy.filter_request(request, PEER).await else {
+    let Request::Store {
+        entries: filtered, ..
+    } = policy.filter_request(request, PEER).await
+    else {
         panic!("it is another request now")
     };
     assert_eq!(filtered[0].record, Ok(entries[0].clone()));

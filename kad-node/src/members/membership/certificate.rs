@@ -167,40 +167,35 @@ fn signed_message(key: &PublicKey, attributes_hash: &[u8]) -> [u8; 32] {
 /// The authority's statement that a node is no longer a member. It is final for the key; the name
 /// can be given again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Revocation {
+pub(crate) struct Revocation {
     id: NodeId,
     signature: [u8; SIGNATURE_BYTES],
 }
 
 impl Revocation {
     /// Revokes all certificates of a node.
-    #[must_use]
-    pub fn new(authority: &Keypair, id: NodeId) -> Self {
+    pub(crate) fn new(authority: &Keypair, id: NodeId) -> Self {
         let signature = authority.sign(&Self::signed_message(id));
         Self { id, signature }
     }
 
     /// The revoked node.
-    #[must_use]
-    pub const fn id(&self) -> NodeId {
+    pub(crate) const fn id(&self) -> NodeId {
         self.id
     }
 
     /// Whether this authority has signed the revocation.
-    #[must_use]
-    pub fn is_signed_by(&self, authority: &PublicKey) -> bool {
+    pub(crate) fn is_signed_by(&self, authority: &PublicKey) -> bool {
         authority.verifies(&Self::signed_message(self.id), &self.signature)
     }
 
     /// The encoding of `docs/protocol.md`: 96 bytes.
-    #[must_use]
-    pub fn to_bytes(&self) -> Vec<u8> {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
         [&self.id.to_key().to_bytes()[..], &self.signature].concat()
     }
 
     /// Parses a revocation. It does not check the signature.
-    #[must_use]
-    pub fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let (&id, signature) = bytes.split_first_chunk()?;
         Some(Self {
             id: NodeId::from_bytes(id),

@@ -1,0 +1,43 @@
+//! Keeps the peers without full access out of the routing table and the storing nodes.
+
+use kad_core::raw::Input;
+use kad_core::{Access, Contact};
+use kad_net::Transport;
+
+use super::Driver;
+
+impl<T: Transport> Driver<T> {
+    /// A ban or a verdict may have lowered the access of any peer.
+    pub(super) fn exclude_peers(&mut self) {
+        let machine = &self.parts.machine;
+        let contacts = machine.table().contacts().map(|entry| entry.contact);
+        let storing_nodes = machine.storing_nodes().iter().map(|node| &node.contact);
+        let excluded = contacts
+            .chain(storing_nodes)
+            .filter(|peer| self.is_excluded(peer));
+        for id in Vec::from_iter(excluded.map(|peer| peer.id)) {
+            self.feed(Input::Exclude { id });
+        }
+    }
+
+    /// A contact has entered the table. It may have waited as a replacement since before its ban.
+    pub(super) fn on_contact_added(&mut self, contact: &Contact<T::Address>) {
+        let id = contact.id;
+        if self.is_excluded(contact) {
+            let now = self.parts.clock.now();
+            self.parts
+                .machine
+                .handle(now, Input::Exclude { id }, &mut self.outbox);
+        } else if let Some(guard) = self.parts.rpc.gate.guard(id) {
+            self.guards.insert(id, guard);
+        }
+    }
+
+    /// An expelled node keeps its storing nodes, so that its writes fail for lack of copies.
+    fn is_excluded(&self, peer: &Contact<T::Address>) -> bool {
+        let gate = &self.parts.rpc.gate;
+        gate.access(peer)
+            .is_some_and(|access| access < Access::Full)
+            && !gate.is_expelled()
+    }
+}

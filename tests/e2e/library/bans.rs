@@ -1,0 +1,157 @@
+//! Bans of ids and subnets.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use kad_node::testing;
+use kad_node::{
+    BanTarget, CallError, ConnectionError, DenyList, KvOptions, ModePolicy, Node, Protocol,
+    PutOptions, Subnet, WatchOptions,
+};
+use tokio::time::timeout;
+
+use super::support::{
+    HOUR, MINUTE, copies, eventually_within, has_contact, join, on_loopback, with_k,
+};
+
+#[test]
+fn repair_replaces_the_copies_of_a_banned_peer_which_returns_when_the_ban_ends() {
+    testing::run(1, async |network| {
+        network.set_latency(Duration::from_millis(30)..=Duration::from_millis(70));
+        let mut nodes = network.start_many(12, with_k(4)).await.unwrap();
+        network.sleep(5 * MINUTE).await;
+        let options = PutOptions::default().wait_for_all(true);
+        let stored = nodes[0].put("value", options).await.unwrap();
+        let holder = nodes
+            .iter()
+            .position(|node| node.id() == stored.holders[0].id);
+        let banned = nodes.remove(holder.unwrap());
+        assert_eq!(copies(&nodes, stored.key).await, 3);
+
+        for (number, node) in nodes.iter().enumerate() {
+            let subnet = Subnet::new(banned.local().address.ip(), 24).unwrap();
+            let targets: [BanTarget; 2] = [banned.id().into(), subnet.into()];
+            let ban = node.ban(targets[number % 2], HOUR).await.unwrap();
+            assert_eq!(node.bans(), [ban]);
+            assert!(!has_contact(node, banned.id()).await);
+            assert!(banned.ping(*node.local()).await.is_err());
+        }
+        network.sleep(MINUTE).await;
+        assert!(copies(&nodes, stored.key).await >= 4);
+        let next = nodes[0].put("next", options).await.unwrap();
+        assert!(copies(&nodes, next.key).await >= 4);
+
+        eventually_within(3 * HOUR, "the peer returns", async || {
+            has_contact(&nodes[0], banned.id()).await
+        })
+        .await;
+        assert_eq!(nodes[0].bans(), []);
+    });
+}
+
+#[test]
+fn a_ban_outlasts_a_crash_until_it_is_lifted() {
+    testing::run(2, async |network| {
+        let nodes = network.start_many(3, Node::builder()).await.unwrap();
+        let ban = nodes[1].ban(nodes[2].id(), HOUR).await.unwrap();
+        network.sleep(MINUTE).await;
+        network.crash(&nodes[1]).await;
+        let node = network.restart(&nodes[1]).await.unwrap();
+        assert_eq!(node.bans(), [ban]);
+        assert!(nodes[2].ping(*node.local()).await.is_err());
+
+        assert!(node.unban(nodes[2].id()).await.unwrap());
+        assert!(!node.unban(nodes[2].id()).await.unwrap());
+        nodes[2].ping(*node.local()).await.unwrap();
+    });
+}
+
+#[test]
+fn a_node_on_the_deny_list_of_all_others_gets_no_copies() {
+    testing::run(3, async |network| {
+        let mut nodes = network.start_many(5, Node::builder()).await.unwrap();
+        let denied = [nodes.pop().unwrap()];
+        let list: DenyList = format!("node {}", denied[0].id()).parse().unwrap();
+        for node in &nodes {
+            node.set_deny_list(list.clone()).await.unwrap();
+            assert!(!node.unban(denied[0].id()).await.unwrap());
+        }
+        let options = PutOptions::default().wait_for_all(true);
+        let stored = nodes[0].put("value", options).await.unwrap();
+        network.sleep(3 * HOUR).await;
+        assert_eq!(copies(&nodes, stored.key).await, 4);
+        assert_eq!(copies(&denied, stored.key).await, 0);
+
+        nodes[0].set_deny_list(DenyList::default()).await.unwrap();
+        denied[0].ping(*nodes[0].local()).await.unwrap();
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_ban_closes_connections_over_quic() {
+    let protocol = Protocol::new("chat/1").unwrap();
+    for is_by_id in [true, false] {
+        let server = on_loopback().spawn().await.unwrap();
+        let listener = server.listen(protocol.clone()).unwrap();
+        let peer = join(on_loopback(), &server).await;
+        let connection = peer.connect(server.id(), protocol.clone()).await.unwrap();
+        let accepted = listener.accept().await.unwrap();
+
+        let target: BanTarget = if is_by_id {
+            peer.id().into()
+        } else {
+            IpAddr::from([127, 0, 0, 1]).into()
+        };
+        server.ban(target, HOUR).await.unwrap();
+        for end in [accepted, connection] {
+            assert_eq!(
+                timeout(MINUTE, end.closed()).await,
+                Ok(ConnectionError::NotAdmitted)
+            );
+        }
+        assert!(peer.ping(server.local().clone()).await.is_err());
+        assert!(
+            peer.connect(server.local(), protocol.clone())
+                .await
+                .is_err()
+        );
+        let called = server.call(peer.local(), &protocol, "").await;
+        assert!(matches!(called, Err(CallError::Excluded)), "{called:?}");
+
+        server.unban(target).await.unwrap();
+        peer.ping(server.local().clone()).await.unwrap();
+        peer.connect(server.local(), protocol.clone())
+            .await
+            .unwrap();
+    }
+}
+
+#[test]
+fn a_waiting_watch_of_a_banned_peer_gets_no_further_value() {
+    testing::run(4, async |network| {
+        let server = network.start(Node::builder()).await.unwrap();
+        let client = Node::builder().mode(ModePolicy::Client);
+        let client = network.start(client).await.unwrap();
+        server
+            .kv()
+            .put("key", "before", KvOptions::default())
+            .await
+            .unwrap();
+        let mut changes = client.kv().watch("key", WatchOptions::default()).unwrap();
+        assert!(changes.next().await.is_some());
+        assert!(
+            timeout(Duration::from_secs(5), changes.next())
+                .await
+                .is_err()
+        );
+
+        server.ban(client.id(), HOUR).await.unwrap();
+        server
+            .kv()
+            .put("key", "after", KvOptions::default())
+            .await
+            .unwrap();
+        let next = timeout(MINUTE, changes.next()).await;
+        assert!(!matches!(next, Ok(Some(Ok(_)))), "{next:?}");
+    });
+}

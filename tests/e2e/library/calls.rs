@@ -1,0 +1,250 @@
+//! Requests of the application: calls to one peer, and queries on the way to a key.
+
+#![allow(clippy::print_stdout)] // The example prints, and so does a measurement.
+
+#[path = "../../../kad-node/examples/pieces.rs"]
+mod pieces;
+
+use std::collections::BTreeMap;
+use std::future::{pending, ready};
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{StreamExt as _, TryStreamExt as _};
+use kad_node::testing;
+use kad_node::{Builder, CallError, Key, MAX_CALL_BYTES, ModePolicy, Node, Protocol};
+
+use self::pieces::Cache;
+use super::support::{MINUTE, Messages, eventually, join, keypair, noise, on_loopback};
+
+const CALL: u8 = 0x0a;
+
+fn protocol(name: &str) -> Protocol {
+    Protocol::new(name).unwrap()
+}
+
+fn with_echo(builder: Builder) -> Builder {
+    builder.handler(protocol("echo"), |call| ready(Some(call.payload)))
+}
+
+/// Finds 50 pieces, and compares the requests with those of plain lookups of their keys.
+fn find_pieces_among(count: usize) {
+    testing::run(1, async |network| {
+        network.set_latency(Duration::from_millis(30)..=Duration::from_millis(70));
+        let messages = Messages::of(&network);
+        let mut farmers = Vec::new();
+        for _ in 0..count {
+            let cache = Cache::default();
+            let node = network.start(pieces::builder(&cache)).await.unwrap();
+            farmers.push((node, cache));
+        }
+        let reader = Node::builder().mode(ModePolicy::Client);
+        let reader = network.start(reader).await.unwrap();
+        network.sleep(MINUTE).await;
+
+        let mut of_queries = 0;
+        let mut of_lookups = 0;
+        for number in 0..50 {
+            let piece = noise(number, 4096);
+            let key = pieces::distribute(&farmers, piece.clone().into());
+            // A liar answers from the first hop on.
+            farmers[0].1.insert(key, "forged".into());
+            messages.take_requests(&reader);
+            let answer = pieces::find(&reader, key).await.unwrap().unwrap();
+            assert_eq!(answer.payload, piece);
+            network.sleep(Duration::from_secs(1)).await;
+            of_queries += messages.take_requests(&reader)[&CALL];
+            of_lookups += reader.closest(key).await.unwrap().stats.requests as usize;
+        }
+        println!("{count} nodes, 50 pieces: {of_queries} requests; lookups need {of_lookups}");
+        assert!(of_queries <= of_lookups);
+        assert!(
+            pieces::find(&reader, Key::default())
+                .await
+                .unwrap()
+                .is_none()
+        );
+        for (node, _) in &farmers {
+            assert_eq!(node.local_records(None).count().await, 0);
+        }
+    });
+}
+
+#[test]
+fn pieces_are_found_with_the_requests_of_one_lookup_among_100_nodes() {
+    find_pieces_among(100);
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn pieces_are_found_with_the_requests_of_one_lookup_among_1000_nodes() {
+    find_pieces_among(1000);
+}
+
+#[test]
+fn the_example_of_pieces_runs_over_quic() {
+    pieces::main().unwrap();
+}
+
+#[test]
+fn calls_to_the_20_closest_nodes_take_20_requests() {
+    testing::run(2, async |network| {
+        let messages = Messages::of(&network);
+        let nodes = network
+            .start_many(30, with_echo(Node::builder()))
+            .await
+            .unwrap();
+        network.sleep(MINUTE).await;
+        let closest = nodes[0].closest(Key::default()).await.unwrap().contacts;
+        messages.take_requests(&nodes[0]);
+        let echo = protocol("echo");
+        for answer in join_all(closest.iter().map(|peer| nodes[0].call(peer, &echo, "x"))).await {
+            assert_eq!(answer.unwrap(), "x");
+        }
+        assert_eq!(
+            messages.take_requests(&nodes[0]),
+            BTreeMap::from([(CALL, 20)])
+        );
+
+        // A query that is read to its end has the answers of these nodes.
+        let mut query = nodes[0].query(Key::default(), &echo, "x");
+        let answers: Vec<_> = query.by_ref().try_collect().await.unwrap();
+        assert!(
+            closest
+                .iter()
+                .all(|peer| answers.iter().any(|answer| answer.from == *peer))
+        );
+        assert_eq!(query.stats().unwrap().requests as usize, answers.len());
+    });
+}
+
+#[test]
+fn each_failure_of_a_call_has_its_own_error() {
+    testing::run(3, async |network| {
+        let builder = with_echo(Node::builder())
+            .handler(protocol("none"), |_| ready(None))
+            .handler(protocol("hang"), |_| pending())
+            .handler(protocol("large"), |_| {
+                ready(Some(vec![0; MAX_CALL_BYTES + 1].into()))
+            })
+            .handler(protocol("panic"), |_| async {
+                std::panic::resume_unwind(Box::new("a fault of the handler"))
+            });
+        let nodes = network.start_many(3, builder).await.unwrap();
+        let call = async |name, bytes| {
+            let payload = vec![7; bytes];
+            nodes[0].call(nodes[1].id(), &protocol(name), payload).await
+        };
+        assert!(matches!(call("none", 1).await, Err(CallError::NoAnswer)));
+        assert!(matches!(call("other", 1).await, Err(CallError::NoHandler)));
+        for name in ["hang", "large", "panic"] {
+            let called = call(name, 1).await;
+            assert!(
+                matches!(called, Err(CallError::HandlerFailed)),
+                "{name}: {called:?}"
+            );
+            let mut query = nodes[0].query(Key::default(), &protocol(name), "");
+            assert!(query.next().await.is_none());
+            assert_eq!(query.failed_handlers(), 2);
+        }
+        assert!(matches!(
+            call("echo", MAX_CALL_BYTES + 1).await,
+            Err(CallError::TooLarge(_))
+        ));
+        assert_eq!(
+            call("echo", MAX_CALL_BYTES).await.unwrap().len(),
+            MAX_CALL_BYTES
+        );
+
+        let echo = protocol("echo");
+        assert_eq!(
+            nodes[0].call(nodes[0].id(), &echo, "own").await.unwrap(),
+            "own"
+        );
+        let absent = nodes[0].call(keypair(1).node_id(), &echo, "").await;
+        assert!(matches!(absent, Err(CallError::NotFound(_))), "{absent:?}");
+        network.crash(&nodes[1]).await;
+        assert!(matches!(
+            call("echo", 1).await,
+            Err(CallError::Transport(_))
+        ));
+    });
+}
+
+#[test]
+fn a_peer_whose_calls_hang_leaves_the_handler_and_the_dht_to_other_peers() {
+    testing::run(4, async |network| {
+        let slow = protocol("slow");
+        let builder = Node::builder().handler(slow.clone(), |call| async move {
+            if call.payload == "hang" {
+                pending::<()>().await;
+            }
+            Some(call.payload)
+        });
+        let nodes = network.start_many(3, builder).await.unwrap();
+        let server = nodes[0].local();
+        let flood = join_all((0..500).map(|_| nodes[1].call(server, &slow, "hang")));
+        let honest = async {
+            network.sleep(Duration::from_secs(1)).await;
+            let began = network.elapsed();
+            assert_eq!(nodes[2].call(server, &slow, "hi").await.unwrap(), "hi");
+            nodes[2].ping(*server).await.unwrap();
+            assert!(network.elapsed() - began < Duration::from_secs(1));
+        };
+        let (results, ()) = tokio::join!(flood, honest);
+        let busy = results
+            .iter()
+            .filter(|result| matches!(result, Err(CallError::Busy)));
+        assert!(busy.count() >= 500 - 64);
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_is_called_by_its_id() {
+    let first = on_loopback().spawn().await.unwrap();
+    let client = || with_echo(on_loopback()).mode(ModePolicy::Client);
+    let caller = join(client(), &first).await;
+    let callee = join(client(), &first).await;
+    callee.published().await;
+    let payload = noise(1, MAX_CALL_BYTES);
+    let echo = protocol("echo");
+    for node in [&caller, &first] {
+        let answer = node.call(callee.id(), &echo, payload.clone()).await;
+        assert_eq!(answer.unwrap(), payload);
+    }
+    let called = caller.call(callee.id(), &protocol("other"), "").await;
+    assert!(matches!(called, Err(CallError::NoHandler)), "{called:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connecting_to_a_contact_that_has_just_answered_needs_no_lookup() {
+    let first = on_loopback().spawn().await.unwrap();
+    let mut nodes = vec![first.clone()];
+    for _ in 0..4 {
+        nodes.push(join(on_loopback(), &first).await);
+    }
+    let chat = protocol("chat");
+    for node in &nodes {
+        let listener = node.listen(chat.clone()).unwrap();
+        tokio::spawn(async move {
+            let mut accepted = Vec::new();
+            while let Some(connection) = listener.accept().await {
+                // The latest connection stays open.
+                accepted.clear();
+                accepted.push(connection);
+            }
+        });
+    }
+    let caller = join(on_loopback().mode(ModePolicy::Client), &first).await;
+    let sent = async || caller.stats().await.unwrap().core.requests_sent;
+    // The node's own lookups, and a slow handshake on a busy machine, can disturb an attempt.
+    eventually("five connections with at most a PING each", async || {
+        let closest = caller.closest(Key::default()).await.unwrap().contacts;
+        let before = sent().await;
+        for contact in &closest {
+            caller.connect(contact, chat.clone()).await.unwrap();
+        }
+        closest.len() == 5 && sent().await <= before + 5
+    })
+    .await;
+}
