@@ -42,7 +42,8 @@ fn repair_replaces_the_copies_of_a_banned_peer_which_returns_when_the_ban_ends()
         assert!(copies(&nodes, next.key).await >= 4);
 
         eventually_within(3 * HOUR, "the peer returns", async || {
-            has_contact(&nodes[0], banned.id()).await
+            let closest = nodes[0].closest(banned.id().to_key()).await.unwrap();
+            closest.contacts[0].id == banned.id()
         })
         .await;
         assert_eq!(nodes[0].bans(), []);
