@@ -225,7 +225,7 @@ def test_put_and_get_work_behind_each_kind_of_router() -> None:
             blocked = lab.home("blocked", "block")
             said = ask(blocked.client.namespace, network.bootstrap, "get", keys[0], "-o", "/dev/null")
             assert said["status"] in (1, 2) and said.get("detail"), f"without UDP: {said}"
-            print(f"  error without UDP: {said['error']}")
+            print(f"  error without UDP: {said['detail']}")
             daemon = Daemon(homes[2].client.namespace, network.bootstrap)
             with daemon:
                 joined = daemon.errors.wait(lambda line: "joined" in line, 20)
