@@ -85,7 +85,10 @@ impl<T: Transport> Driver<T> {
         let codec = rpc.codec.clone();
         let now = rpc.environment.now();
         tokio::spawn(async move {
-            match codec.encode_response(now, &response) {
+            let frame = codec.encode_response(now, &response);
+            // A peer that reads slowly must not keep both the records and their frame in memory.
+            drop(response);
+            match frame {
                 Ok(frame) => reply.send(frame).await,
                 Err(error) => tracing::error!(%error, "a response could not be encoded"),
             }
