@@ -30,7 +30,7 @@ pub struct Subnet {
 }
 
 impl Subnet {
-    /// The addresses whose first `prefix_length` bits are those of `ip`; `None` if the address has
+    /// The addresses that share their first `prefix_length` bits with `ip`; `None` if the address has
     /// fewer bits. An IPv4-mapped IPv6 address counts as IPv4.
     #[must_use]
     pub fn new(ip: IpAddr, prefix_length: u8) -> Option<Self> {

@@ -110,7 +110,7 @@ pub enum Input<A> {
     /// This node no longer admits a peer [fully](crate::Access::Full). The peer leaves the routing
     /// table and the storing nodes, and a repair replaces its replicas 10 s later. The driver keeps
     /// it out: requests to it fail with [`Failure::Excluded`], and its own requests are dropped or
-    /// count as those of a client.
+    /// count as requests of a client.
     Exclude {
         /// The id of the peer.
         id: NodeId,

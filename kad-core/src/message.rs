@@ -362,7 +362,7 @@ pub enum Failure {
     Malformed,
     /// The peer does not admit this node. It leaves the routing table.
     Refused,
-    /// This node does not fully admit the peer; the effect is that of
+    /// This node does not fully admit the peer. It has the effect of
     /// [`Input::Exclude`](crate::raw::Input::Exclude).
     Excluded,
     /// The transport of this node failed or is closed. It says nothing about the peer.

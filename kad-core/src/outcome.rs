@@ -268,6 +268,8 @@ pub enum QueryError {
     Unanswered,
     /// The peer answered, but refused the request or sent an invalid response.
     Refused,
+    /// No peer answered, and the rule or a ban of at least one peer refuses this node.
+    NotAdmitted,
     /// The request was not sent: dial limits of the peer's address group are reached, the transport
     /// of this node failed, or the contact is this node. It says nothing about the peer.
     NotAsked,
@@ -282,6 +284,7 @@ impl core::fmt::Display for QueryError {
             Self::TooMany => "too many queries are running",
             Self::Unanswered => "no node answered",
             Self::Refused => "the node refused the request",
+            Self::NotAdmitted => "this node is not admitted",
             Self::NotAsked => "the node was not asked; try again later",
             Self::Incomplete => "not all records could be compared",
         })

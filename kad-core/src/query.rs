@@ -333,6 +333,7 @@ impl<A: Address> Query<A> {
                 (Task::Single(_), 0) => QueryError::NotAsked,
                 (Task::Single(_), _) => self.last_error,
                 (_, 0) => QueryError::NoContacts,
+                (_, _) if self.last_error == QueryError::NotAdmitted => self.last_error,
                 (_, _) => QueryError::Unanswered,
             },
         };

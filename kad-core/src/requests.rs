@@ -146,8 +146,10 @@ pub(crate) enum RequestState {
 pub(crate) enum RequestEnd {
     /// The peer rejected it, or is busy.
     Refused,
-    /// The peer is in client mode, or one end does not fully admit the other.
+    /// The peer is in client mode, or this node does not fully admit it.
     NotAServer,
+    /// The peer does not admit this node.
+    NotAdmitted,
     /// The response does not fit the request.
     Invalid,
     /// The peer cannot be reached at this address, or another one is there.
@@ -169,7 +171,8 @@ impl From<Failure> for RequestEnd {
         match failure {
             Failure::Unreachable | Failure::WrongIdentity => Self::Unreachable,
             Failure::Busy => Self::Refused,
-            Failure::Refused | Failure::Excluded => Self::NotAServer,
+            Failure::Refused => Self::NotAdmitted,
+            Failure::Excluded => Self::NotAServer,
             Failure::Malformed => Self::Invalid,
             Failure::Local => Self::NotSent,
         }
@@ -182,6 +185,7 @@ impl RequestEnd {
         match self {
             Self::Unreachable | Self::TimedOut | Self::Late => Failure::Unreachable,
             Self::Refused | Self::NotAServer => Failure::Busy,
+            Self::NotAdmitted => Failure::Refused,
             Self::Invalid => Failure::Malformed,
             Self::NotSent | Self::UplinkStalled | Self::Cancelled => Failure::Local,
         }
@@ -196,6 +200,7 @@ impl RequestEnd {
     pub(crate) const fn error(self) -> QueryError {
         match self {
             Self::Refused | Self::NotAServer | Self::Invalid => QueryError::Refused,
+            Self::NotAdmitted => QueryError::NotAdmitted,
             Self::NotSent | Self::UplinkStalled => QueryError::NotAsked,
             Self::Unreachable | Self::TimedOut | Self::Late | Self::Cancelled => {
                 QueryError::Unanswered

@@ -58,6 +58,8 @@ def members(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         Path("/run/sshd").mkdir(exist_ok=True)
         options = [f"-oAuthorizedKeysFile={key}.pub", "-oStrictModes=no", "-oMaxStartups=100", "-oPidFile=none"]
         options += ["-oSubsystem=sftp internal-sftp", "-oKexAlgorithms=curve25519-sha256"]
+        # The shell of a session must not read the start-up files of the user that runs the tests.
+        options += [f"-oSetEnv=HOME={home.directory}"]
         (laptop.directory / "config").write_text(
             f"ProxyCommand {program('kad-node')} connect ssh@%h\nIdentityFile {key}\n"
             "StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel ERROR\nBatchMode yes\n"

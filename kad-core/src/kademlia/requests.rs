@@ -15,7 +15,7 @@ use crate::requests::{
 use crate::slab::Handle;
 use crate::task::InvalidResponse;
 use crate::timers::Timer;
-use crate::{Address, Contact, Duration, Verdict};
+use crate::{Address, Contact, Duration, QueryError, Verdict};
 
 /// The size of the first record in a response to FIND_VALUE.
 fn value_bytes<A>(response: &Response<A>) -> usize {
@@ -282,7 +282,7 @@ impl<A: Address> Kademlia<A> {
                 self.peer_failed(&request.contact, request.referrers);
             }
             RequestEnd::Refused | RequestEnd::Invalid => self.peer_refused(id),
-            RequestEnd::NotAServer => self.remove_contact(id),
+            RequestEnd::NotAServer | RequestEnd::NotAdmitted => self.remove_contact(id),
             RequestEnd::Late | RequestEnd::NotSent | RequestEnd::UplinkStalled => {}
             RequestEnd::Cancelled => return,
         }
@@ -293,7 +293,10 @@ impl<A: Address> Kademlia<A> {
         if let Some(handle) = request.query
             && let Some(query) = self.queries.get_mut(handle)
         {
-            query.last_error = end.error();
+            // A refusal explains more than the timeout of another peer.
+            if query.last_error != QueryError::NotAdmitted {
+                query.last_error = end.error();
+            }
             if let Some(trace) = query.trace() {
                 trace.on_ended(
                     request,
@@ -304,7 +307,10 @@ impl<A: Address> Kademlia<A> {
             query.stats.failures += u32::from(is_first);
             if matches!(
                 end,
-                RequestEnd::Refused | RequestEnd::Invalid | RequestEnd::NotAServer
+                RequestEnd::Refused
+                    | RequestEnd::Invalid
+                    | RequestEnd::NotAServer
+                    | RequestEnd::NotAdmitted
             ) && let Some(lookup) = &mut query.lookup
             {
                 lookup.on_rejection(&request.contact);

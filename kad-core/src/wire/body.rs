@@ -16,8 +16,8 @@ use bincode::enc::{Encode, Encoder as _, EncoderImpl};
 use bytes::Bytes;
 
 use super::{
-    DecodeError, EncodeError, FLAGS_MUST_UNDERSTAND, HEADER_BYTES, MAX_EXTENSION_BYTES,
-    MAX_EXTENSIONS, MAX_FRAME, VERSION,
+    DecodeError, EncodeError, FLAGS_MUST_UNDERSTAND, HEADER_BYTES, INITIAL_CAPACITY,
+    MAX_EXTENSION_BYTES, MAX_EXTENSIONS, MAX_FRAME, VERSION,
 };
 
 /// The limit counts the width of integers, not their encoded size. Valid messages stay below it.
@@ -292,9 +292,6 @@ impl<'a> BorrowReader<'a> for Unread<'a> {
     }
 }
 
-/// Capacity reserved after a large value, for the fields that follow it.
-const SPARE_BYTES: usize = 64;
-
 /// A buffer that refuses to exceed [`MAX_FRAME`].
 struct Frame(Vec<u8>);
 
@@ -305,8 +302,9 @@ impl Writer for Frame {
             return Err(bincode::error::EncodeError::UnexpectedEnd);
         }
         if self.0.capacity() - self.0.len() < bytes.len() {
-            // The fields behind a large record must not make the buffer twice as large.
-            self.0.reserve(bytes.len() + SPARE_BYTES);
+            // The contacts behind a large record must not make the buffer twice as large.
+            let spare = bytes.len().min(INITIAL_CAPACITY);
+            self.0.reserve(bytes.len() + spare);
         }
         self.0.extend_from_slice(bytes);
         Ok(())
@@ -342,6 +340,17 @@ mod tests {
             Err(DecodeError::Truncated)
         );
         assert_eq!(BodyReader::new(&claim).bytes(), Err(DecodeError::Truncated));
+    }
+
+    #[test]
+    fn contacts_behind_a_large_record_do_not_double_the_memory_of_a_frame() {
+        let mut body = BodyWriter::new(0, 0, INITIAL_CAPACITY);
+        body.bytes(&vec![0; 65_536]).unwrap();
+        for _ in 0..20 {
+            body.value(&[0_u8; 64]).unwrap();
+        }
+        let frame = body.finish().unwrap().try_into_mut().unwrap();
+        assert!(frame.capacity() <= frame.len() + INITIAL_CAPACITY);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use bytes::Bytes;
-use kad_core::{Access, PutOptions};
+use kad_core::{Access, Duration, PutOptions};
 
 use super::medium::{Datagram, MINUTE, Medium, config, contact};
 
@@ -42,6 +42,21 @@ fn a_banned_peer_gets_neither_responses_nor_copies_until_its_ban_ends() {
     assert!(!is_served(&mut medium, 3));
     medium.run(20 * MINUTE);
     assert!(is_served(&mut medium, 3));
+}
+
+#[test]
+fn a_response_that_arrives_after_the_ban_of_its_sender_adds_no_contact() {
+    let mut medium = Medium::new(config(), 5).with_nodes(2);
+    medium.call(0, |node, now| {
+        node.bootstrap(now, &[contact(1)]);
+        node.ban(now, contact(1).id, 30 * MINUTE).unwrap();
+    });
+    medium.sent.clear();
+    medium.next_event(0);
+    medium.run(Duration::from_secs(1));
+    assert!(has_response_to(&medium, 0));
+    let contacts = medium.call(0, |node, _| node.raw().table().contacts().count());
+    assert_eq!(contacts, 0);
 }
 
 #[test]

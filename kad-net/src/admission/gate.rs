@@ -232,7 +232,7 @@ impl Gate {
                 result.undecided += 1;
                 continue;
             };
-            // The peer may have introduced itself anew meanwhile.
+            // The peer may have introduced itself again meanwhile.
             let is_changed = (self.0.state.lock().peers.get(peer.id))
                 .is_some_and(|known| known.applicant == peer && known.access != access);
             if is_changed {
@@ -285,7 +285,7 @@ impl Gate {
     }
 
     /// Bans a node for good; nothing lifts this ban. The node gets the first [`MAX_PROOF`] bytes of
-    /// `notice` with each refusal. If the id is that of this node, all peers are refused with the
+    /// `notice` with each refusal. If this node has that id, all peers are refused with the
     /// notice.
     pub fn expel(&self, id: NodeId, mut notice: Bytes) {
         notice.truncate(MAX_PROOF);

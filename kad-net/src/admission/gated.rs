@@ -248,7 +248,7 @@ impl<T: Transport> Transport for Gated<T> {
         if self.gate.is_banned(to) {
             return Err(self.gate.ban_error().into());
         }
-        // The exchange is rare, and its futures would enlarge that of each request.
+        // The exchange is rare, and its futures would enlarge the future of each request.
         if self.must_introduce_to(to.id) {
             return Box::pin(self.introduce_and_send(to, frame, progress)).await;
         }

@@ -40,7 +40,7 @@ pub(crate) struct Tls {
     pub(crate) client: Arc<QuicClientConfig>,
     pub(crate) application: Arc<QuicClientConfig>,
     pub(crate) server: Arc<QuicServerConfig>,
-    /// The certificate of all three, whose random serial number is that of this process alone.
+    /// The certificate of all three configurations. Its random serial number identifies this process.
     pub(crate) certificate: CertificateDer<'static>,
 }
 

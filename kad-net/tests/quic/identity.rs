@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use kad_core::raw::Failure;
 use kad_core::{Contact, NetworkId, Parameters};
-use kad_net::quic::{BindError, QuicConfig, QuicError, QuicTransport};
+use kad_net::quic::{BindError, KeyConflict, QuicConfig, QuicError, QuicTransport};
 use kad_net::{Reply, Transport, TransportError, WireAddress};
+use tokio::net::UdpSocket;
 
 use crate::quic::nodes::*;
 
@@ -155,6 +156,33 @@ async fn own_address_is_not_dialled_into_a_loop() {
         Err(QuicError::SelfDial)
     );
     eventually("the connection is gone", || a.stats().connections == 0).await;
+}
+
+#[tokio::test]
+async fn a_reflected_handshake_proves_no_second_process_and_a_real_one_does() {
+    let a = node(1);
+    let mut conflicts = a.key_conflicts();
+    let own = a.local().address.sockets()[0];
+    let outer = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let inner = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let reflector = outer.local_addr().unwrap().into();
+    let forward = async |from: &UdpSocket, to: &UdpSocket| {
+        let mut buffer = vec![0; 65_536];
+        while let Ok(size) = from.recv(&mut buffer).await {
+            to.send_to(&buffer[..size], own).await.unwrap();
+        }
+    };
+    tokio::select! {
+        found = soon(a.identify(&reflector)) => assert_eq!(found, Err(QuicError::SelfDial)),
+        () = forward(&outer, &inner) => unreachable!(),
+        () = forward(&inner, &outer) => unreachable!(),
+    }
+    assert!(conflicts.try_recv().is_err());
+    assert!(!a.stats().has_duplicate_key);
+
+    let copy = node(1);
+    soon(a.identify(&copy.local().address)).await.unwrap_err();
+    assert_eq!(soon(conflicts.recv()).await, Ok(KeyConflict::Proven));
 }
 
 #[tokio::test]

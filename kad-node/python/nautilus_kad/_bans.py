@@ -24,5 +24,5 @@ class Bans:
         return parse(Ban, await self._client.json("DELETE", f"/v1/bans/{segment(target)}"))
 
     async def bans(self) -> list[Ban]:
-        """The timed bans in force, without those of the deny list."""
+        """The timed bans in force, without the deny list."""
         return [parse(Ban, ban) for ban in (await self._client.json("GET", "/v1/bans"))["bans"]]

@@ -133,6 +133,9 @@ impl From<NodeError> for Problem {
             | NodeError::NotPinned
             | NodeError::Undecided
             | NodeError::Stopped => problem(Code::Unavailable),
+            NodeError::Query(QueryError::NotAdmitted) => problem(Code::NoAnswer).with_hint(
+                "ask the operators of the peers about their bans and their rule for peers",
+            ),
             NodeError::Query(_) | NodeError::Peer(_) => problem(Code::NoAnswer)
                 .with_hint("check this machine's connection, and that other nodes are running"),
             NodeError::Record(RecordError::BadKeyLength) => problem(Code::InvalidRequest),

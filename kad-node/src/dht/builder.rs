@@ -11,10 +11,11 @@ mod network_kind;
 mod open_store;
 mod recorded;
 mod shutdown;
+mod start;
 
 use std::any::Any;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,45 +23,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::raw::{Config, NetworkKind};
 use kad_core::record::{RecordType, RecordTypeId, RecordTypes};
-use kad_core::{Keypair, NetworkId, Parameters};
+use kad_core::{Keypair, Parameters};
 use kad_net::admission::GateConfig;
-use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
-use kad_net::quic::{
-    DatagramSocket, NatConfig, QuicAddress, QuicConfig, QuicLimits, QuicTransport,
-};
+use kad_net::quic::{DatagramSocket, QuicLimits};
 use kad_net::wire::Scope;
-use kad_net::{Transport, WireAddress as _};
 use kad_store::store::PutRule;
 use kad_store::{Backend, Limits};
 
-use self::assemble::Network;
-use self::bootstrap::BootstrapAddresses;
 pub(crate) use self::closed_network::ClosedNetwork;
 pub use self::local_network::Mdns;
-use self::local_network::is_loopback;
 use self::mainline::MainlineSettings;
-use self::recorded::Recorded;
 use crate::dht::connectivity::join::CHECK_TIMEOUT;
-use crate::dht::connectivity::mode::Reachability;
-use crate::dht::connectivity::saved_contacts;
 use crate::dht::engine::handlers::{Call, HandlerList};
 use crate::dht::environment::Environment;
-use crate::dht::node::Applications;
 use crate::dht::node::CatchPanics;
-use crate::dht::storage::data_directory::DataDirectory;
-use crate::dht::storage::saved_state::{Document, SavedState};
 use crate::dht::storage::validator::{GuardedValidator, Validator};
-
-use crate::{DenyList, ModePolicy, Node, Peer, Protocol, SpawnError, identity};
+use crate::{DenyList, ModePolicy, Node, Peer, Protocol};
 
 /// The name of the default network.
 pub const DEFAULT_NETWORK: &str = "nautilus";
-
-/// The default listening addresses: a free port of both families, IPv4 first.
-const DEFAULT_LISTEN: [SocketAddr; 2] = [
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
-    SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0),
-];
 
 /// The function of [`Builder::tune`].
 type Tune = Arc<dyn Fn(&mut Config) + Send + Sync>;
@@ -565,209 +546,6 @@ impl Builder {
         self.mainline.entry_points.push(entry_point.into());
         self
     }
-
-    /// Starts a node with the QUIC transport.
-    pub(crate) async fn start_quic(
-        mut self,
-        applications: Applications<QuicAddress>,
-    ) -> Result<Node, SpawnError> {
-        self.apply_closed_network();
-        let has_lasting_key = self.keypair.is_some() || self.data.is_some();
-        let data = self.data.clone();
-        let given_keypair = self.keypair.take();
-        let open_directory = move || {
-            let files = data.as_deref().map(DataDirectory::open).transpose()?;
-            let keypair = match (given_keypair, &files) {
-                (Some(keypair), _) => keypair,
-                (None, Some(files)) => identity::read_or_create(&files.path("key"))?,
-                (None, None) => identity::generate()?,
-            };
-            Ok::<_, SpawnError>((files, keypair))
-        };
-        let (files, keypair) = self.environment.blocking(open_directory).await??;
-        if let Some(socket) = &self.socket {
-            self.listen = vec![socket.local_addr()];
-            self.mdns = Mdns::Off;
-            self.port_mapping = false;
-            self.mainline = MainlineSettings::default();
-        }
-        let network = self.network_id();
-        let saved = self.saved_state(files).await?;
-        let contacts = self
-            .with_saved(&saved, move |saved| {
-                saved_contacts::load::<QuicAddress>(saved, &network)
-            })
-            .await?;
-        let contacts: Vec<_> = contacts
-            .iter()
-            .flat_map(|contact| contact.address.sockets())
-            .copied()
-            .collect();
-        let bootstrap = BootstrapAddresses::resolve(&self.peers, &self.mainline).await;
-        let mut recorded = self.with_saved(&saved, Recorded::open).await??;
-        let kind_to_record = self.choose_network_kind(recorded, &bootstrap, &contacts);
-        if let (Some(kind), None, None) = (self.network_kind, self.max_storage, &self.store.0) {
-            self.max_storage = recorded.max_storage(kind);
-        }
-        let has_default_listen = self.listen.is_empty();
-        if has_default_listen {
-            self.listen = DEFAULT_LISTEN.into();
-        }
-        if !self.mdns.is_wanted(&self.listen, &bootstrap.addresses) {
-            self.mdns = Mdns::Off;
-        }
-        if self.external_address.is_some() && self.mode == ModePolicy::Auto {
-            self.mode = ModePolicy::Server;
-        }
-        let scope = if self.scope == Some(Scope::Global)
-            || bootstrap.is_public && !is_loopback(&self.listen)
-        {
-            Scope::Global
-        } else {
-            Scope::Any
-        };
-        let gate = self.open_gate(keypair.node_id(), &saved).await?;
-        let mut config = QuicConfig {
-            gate: gate.clone(),
-            socket: self.socket.clone(),
-            limits: self.effective_quic_limits(),
-            nat: self.nat_config(scope, !contacts.is_empty()),
-            ..QuicConfig::new(keypair.clone(), network, self.listen.clone())
-        };
-        // Only the owner of the store may use its id in the network.
-        let store = self
-            .open_store(
-                has_lasting_key.then(|| keypair.node_id()),
-                saved,
-                &applications,
-            )
-            .await?;
-        let bound = if has_default_listen {
-            bind_default(&mut config, self.default_port)
-        } else {
-            QuicTransport::bind(config.clone()).map_err(SpawnError::from)
-        };
-        let transport = match bound {
-            Ok(transport) => Arc::new(transport),
-            Err(error) => {
-                // The next start should find the store released.
-                store.storage.close().await;
-                return Err(error);
-            }
-        };
-        self.listen = config.listen;
-        // A start that fails at a wrong listening address records nothing.
-        if let Some(kind) = kind_to_record {
-            let storage = store.storage.clone();
-            let record = move |saved: &SavedState| {
-                recorded.record_network_kind(saved, kind);
-                saved.write_row(&storage, Document::Defaults, &recorded);
-            };
-            self.with_saved(&store.saved, record).await?;
-        }
-        if let Some(address) = self.external_address {
-            transport.reachability().set_mapped(vec![address]);
-        }
-        let reachability = self
-            .nat
-            .then(|| Reachability::follow(transport.reachability().network_report(), &store.tasks));
-        let network = Network {
-            transport: transport.clone(),
-            gate,
-            reachability,
-            quic: Some(transport),
-        };
-        self.assemble(keypair, network, store, applications).await
-    }
-
-    /// Sets the kind of network, and makes the node standalone if it has no network. Returns the
-    /// kind if it is final: a bootstrap name without an address may still turn out to be public.
-    fn choose_network_kind(
-        &mut self,
-        recorded: Recorded,
-        bootstrap: &BootstrapAddresses,
-        contacts: &[SocketAddr],
-    ) -> Option<NetworkKind> {
-        self.network_kind = self.network_kind.or_else(|| recorded.network_kind());
-        if self.has_chosen_network(contacts) {
-            self.standalone_key = None;
-        }
-        if self.closed_network.is_some() {
-            // A later start without the membership must not trust strangers.
-            return None;
-        }
-        if let Some(key) = &self.standalone_key {
-            self.local_authority = Some(key.clone());
-            self.network_kind = Some(NetworkKind::Own);
-            self.listen = vec![(Ipv4Addr::LOCALHOST, 0).into()];
-            return None;
-        }
-        if self.network_kind.is_some() {
-            return self.network_kind;
-        }
-        let kind = self.default_network_kind(bootstrap, contacts, &network_kind::interfaces());
-        self.network_kind = Some(kind);
-        let is_final = kind == NetworkKind::Open || !bootstrap.is_incomplete;
-        is_final.then_some(kind)
-    }
-
-    /// Starts a node with another transport.
-    pub(crate) async fn start_with<T: Transport>(
-        mut self,
-        keypair: Keypair,
-        transport: T,
-        applications: Applications<T::Address>,
-    ) -> Result<Node<T::Address>, SpawnError> {
-        self.apply_closed_network();
-        let keypair = self
-            .closed_network
-            .as_ref()
-            .map_or(keypair, |network| network.keypair.clone());
-        let local = transport.local().id;
-        let own = keypair.node_id();
-        if local != own {
-            return Err(SpawnError::OtherIdentity {
-                transport: local,
-                keypair: own,
-            });
-        }
-        if transport
-            .network()
-            .is_some_and(|network| network != self.network_id())
-        {
-            return Err(SpawnError::OtherNetwork);
-        }
-        self.standalone_key = None;
-        self.spawn_on(keypair, Arc::new(transport), None, applications)
-            .await
-    }
-
-    fn network_id(&self) -> NetworkId {
-        match &self.closed_network {
-            Some(network) => network.id,
-            None => NetworkId::new(&self.network, &self.parameters),
-        }
-    }
-
-    /// The reachability settings of the QUIC transport. `has_contacts` says whether the last run
-    /// has saved any.
-    fn nat_config(&self, scope: Scope, has_contacts: bool) -> NatConfig {
-        let mut reachability = ReachabilityConfig::default();
-        reachability.mode = self.mode;
-        NatConfig {
-            scope,
-            reachability,
-            relay: (self.nat && self.relay).then(RelayConfig::default),
-            // With the Mainline DHT, a node is the first only after it has found no other there.
-            is_first_node: self.peers.is_empty()
-                && !has_contacts
-                && self.mainline.entry_points().is_empty(),
-            // Members need neither proofs nor reservations.
-            is_passive: !self.nat || self.closed_network.is_some(),
-            links_members: self.closed_network.is_some(),
-            ..NatConfig::default()
-        }
-    }
 }
 
 /// The hooks of applications in the builder.
@@ -812,61 +590,5 @@ impl Builder {
 
     pub(crate) const fn has_bootstrap_nodes(&self) -> bool {
         !self.peers.is_empty()
-    }
-}
-
-/// Listens on all interfaces, and leaves the addresses that were used in `config`.
-fn bind_default(config: &mut QuicConfig, port: u16) -> Result<QuicTransport, SpawnError> {
-    config.listen = DEFAULT_LISTEN
-        .map(|any| SocketAddr::new(any.ip(), port))
-        .into();
-    let bound = QuicTransport::bind(config.clone()).or_else(|_| {
-        // The machine may have no IPv6.
-        config.listen.truncate(1);
-        QuicTransport::bind(config.clone())
-    });
-    match bound {
-        Err(error) if port != 0 => {
-            tracing::warn!(%error, "the default port {port} cannot be used, so the node takes a free port");
-            bind_default(config, 0)
-        }
-        bound => Ok(bound?),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_relays_unless_relaying_or_reachability_is_off() {
-        let relays = |builder: Builder| builder.nat_config(Scope::Global, false).relay.is_some();
-        assert!(relays(Node::builder()));
-        assert!(!relays(Node::builder().relay(false)));
-        assert!(!relays(Node::builder().nat(false)));
-    }
-
-    #[tokio::test]
-    async fn a_transport_of_another_key_pair_or_network_is_refused() {
-        let own = Keypair::from_secret(&[1; 32]);
-        let other = Keypair::from_secret(&[2; 32]);
-        let spawn = async |keypair: &Keypair, network: &str| {
-            let network = NetworkId::new(network, &Parameters::default());
-            let listen = vec![(Ipv4Addr::LOCALHOST, 0).into()];
-            let transport =
-                QuicTransport::bind(QuicConfig::new(keypair.clone(), network, listen)).unwrap();
-            Node::builder().spawn_with(own.clone(), transport).await
-        };
-        let refused = spawn(&other, DEFAULT_NETWORK).await;
-        assert!(
-            matches!(refused, Err(SpawnError::OtherIdentity { .. })),
-            "{refused:?}"
-        );
-        let refused = spawn(&own, "another").await;
-        assert!(
-            matches!(refused, Err(SpawnError::OtherNetwork)),
-            "{refused:?}"
-        );
-        spawn(&own, DEFAULT_NETWORK).await.unwrap();
     }
 }

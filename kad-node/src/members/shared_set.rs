@@ -67,7 +67,9 @@ impl<A: WireAddress> SharedSet<'_, A> {
         match self.send(entry, Some(0)).await {
             Ok(others) => Ok(others + 1),
             Err(
-                NodeError::Query(QueryError::NoContacts | QueryError::Unanswered)
+                NodeError::Query(
+                    QueryError::NoContacts | QueryError::Unanswered | QueryError::NotAdmitted,
+                )
                 | NodeError::StoreFull,
             ) => Ok(1),
             Err(error) => Err(error),

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use kad_node::testing;
 use kad_node::{
-    BanTarget, CallError, ConnectionError, DenyList, KvOptions, ModePolicy, Node, Protocol,
-    PutOptions, Subnet, WatchOptions,
+    BanTarget, CallError, ConnectionError, DenyList, KvOptions, ModePolicy, Node, NodeError,
+    Protocol, PutOptions, QueryError, Subnet, WatchOptions, WireAddress as _,
 };
 use tokio::time::timeout;
 
 use super::support::{
-    HOUR, MINUTE, copies, eventually_within, has_contact, join, on_loopback, with_k,
+    HOUR, MINUTE, copies, eventually_within, has_contact, join, keypair, on_loopback, with_k,
 };
 
 #[test]
@@ -59,7 +59,11 @@ fn a_ban_outlasts_a_crash_until_it_is_lifted() {
         network.crash(&nodes[1]).await;
         let node = network.restart(&nodes[1]).await.unwrap();
         assert_eq!(node.bans(), [ban]);
-        assert!(nodes[2].ping(*node.local()).await.is_err());
+        let pinged = nodes[2].ping(*node.local()).await;
+        assert!(
+            matches!(pinged, Err(NodeError::Query(QueryError::NotAdmitted))),
+            "{pinged:?}"
+        );
 
         assert!(node.unban(nodes[2].id()).await.unwrap());
         assert!(!node.unban(nodes[2].id()).await.unwrap());
@@ -125,6 +129,19 @@ async fn a_ban_closes_connections_over_quic() {
             .await
             .unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_banned_node_that_joins_learns_that_it_is_not_admitted() {
+    let server = on_loopback().spawn().await.unwrap();
+    server.ban(keypair(1).node_id(), HOUR).await.unwrap();
+    let banned = on_loopback()
+        .keypair(keypair(1))
+        .bootstrap(server.local().address.sockets()[0]);
+    let banned = banned.spawn().await.unwrap();
+    let error = banned.joined().await.unwrap_err().to_string();
+    // The refusal arrives during the handshake, or after it.
+    assert!(error.contains("admit"), "{error}");
 }
 
 #[test]

@@ -27,23 +27,25 @@ fn with_echo(builder: Builder) -> Builder {
     builder.handler(protocol("echo"), |call| ready(Some(call.payload)))
 }
 
-/// Finds 50 pieces, and compares the requests with those of plain lookups of their keys.
+/// Finds 50 pieces, and compares the requests with the requests of plain lookups.
 fn find_pieces_among(count: usize) {
     testing::run(1, async |network| {
-        network.set_latency(Duration::from_millis(30)..=Duration::from_millis(70));
-        let messages = Messages::of(&network);
+        // With latency, the joins would take so long that bucket refreshes dominate the test.
+        network.set_latency(Duration::ZERO..=Duration::ZERO);
         let mut farmers = Vec::new();
         for _ in 0..count {
             let cache = Cache::default();
             let node = network.start(pieces::builder(&cache)).await.unwrap();
             farmers.push((node, cache));
         }
+        network.set_latency(Duration::from_millis(30)..=Duration::from_millis(70));
+        let messages = Messages::of(&network);
         let reader = Node::builder().mode(ModePolicy::Client);
         let reader = network.start(reader).await.unwrap();
         network.sleep(MINUTE).await;
 
-        let mut of_queries = 0;
-        let mut of_lookups = 0;
+        let mut query_requests = 0;
+        let mut lookup_requests = 0;
         for number in 0..50 {
             let piece = noise(number, 4096);
             let key = pieces::distribute(&farmers, piece.clone().into());
@@ -53,11 +55,13 @@ fn find_pieces_among(count: usize) {
             let answer = pieces::find(&reader, key).await.unwrap().unwrap();
             assert_eq!(answer.payload, piece);
             network.sleep(Duration::from_secs(1)).await;
-            of_queries += messages.take_requests(&reader)[&CALL];
-            of_lookups += reader.closest(key).await.unwrap().stats.requests as usize;
+            query_requests += messages.take_requests(&reader)[&CALL];
+            lookup_requests += reader.closest(key).await.unwrap().stats.requests as usize;
         }
-        println!("{count} nodes, 50 pieces: {of_queries} requests; lookups need {of_lookups}");
-        assert!(of_queries <= of_lookups);
+        println!(
+            "{count} nodes, 50 pieces: {query_requests} requests; lookups need {lookup_requests}"
+        );
+        assert!(query_requests <= lookup_requests);
         assert!(
             pieces::find(&reader, Key::default())
                 .await

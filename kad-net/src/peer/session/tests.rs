@@ -487,3 +487,21 @@ async fn strangers_reserve_nothing_and_give_way_to_a_named_peer() {
         Answer::Accepted
     );
 }
+
+#[tokio::test]
+async fn a_ban_of_its_host_ends_a_connection_that_has_lost_its_path() {
+    let pair = Pair::new();
+    let path = pair.path(PathKind::Lan).await;
+    let (ours, theirs) = pair.connect().await;
+    let _streams = opened(&ours, &theirs).await;
+    path.connection.close(0_u32.into(), b"");
+    eventually("the path is gone", || theirs.path().borrow().kind.is_none()).await;
+
+    let host = pair.a.local().address.sockets()[0].ip();
+    let gate = &pair.b.state.admission.gate;
+    gate.ban(host.into(), TIMEOUT).unwrap();
+    assert_eq!(
+        soon(theirs.closed()).await,
+        connection::error::ConnectionError::NotAdmitted
+    );
+}

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::raw::{Command, MAX_SEEDS};
-use kad_core::{Contact, outcome};
+use kad_core::{Contact, QueryError, outcome};
 use kad_net::Transport;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -136,12 +136,16 @@ impl<T: Transport> Joiner<T> {
         if error == JoinError::NoBootstrapNodes {
             return;
         }
-        tracing::warn!(
-            %error,
-            ?retry_in,
-            "could not join; check that the bootstrap nodes run, and that this network allows \
-             outgoing UDP"
-        );
+        let hint = match error {
+            JoinError::Unreachable {
+                lookup: Some(QueryError::NotAdmitted),
+                ..
+            } => {
+                "ask the operators of the bootstrap nodes about their bans and their rule for peers"
+            }
+            _ => "check that the bootstrap nodes run, and that this network allows outgoing UDP",
+        };
+        tracing::warn!(%error, ?retry_in, "could not join; {hint}");
         if self.bootstrap_failed.is_none() || *self.state.borrow() != JoinState::Joining {
             self.state.send_replace(JoinState::Failed(error));
         }

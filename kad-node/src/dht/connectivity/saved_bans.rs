@@ -36,7 +36,7 @@ pub(crate) fn load(saved: &SavedState, gate: &Gate, now: UnixTime) {
     }
 }
 
-/// Replaces the saved bans with those of the gate. Blocks.
+/// Replaces the saved bans with the timed bans of the gate. Blocks.
 pub(crate) fn save(saved: &SavedState, storage: &Storage, gate: &Gate, now: UnixTime) {
     // Under the lock, so that the last writer has the latest list.
     let _guard = saved.lock();

@@ -200,7 +200,9 @@ impl<A: WireAddress> Node<A> {
         }
         let closest = match self.closest_holders(self.id().to_key()).await {
             Ok(closest) => closest,
-            Err(NodeError::Query(QueryError::NoContacts | QueryError::Unanswered)) => Vec::new(),
+            Err(NodeError::Query(
+                QueryError::NoContacts | QueryError::Unanswered | QueryError::NotAdmitted,
+            )) => Vec::new(),
             Err(error) => return Err(error.into()),
         };
         let spaces = join_all(closest.into_iter().map(|contact| self.space(contact))).await;
