@@ -270,6 +270,8 @@ pub enum QueryError {
     Refused,
     /// No peer answered, and the rule or a ban of at least one peer refuses this node.
     NotAdmitted,
+    /// The rule or a ban of this node does not fully admit the peer.
+    Excluded,
     /// The request was not sent: dial limits of the peer's address group are reached, the transport
     /// of this node failed, or the contact is this node. It says nothing about the peer.
     NotAsked,
@@ -285,6 +287,7 @@ impl core::fmt::Display for QueryError {
             Self::Unanswered => "no node answered",
             Self::Refused => "the node refused the request",
             Self::NotAdmitted => "this node is not admitted",
+            Self::Excluded => "this node does not admit the peer",
             Self::NotAsked => "the node was not asked; try again later",
             Self::Incomplete => "not all records could be compared",
         })

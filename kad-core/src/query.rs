@@ -134,8 +134,8 @@ impl<A: Address> Query<A> {
         }
     }
 
-    /// When its timer fires next. It times out for lack of progress, whatever the amount of data
-    /// and the speed of the link.
+    /// When its timer fires next. Except for the application's query, it times out for lack of
+    /// progress, whatever the amount of data and the speed of the link.
     pub(crate) fn next_deadline(&self, now: Instant) -> Instant {
         let timeout = self.timeout_from + QUERY_TIMEOUT;
         match self.task {

@@ -94,6 +94,19 @@ impl<A: Address> Requests<A> {
         }
     }
 
+    /// A large answer to a CALL is arriving. Any peer of a query may send one, so the responses to
+    /// other CALLs and to their PINGs may wait for the same link.
+    pub(crate) fn on_answer_progress(&mut self, now: Instant) {
+        for request in self.values_mut() {
+            if (request.kind == RequestKind::Call || request.is_probe())
+                && request.state != RequestState::Sending
+                && now.since(request.sent) < request.progress_limit()
+            {
+                request.last_progress = now;
+            }
+        }
+    }
+
     /// Records the current mode of a peer in the requests to it, as their responses may be older.
     pub(crate) fn set_client_mode(&mut self, id: NodeId, is_client: bool) {
         for request in self.values_mut().filter(|request| request.contact.id == id) {
@@ -146,8 +159,10 @@ pub(crate) enum RequestState {
 pub(crate) enum RequestEnd {
     /// The peer rejected it, or is busy.
     Refused,
-    /// The peer is in client mode, or this node does not fully admit it.
+    /// The peer is in client mode.
     NotAServer,
+    /// This node does not fully admit the peer.
+    Excluded,
     /// The peer does not admit this node.
     NotAdmitted,
     /// The response does not fit the request.
@@ -172,7 +187,7 @@ impl From<Failure> for RequestEnd {
             Failure::Unreachable | Failure::WrongIdentity => Self::Unreachable,
             Failure::Busy => Self::Refused,
             Failure::Refused => Self::NotAdmitted,
-            Failure::Excluded => Self::NotAServer,
+            Failure::Excluded => Self::Excluded,
             Failure::Malformed => Self::Invalid,
             Failure::Local => Self::NotSent,
         }
@@ -186,6 +201,7 @@ impl RequestEnd {
             Self::Unreachable | Self::TimedOut | Self::Late => Failure::Unreachable,
             Self::Refused | Self::NotAServer => Failure::Busy,
             Self::NotAdmitted => Failure::Refused,
+            Self::Excluded => Failure::Excluded,
             Self::Invalid => Failure::Malformed,
             Self::NotSent | Self::UplinkStalled | Self::Cancelled => Failure::Local,
         }
@@ -201,6 +217,7 @@ impl RequestEnd {
         match self {
             Self::Refused | Self::NotAServer | Self::Invalid => QueryError::Refused,
             Self::NotAdmitted => QueryError::NotAdmitted,
+            Self::Excluded => QueryError::Excluded,
             Self::NotSent | Self::UplinkStalled => QueryError::NotAsked,
             Self::Unreachable | Self::TimedOut | Self::Late | Self::Cancelled => {
                 QueryError::Unanswered

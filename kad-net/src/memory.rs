@@ -35,6 +35,7 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ use kad_core::raw::Failure;
 use kad_core::{Contact, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use self::member::{Member, State};
 use crate::line::{HANDSHAKE_BYTES, Line};
@@ -62,6 +63,9 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Progress is reported for frames above this size in bytes, as over QUIC.
 const LARGE_FRAME: usize = 2_400;
+
+/// The interval of progress reports while a large answer arrives, as over QUIC.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The callback of [`Transport::request_with_progress`].
 type Progress<'a> = &'a (dyn Fn(bool) + Sync);
@@ -430,7 +434,15 @@ impl MemoryTransport {
             answer = answer => answer,
             error = disconnected(&self.member, &peer) => return Err(error),
         };
-        answer_with(answer.as_ref().map_or(0, Bytes::len)).await;
+        let answer_bytes = answer.as_ref().map_or(0, Bytes::len);
+        let mut arrival = pin!(answer_with(answer_bytes));
+        if answer_bytes > LARGE_FRAME && self.member.line().down != u64::MAX {
+            while timeout(PROGRESS_INTERVAL, &mut arrival).await.is_err() {
+                progress(true);
+            }
+        } else {
+            arrival.await;
+        }
         if !self.arrives(to.address, &back) || peer.state() == State::Disconnected {
             return Err(unreachable().await);
         }

@@ -335,7 +335,8 @@ impl<A: Address> Kademlia<A> {
                 .requests
                 .iter()
                 .filter_map(|&request| self.requests.get(request));
-            if !requests.any(|request| request.state == RequestState::Sending) {
+            let is_queued = requests.any(|request| request.state == RequestState::Sending);
+            if !is_queued || matches!(query.task, Task::Call(_)) {
                 query.stats.timed_out = true;
                 return self.finish(handle);
             }

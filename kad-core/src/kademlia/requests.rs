@@ -282,7 +282,9 @@ impl<A: Address> Kademlia<A> {
                 self.peer_failed(&request.contact, request.referrers);
             }
             RequestEnd::Refused | RequestEnd::Invalid => self.peer_refused(id),
-            RequestEnd::NotAServer | RequestEnd::NotAdmitted => self.remove_contact(id),
+            RequestEnd::NotAServer | RequestEnd::NotAdmitted | RequestEnd::Excluded => {
+                self.remove_contact(id);
+            }
             RequestEnd::Late | RequestEnd::NotSent | RequestEnd::UplinkStalled => {}
             RequestEnd::Cancelled => return,
         }
@@ -311,6 +313,7 @@ impl<A: Address> Kademlia<A> {
                     | RequestEnd::Invalid
                     | RequestEnd::NotAServer
                     | RequestEnd::NotAdmitted
+                    | RequestEnd::Excluded
             ) && let Some(lookup) = &mut query.lookup
             {
                 lookup.on_rejection(&request.contact);

@@ -60,7 +60,10 @@ impl<A: Address> Kademlia<A> {
         self.timers
             .set(Timer::Request(handle), request.next_deadline());
         if let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) {
-            query.timeout_from = now;
+            // The application's query has a fixed deadline.
+            if request.kind != RequestKind::Call {
+                query.timeout_from = now;
+            }
             if query.is_large_read() {
                 self.timeouts
                     .on_large_read_progress(now.since(request.sent));
@@ -72,10 +75,10 @@ impl<A: Address> Kademlia<A> {
         }
         let peer = request.contact.id;
         let was_unresponsive = request.was_unresponsive;
-        if sent
-            && before != RequestState::Sending
-            && request.kind.transfer() == Some(Direction::FromPeer)
-        {
+        let is_response = sent && before != RequestState::Sending;
+        if is_response && request.kind == RequestKind::Call {
+            self.requests.on_answer_progress(now);
+        } else if is_response && request.kind.transfer() == Some(Direction::FromPeer) {
             self.requests
                 .on_transfer_progress(peer, Direction::FromPeer, now);
         }

@@ -54,6 +54,12 @@ impl GateConfig {
         self
     }
 
+    /// Whether a rule is set.
+    #[must_use]
+    pub const fn has_rule(&self) -> bool {
+        self.rule.is_some()
+    }
+
     /// Whether nothing is set.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
@@ -163,7 +169,7 @@ impl Gate {
     /// Whether the gate has a rule.
     #[must_use]
     pub fn has_rule(&self) -> bool {
-        self.0.config.rule.is_some()
+        self.0.config.has_rule()
     }
 
     /// The access of a peer at this address; `None` if the rule has not judged the peer.
@@ -301,6 +307,12 @@ impl Gate {
         self.is_banned_at(contact.id, contact.address.hosts())
     }
 
+    /// Whether a node is banned by its id.
+    #[must_use]
+    pub fn is_id_banned(&self, id: NodeId) -> bool {
+        self.is_banned_at(id, None)
+    }
+
     pub(crate) fn is_banned_at(&self, id: NodeId, hosts: impl IntoIterator<Item = IpAddr>) -> bool {
         let now = self.now();
         let state = self.0.state.lock();
@@ -403,7 +415,7 @@ impl Gate {
     /// Waits until a peer is banned by its id.
     pub(crate) async fn banned(&self, peer: NodeId) {
         let mut restrictions = self.restrictions();
-        while !self.is_banned_at(peer, None) {
+        while !self.is_id_banned(peer) {
             // `self` holds the sender.
             let _ = restrictions.changed().await;
         }

@@ -242,7 +242,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
         self.in_flight = self.in_flight.saturating_sub(1);
         let id = dump.contact.id;
         match error {
-            QueryError::Refused | QueryError::NotAdmitted => {
+            QueryError::Refused | QueryError::NotAdmitted | QueryError::Excluded => {
                 self.requests += 1;
                 // An earlier answer takes precedence.
                 self.resolve(id, State::Refused);

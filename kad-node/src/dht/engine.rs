@@ -2,6 +2,7 @@
 //! its other tasks.
 
 pub(crate) mod address_filter;
+pub(crate) mod call_limits;
 pub(crate) mod call_streams;
 pub(crate) mod claims;
 pub(crate) mod driver;

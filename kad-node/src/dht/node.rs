@@ -84,6 +84,7 @@ use crate::dht::connectivity::duplicate::Conflict;
 use crate::dht::connectivity::mode::Reachability;
 use crate::dht::connectivity::peer_record::PublisherHandle;
 use crate::dht::engine::address_filter::{AddressFilter, IgnoredAddress};
+use crate::dht::engine::call_limits::CallLimits;
 use crate::dht::engine::driver::DriverCommand;
 use crate::dht::engine::handle::DriverHandle;
 use crate::dht::engine::handlers::Handlers;
@@ -147,6 +148,7 @@ pub(super) struct Inner<A> {
     pub(super) policy: Arc<Policy>,
     pub(super) gate: Gate,
     pub(super) handlers: Arc<Handlers>,
+    pub(super) call_limits: CallLimits,
     pub(super) codec: Codec,
     /// Weak, as it holds the lock of the data directory, which ends with the running node.
     pub(super) saved: Weak<SavedState>,

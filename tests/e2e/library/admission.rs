@@ -442,3 +442,21 @@ fn a_peer_that_keeps_changing_its_role_causes_at_most_one_repair_a_minute() {
         assert!((5..=12).contains(&repairs), "{repairs}");
     });
 }
+
+#[test]
+fn rules_that_take_most_of_their_time_cost_a_new_writer_no_copy() {
+    testing::run(9, async |network| {
+        network.set_latency(Duration::from_millis(50)..=Duration::from_millis(50));
+        let builder = Node::builder().admit_peers(async |_: Applicant| {
+            sleep(Duration::from_millis(1800)).await;
+            Access::Full
+        });
+        let nodes = network.start_many(30, builder.clone()).await.unwrap();
+        network.sleep(2 * MINUTE).await;
+        let client = builder.mode(ModePolicy::Client);
+        let client = network.start(client).await.unwrap();
+        let options = PutOptions::default().wait_for_all(true);
+        let stored = client.put("value", options).await.unwrap();
+        assert!(copies(&nodes, stored.key).await >= 20);
+    });
+}

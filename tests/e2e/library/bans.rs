@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use kad_net::quic;
 use kad_node::testing;
 use kad_node::{
-    BanTarget, CallError, ConnectionError, DenyList, KvOptions, ModePolicy, Node, NodeError,
-    Protocol, PutOptions, QueryError, Subnet, WatchOptions, WireAddress as _,
+    BanTarget, CallError, ConnectError, ConnectionError, DenyList, KvOptions, ModePolicy, Node,
+    NodeError, Protocol, PutOptions, QueryError, Subnet, WatchOptions, WireAddress as _,
 };
 use tokio::time::timeout;
 
@@ -65,6 +66,10 @@ fn a_ban_outlasts_a_crash_until_it_is_lifted() {
             "{pinged:?}"
         );
 
+        let chat = Protocol::new("chat/1").unwrap();
+        let called = node.call(nodes[2].id(), &chat, "").await;
+        assert!(matches!(called, Err(CallError::Excluded)), "{called:?}");
+
         assert!(node.unban(nodes[2].id()).await.unwrap());
         assert!(!node.unban(nodes[2].id()).await.unwrap());
         nodes[2].ping(*node.local()).await.unwrap();
@@ -115,10 +120,21 @@ async fn a_ban_closes_connections_over_quic() {
             );
         }
         assert!(peer.ping(server.local().clone()).await.is_err());
+        let error = peer.connect(server.local(), protocol.clone()).await;
         assert!(
-            peer.connect(server.local(), protocol.clone())
-                .await
-                .is_err()
+            matches!(
+                error,
+                Err(ConnectError::Transport(quic::ConnectError::NotAdmitted))
+            ),
+            "{error:?}"
+        );
+        let error = server.connect(peer.local(), protocol.clone()).await;
+        assert!(
+            matches!(
+                error,
+                Err(ConnectError::Transport(quic::ConnectError::Excluded))
+            ),
+            "{error:?}"
         );
         let called = server.call(peer.local(), &protocol, "").await;
         assert!(matches!(called, Err(CallError::Excluded)), "{called:?}");

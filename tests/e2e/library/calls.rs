@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
-use kad_node::testing;
+use kad_node::testing::{self, Line};
 use kad_node::{Builder, CallError, Key, MAX_CALL_BYTES, ModePolicy, Node, Protocol};
+use tokio::sync::watch;
 
 use self::pieces::Cache;
 use super::support::{MINUTE, Messages, eventually, join, keypair, noise, on_loopback};
@@ -176,7 +177,7 @@ fn each_failure_of_a_call_has_its_own_error() {
 }
 
 #[test]
-fn a_peer_whose_calls_hang_leaves_the_handler_and_the_dht_to_other_peers() {
+fn a_subnet_whose_calls_hang_leaves_the_handler_and_the_dht_to_other_peers() {
     testing::run(4, async |network| {
         let slow = protocol("slow");
         let builder = Node::builder().handler(slow.clone(), |call| async move {
@@ -187,7 +188,14 @@ fn a_peer_whose_calls_hang_leaves_the_handler_and_the_dht_to_other_peers() {
         });
         let nodes = network.start_many(3, builder).await.unwrap();
         let server = nodes[0].local();
-        let flood = join_all((0..500).map(|_| nodes[1].call(server, &slow, "hang")));
+        let mut hostile = Vec::new();
+        for host in 1..=10 {
+            let address = ([44, 1, 1, host], 4000).into();
+            let client = Node::builder().mode(ModePolicy::Client);
+            hostile.push(network.spawn_at(address, client).await.unwrap());
+        }
+        let callers = hostile.iter().cycle().take(300);
+        let flood = join_all(callers.map(|caller| caller.call(server, &slow, "hang")));
         let honest = async {
             network.sleep(Duration::from_secs(1)).await;
             let began = network.elapsed();
@@ -199,7 +207,67 @@ fn a_peer_whose_calls_hang_leaves_the_handler_and_the_dht_to_other_peers() {
         let busy = results
             .iter()
             .filter(|result| matches!(result, Err(CallError::Busy)));
-        assert!(busy.count() >= 500 - 64);
+        assert!(busy.count() >= 300 - 64);
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_calls_leave_streams_for_the_requests_of_the_dht() {
+    let (release, released) = watch::channel(false);
+    let running = watch::Sender::new(0);
+    let mut counted = running.subscribe();
+    let slow = protocol("slow");
+    let server = on_loopback().handler(slow.clone(), move |call| {
+        running.send_modify(|count| *count += 1);
+        let mut released = released.clone();
+        async move {
+            released.changed().await.ok()?;
+            Some(call.payload)
+        }
+    });
+    let server = server.spawn().await.unwrap();
+    let caller = join(on_loopback(), &server).await;
+    let calls = join_all((0..200).map(|_| caller.call(server.local(), &slow, "x")));
+    let ping = async {
+        counted.wait_for(|count| *count >= 32).await.unwrap();
+        caller.ping(server.local().clone()).await.unwrap();
+        release.send_replace(true);
+    };
+    let (answers, ()) = tokio::join!(calls, ping);
+    for answer in answers {
+        assert_eq!(answer.unwrap(), "x");
+    }
+}
+
+#[test]
+fn a_query_on_a_slow_link_gets_large_answers_and_ends_within_a_minute() {
+    testing::run(5, async |network| {
+        network.set_latency(Duration::from_millis(50)..=Duration::from_millis(50));
+        let large = protocol("large");
+        let builder = Node::builder().handler(large.clone(), |_| {
+            ready(Some(vec![0; MAX_CALL_BYTES / 4].into()))
+        });
+        network.start_many(30, builder).await.unwrap();
+        let line = Line {
+            up: 256_000,
+            down: 1_000_000,
+            ..Line::ADSL
+        };
+        let client = Node::builder().mode(ModePolicy::Client);
+        let client = network.start_behind(client, line).await.unwrap();
+        network.sleep(MINUTE).await;
+
+        let mut query = client.query(Key::default(), &large, "");
+        let answers: Vec<_> = query.by_ref().try_collect().await.unwrap();
+        let stats = query.stats().unwrap();
+        assert!(answers.len() >= 20, "{} answers, {stats:?}", answers.len());
+        assert_eq!(stats.failures, 0);
+
+        let mut query = client.query(Key::default(), &large, vec![0; MAX_CALL_BYTES]);
+        query.by_ref().count().await;
+        let stats = query.stats().unwrap();
+        assert!(stats.timed_out);
+        assert!(stats.elapsed < MINUTE + Duration::from_secs(1), "{stats:?}");
     });
 }
 

@@ -7,7 +7,7 @@ use kad_core::raw::{Config, Kademlia, WRITER_BURST, WriteLimits};
 use kad_core::table::GroupLimits;
 use kad_core::{Contact, Keypair, Rules};
 use kad_net::Transport;
-use kad_net::admission::{Gate, Gated};
+use kad_net::admission::{Gate, Gated, RULE_DEADLINE};
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
 use parking_lot::Mutex;
@@ -21,6 +21,7 @@ use super::shutdown::Supervisor;
 use crate::dht::connectivity::mode::{Reachability, initial_mode};
 use crate::dht::connectivity::{mesh, saved_contacts};
 use crate::dht::engine::address_filter::AddressFilter;
+use crate::dht::engine::call_limits::CallLimits;
 use crate::dht::engine::call_streams;
 use crate::dht::engine::claims::Claims;
 use crate::dht::engine::driver::{Driver, DriverParts};
@@ -253,6 +254,7 @@ impl Builder {
             publisher,
             gate,
             handlers,
+            call_limits: CallLimits::default(),
             codec,
             saved: Arc::downgrade(&saved),
             policy,
@@ -315,6 +317,12 @@ impl Builder {
         if config.network_kind.is_trusted() {
             // One's own machines often share a subnet.
             config.table.groups = GroupLimits::NONE;
+        }
+        if self.gate.has_rule() {
+            // The first request to a peer waits for the rules of both ends.
+            let timeouts = &mut config.tuning.timeouts;
+            timeouts.initial += 2 * RULE_DEADLINE;
+            timeouts.cap = timeouts.cap.max(timeouts.initial);
         }
         if config.k != usize::from(self.parameters.k) {
             return Err(SpawnError::Parameters("k must be 1 to 32"));

@@ -107,7 +107,7 @@ impl<A: WireAddress> Node<A> {
     /// A [`Contact`], or the id of a peer that is in the routing table or connected, costs one
     /// request and no lookup. Any other id is looked up. Over QUIC, a peer that cannot be dialled is
     /// reached as by [`connect`](Node::connect), also behind a NAT. A call to this node's own id runs
-    /// its own handler.
+    /// its own handler. At most 32 calls to one peer are in flight, and further calls wait.
     ///
     /// A request is sent again if an idle connection turns out to be dead, so a handler can rarely
     /// get one request twice.
@@ -144,6 +144,10 @@ impl<A: WireAddress> Node<A> {
             let call = self.inner.handlers.admit(peer.id, Source::UNKNOWN, call);
             return Ok(call.answer().await);
         }
+        if self.inner.gate.is_id_banned(peer.id) && !self.inner.gate.is_expelled() {
+            return Err(CallError::Excluded);
+        }
+        let _permit = self.inner.call_limits.acquire(peer.id).await;
         let codec = &self.inner.codec;
         let request = Request::Call(call);
         let frame = codec.encode_request(self.now(), self.is_client(), &request);

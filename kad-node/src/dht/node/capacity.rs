@@ -28,7 +28,9 @@ impl<A: kad_net::WireAddress> Node<A> {
                     free.push(space.free);
                     storing = storing.max(space.storing_nodes.into());
                 }
-                Err(NodeError::Query(QueryError::Refused | QueryError::NotAdmitted)) => {}
+                Err(NodeError::Query(
+                    QueryError::Refused | QueryError::NotAdmitted | QueryError::Excluded,
+                )) => {}
                 // A late node may have any amount of space.
                 Err(_) => free.push(u64::MAX),
             }

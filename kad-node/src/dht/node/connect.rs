@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use kad_core::raw::{Command, Event};
-use kad_core::{Contact, NodeId, outcome};
+use kad_core::{Access, Contact, NodeId, QueryError, outcome};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
@@ -273,6 +273,9 @@ impl Node<QuicAddress> {
             );
             return Ok(connector.transport.connect(peer, &record, protocol).await?);
         }
+        if self.inner.gate.is_id_banned(peer) {
+            return Err(quic::ConnectError::Excluded.into());
+        }
         let cached = connector.peer_records().get(&peer, Instant::now());
         if let Some(found) = &cached {
             match self.dial(connector, peer, found, &protocol).await {
@@ -291,9 +294,9 @@ impl Node<QuicAddress> {
             None => None,
         };
         let first = match early {
-            Some(contact) => Either::Left(contact),
+            Some(contact) => Either::Left(contact?),
             None => match select(&mut ping, &mut lookup).await {
-                Either::Left((contact, _)) => Either::Left(contact),
+                Either::Left((contact, _)) => Either::Left(contact?),
                 Either::Right((found, _)) => Either::Right(found),
             },
         };
@@ -312,7 +315,8 @@ impl Node<QuicAddress> {
             Either::Right(Ok(found)) => found,
             // The lookup failed, but the peer may still answer at its announced address.
             Either::Right(Err(error)) => match timeout(LOCAL_DIAL_TIMEOUT, ping).await {
-                Ok(Some(contact)) => KnownAddresses::at(contact),
+                Ok(Ok(Some(contact))) => KnownAddresses::at(contact),
+                Ok(Err(refusal)) => return Err(refusal.into()),
                 _ => return Err(error),
             },
         };
@@ -393,18 +397,32 @@ impl Node<QuicAddress> {
     }
 
     /// The peer, once it has answered at the first known address: the given one, or that of a
-    /// contact. A lookup adds the peer to the contacts, often long before the lookup ends.
+    /// contact. A lookup adds the peer to the contacts, often long before the lookup ends. Fails if
+    /// one end refuses the other.
     async fn ping_first_address(
         &self,
         id: NodeId,
         address: Option<QuicAddress>,
-    ) -> Option<Contact<QuicAddress>> {
+    ) -> Result<Option<Contact<QuicAddress>>, quic::ConnectError> {
         let contact = match address {
-            Some(address) => Contact::new(id, address),
-            None => self.first_contact(id).await?,
+            Some(address) => Some(Contact::new(id, address)),
+            None => self.first_contact(id).await,
         };
-        self.ping(contact.clone()).await.ok()?;
-        Some(contact)
+        let Some(contact) = contact else {
+            return Ok(None);
+        };
+        let Err(error) = self.ping(contact.clone()).await else {
+            return Ok(Some(contact));
+        };
+        // A peer that is admitted as a client gets connections, but no PING.
+        let is_client = self.inner.gate.access(&contact) == Some(Access::Client);
+        match error {
+            NodeError::Query(QueryError::NotAdmitted) => Err(quic::ConnectError::NotAdmitted),
+            NodeError::Query(QueryError::Excluded) if !is_client => {
+                Err(quic::ConnectError::Excluded)
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Waits until the peer is known, or enters the routing table.

@@ -94,6 +94,9 @@ impl<A: WireAddress> Node<A> {
     /// for the contacts of the routing table, and for the last 1,024 other peers at least.
     #[must_use]
     pub fn metadata_of(&self, peer: NodeId) -> Option<Bytes> {
+        if self.inner.gate.is_id_banned(peer) {
+            return None;
+        }
         self.inner.gate.metadata(peer)
     }
 

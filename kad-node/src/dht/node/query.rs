@@ -105,7 +105,7 @@ impl<A: WireAddress> Node<A> {
     /// the k closest nodes have responded, or after 60 s.
     ///
     /// Nodes without a handler or an answer only route the lookup. This node's own handler is not
-    /// asked.
+    /// asked. A handler that takes much longer than a round trip makes the lookup ask further nodes.
     ///
     /// ```
     /// # use kad_node::futures::TryStreamExt as _;
