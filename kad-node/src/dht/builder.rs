@@ -15,7 +15,7 @@ mod start;
 
 use std::any::Any;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +42,12 @@ use crate::{DenyList, ModePolicy, Node, Peer, Protocol};
 
 /// The name of the default network.
 pub const DEFAULT_NETWORK: &str = "nautilus";
+
+/// The default listening addresses: a free port of both families, IPv4 first.
+const DEFAULT_LISTEN: [SocketAddr; 2] = [
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
+    SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0),
+];
 
 /// The function of [`Builder::tune`].
 type Tune = Arc<dyn Fn(&mut Config) + Send + Sync>;

@@ -5,8 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use kad_core::raw::NetworkKind;
 
 use super::bootstrap::{BootstrapAddresses, is_public};
-use super::start::DEFAULT_LISTEN;
-use super::{Builder, DEFAULT_NETWORK, Mdns};
+use super::{Builder, DEFAULT_LISTEN, DEFAULT_NETWORK, Mdns};
 use crate::ModePolicy;
 
 impl Builder {

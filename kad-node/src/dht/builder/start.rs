@@ -1,6 +1,6 @@
 //! Starts a node: opens its data, chooses its network, and binds its transport.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use kad_core::raw::NetworkKind;
@@ -15,19 +15,13 @@ use super::bootstrap::BootstrapAddresses;
 use super::local_network::{Mdns, is_loopback};
 use super::mainline::MainlineSettings;
 use super::recorded::Recorded;
-use super::{Builder, network_kind};
+use super::{Builder, DEFAULT_LISTEN, network_kind};
 use crate::dht::connectivity::mode::Reachability;
 use crate::dht::connectivity::saved_contacts;
 use crate::dht::node::Applications;
 use crate::dht::storage::data_directory::DataDirectory;
 use crate::dht::storage::saved_state::{Document, SavedState};
 use crate::{ModePolicy, Node, SpawnError, identity};
-
-/// The default listening addresses: a free port of both families, IPv4 first.
-pub(super) const DEFAULT_LISTEN: [SocketAddr; 2] = [
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
-    SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0),
-];
 
 impl Builder {
     /// Starts a node with the QUIC transport.
