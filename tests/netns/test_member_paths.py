@@ -139,6 +139,20 @@ def test_five_members_with_a_shared_router_a_laptop_and_a_server_behind_a_nat(tm
         assert put(desk, MB)["copies"] == 2
 
 
+def test_a_member_that_has_met_the_server_through_a_neighbour_dials_its_address(tmp_path: Path) -> None:
+    with family("neighbour", tmp_path, home="sym") as members:
+        client = members.lab.homes["home"].add_client()
+        client.namespace.nft(
+            "table ip block { chain out { type filter hook output priority 0; ip daddr != 192.168.0.0/16 drop; }; }"
+        )
+        nas = members.add("nas", client, run=("--no-mdns", "--bootstrap", f"{members['home'].client.address}:{PORT}"))
+        until("the server is reached through the neighbour", lambda: has_paths(nas, 1, 1))
+        # The first attempts at a direct path have to end.
+        time.sleep(30)
+        client.namespace.nft("delete table ip block")
+        until("the server is reached directly", lambda: has_paths(nas, 2, 0), 20)
+
+
 def test_a_member_still_counts_after_another_member_has_got_its_port_at_the_router(tmp_path: Path) -> None:
     with family("port", tmp_path, home="cone") as members:
         server, home = members.values()

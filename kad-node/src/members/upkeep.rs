@@ -111,24 +111,28 @@ pub(super) async fn load<A: WireAddress>(
         .await
 }
 
-/// Dials the absent members that were added with an address, as a new server cannot dial a member
-/// behind a NAT. A member without peers also dials the addresses of its join file, where a new
-/// server may have replaced a lost server.
+/// Dials the members that were added with an address, unless they have a direct path: a new server
+/// cannot dial a member behind a NAT, and a server that is reached through a relay cannot relay for
+/// this node. A member without peers also dials the addresses of its join file, where a new server
+/// may have replaced a lost server.
 async fn dial<A: WireAddress>(node: &Node<A>, file: &JoinFile, entries: &watch::Sender<Entries>) {
     let mut online = node.peers().await.unwrap_or_default();
     online.retain(|peer| peer.failures == 0);
-    let is_absent = |id| id != node.id() && online.iter().all(|peer| peer.contact.id != id);
     let mut targets = if online.is_empty() {
         file.bootstrap.clone()
     } else {
         Vec::new()
     };
+    let is_relayed = |id| node.path_to(id).is_some_and(|path| path.relay.is_some());
+    let mut direct = online;
+    direct.retain(|peer| !is_relayed(peer.contact.id));
+    let lacks_path = |id| id != node.id() && direct.iter().all(|peer| peer.contact.id != id);
     for (id, address) in entries.borrow().addresses() {
-        if is_absent(id) && !targets.contains(address) {
+        if lacks_path(id) && !targets.contains(address) {
             targets.push(address.clone());
         }
     }
-    let in_use = &online
+    let in_use = &direct
         .iter()
         .flat_map(|peer| peer.contact.address.sockets().to_vec())
         .collect::<Vec<_>>();
