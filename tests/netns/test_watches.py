@@ -30,6 +30,15 @@ def traffic(home: Home) -> int:
     return sum(map(int, home.routers[-1].namespace.output("cat", *files).split()))
 
 
+def without_bursts(rates: list[float]) -> list[float]:
+    """The periods in which a node does not refresh its routing table, as it does with or without watches.
+
+    A third of the periods have such a burst, so the median is one of the highest other periods, and no estimate of
+    their mean. If most periods have a burst, bursts are counted.
+    """
+    return [rate for rate in rates if rate < 2 * median(rates)]
+
+
 def test_an_idle_watch_is_cheap_and_reports_a_change_within_a_second(tmp_path: Path) -> None:
     with Lab("watch") as lab, PublicNetwork(lab, NODES) as network, ExitStack() as stack:
         homes = {name: lab.home(name, "sym", delay=50) for name in ("record", "providers", "many", "none")}
@@ -62,13 +71,14 @@ def test_an_idle_watch_is_cheap_and_reports_a_change_within_a_second(tmp_path: P
         for period in range(QUIET_PERIODS + 1):
             time.sleep(max(0, began + period * PERIOD_SECONDS - time.monotonic()))
             samples.append({name: traffic(home) for name, home in homes.items()})
-        # Each node refreshes its routing table in bursts, with or without watches. The median period has no such burst.
         hourly = {}
         for name in ("record", "providers", "many", "none"):
             rates = [(after[name] - before[name]) * 3600 / PERIOD_SECONDS for before, after in pairwise(samples)]
-            hourly[name] = median(rates)
+            quiet = without_bursts(rates)
+            hourly[name] = mean(quiet)
             print(
-                f"{name}: {hourly[name] / 1000:.0f} kB an hour, and {mean(rates) / 1000:.0f} kB with joining and bursts"
+                f"{name}: {hourly[name] / 1000:.0f} kB an hour in {len(quiet)} of {len(rates)} periods "
+                f"(median of all: {median(rates) / 1000:.0f}), and {mean(rates) / 1000:.0f} kB with joining and bursts"
             )
 
         changes = [(record, "records/state"), (providers, "providers/printers")]
