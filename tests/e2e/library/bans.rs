@@ -140,7 +140,12 @@ async fn a_ban_closes_connections_over_quic() {
         assert!(matches!(called, Err(CallError::Excluded)), "{called:?}");
 
         server.unban(target).await.unwrap();
-        peer.ping(server.local().clone()).await.unwrap();
+        // The peer keeps trying to join, and may not know yet that its last connection was refused.
+        let mut pinged = peer.ping(server.local().clone()).await;
+        if matches!(pinged, Err(NodeError::Query(QueryError::NotAdmitted))) {
+            pinged = peer.ping(server.local().clone()).await;
+        }
+        pinged.unwrap();
         peer.connect(server.local(), protocol.clone())
             .await
             .unwrap();
