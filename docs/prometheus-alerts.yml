@@ -43,6 +43,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lacks chunks of {{ $value }} pinned files"
           description: "'kad-node pin ls' shows their progress and errors. Start the nodes that hold them, or raise --max-storage."
+      - alert: KadNodePinUnreadable
+        expr: kad_pins_unreadable > 0
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} pinned files of {{ $labels.instance }} cannot be read"
+          description: "'kad-node pin ls' names them. Start the nodes that do not answer, and delete no data directory."
       - alert: KadNodePeerUnreachable
         expr: kad_unreachable_nodes > 0
         for: 15m

@@ -16,7 +16,7 @@
 
 use alloc::vec::Vec;
 
-use crate::raw::Event;
+use crate::raw::{Event, NetworkKind};
 use crate::{Duration, Instant, NodeId, Now, UnixTime};
 
 /// Contacts whose clocks are stored; beyond, the oldest is dropped. Their median is as precise as
@@ -42,8 +42,8 @@ const RECOVERY_OFFSET: u64 = 30;
 /// it was set, or the monotonic clock stood still.
 const JUMP_THRESHOLD: i64 = WARNING_OFFSET.cast_signed();
 
-/// No record is removed in this time after a start, and after the wall clock jumped ahead: without
-/// a network, or with a wrong time server, it may be years ahead until it is set.
+/// How long the wall clock is distrusted after a start, and after it jumped ahead: without a network,
+/// or with a wrong time server, it may be years ahead until it is set.
 const DISTRUST_PERIOD: Duration = Duration::from_secs(3600);
 
 /// Contacts that are pinged at once after all clocks were dropped. The network of a machine that
@@ -67,8 +67,10 @@ pub(crate) struct Clocks {
     readings: Vec<Reading>,
     /// Contacts to PING after all clocks were dropped.
     pings_due: usize,
-    /// No record is removed before this time; see [`DISTRUST_PERIOD`].
+    /// The end of the [`DISTRUST_PERIOD`].
     trusted_from: Instant,
+    /// Whether the wall clock has jumped ahead since the start.
+    has_jumped: bool,
     warned: bool,
 }
 
@@ -79,6 +81,7 @@ impl Clocks {
             readings: Vec::new(),
             pings_due: 0,
             trusted_from: now + DISTRUST_PERIOD,
+            has_jumped: false,
             warned: false,
         }
     }
@@ -88,6 +91,7 @@ impl Clocks {
         let ahead = skew(now).saturating_sub(skew(before));
         if ahead > JUMP_THRESHOLD * 1000 {
             self.trusted_from = now.monotonic + DISTRUST_PERIOD;
+            self.has_jumped = true;
             if !self.readings.is_empty() {
                 self.readings.clear();
                 self.pings_due = MAX_CLOCKS;
@@ -134,13 +138,25 @@ impl Clocks {
     }
 
     /// This node's wall clock, or that of the contacts if it is earlier, because removing a record
-    /// is final. `None` while this node's clock is not [trusted](DISTRUST_PERIOD), and while there
-    /// are contacts but no clock is known.
-    pub(crate) fn earliest(&self, now: Now, contacts: usize) -> Option<UnixTime> {
-        if now.monotonic < self.trusted_from {
+    /// is final. `None` while there are contacts but no clock is known.
+    ///
+    /// Also `None` in the [`DISTRUST_PERIOD`], unless the clocks of the contacts agree: a machine that
+    /// runs for half an hour each night has to free space too. After a jump, only the agreement of
+    /// one's own machines counts, as the first contacts of a large network may share a wrong time
+    /// server.
+    pub(crate) fn earliest(
+        &self,
+        now: Now,
+        contacts: usize,
+        kind: NetworkKind,
+    ) -> Option<UnixTime> {
+        let median = self.median(now);
+        let is_confirmed = median.is_some_and(|offset| offset.unsigned_abs() <= WARNING_OFFSET)
+            && (!self.has_jumped || kind == NetworkKind::Own);
+        if now.monotonic < self.trusted_from && !is_confirmed {
             return None;
         }
-        let ahead = self.median(now).or_else(|| (contacts == 0).then_some(0))?;
+        let ahead = median.or_else(|| (contacts == 0).then_some(0))?;
         let secs = now.unix.as_secs().saturating_add_signed(ahead.min(0));
         Some(UnixTime::from_secs(secs))
     }
@@ -273,7 +289,7 @@ mod tests {
 
     #[test]
     fn records_expire_by_the_earlier_of_the_own_clock_and_those_of_the_contacts() {
-        let at = |clocks: &Clocks, ahead| clocks.earliest(now(3_600, ahead), 3);
+        let at = |clocks: &Clocks, ahead| clocks.earliest(now(3_600, ahead), 3, NetworkKind::Open);
         let right = Some(now(3_600, 0).unix);
         // One that is years ahead, one that is right, and one that starts in the past.
         assert_eq!(at(&read([0]), 300_000_000), right);
@@ -282,14 +298,25 @@ mod tests {
         // Contacts without a reading may differ; without any there is only this node's clock.
         let unread = Clocks::new(Instant::ZERO);
         assert_eq!(at(&unread, 0), None);
-        assert_eq!(unread.earliest(now(3_600, 0), 0), right);
+        assert_eq!(unread.earliest(now(3_600, 0), 0, NetworkKind::Open), right);
     }
 
     #[test]
-    fn no_record_expires_in_the_hour_after_a_start_or_after_the_clock_went_ahead() {
+    fn no_record_is_deleted_in_the_hour_after_a_start_unless_the_contacts_agree() {
+        let may_delete = |clocks: &Clocks, secs, contacts| {
+            let earliest = clocks.earliest(now(secs, 0), contacts, NetworkKind::Open);
+            earliest.is_some()
+        };
+        for (clocks, contacts) in [(read([900; 7]), 7), (Clocks::new(Instant::ZERO), 0)] {
+            assert!(!may_delete(&clocks, 3_599, contacts));
+            assert!(may_delete(&clocks, 3_600, contacts));
+        }
+        assert!(may_delete(&read([0, 5, 900]), 60, 3));
+    }
+
+    #[test]
+    fn after_a_jump_ahead_only_the_agreement_of_own_machines_ends_the_hour() {
         let mut clocks = read([0; 7]);
-        assert_eq!(clocks.earliest(now(3_599, 0), 3), None);
-        assert!(clocks.earliest(now(3_600, 0), 3).is_some());
         clocks.on_input(now(5_000, 0), now(5_000, 300_000_000));
         // The contacts share its time server.
         clocks.read(
@@ -298,8 +325,10 @@ mod tests {
             now(5_001, 300_000_000).unix,
             now(5_001, 0).monotonic,
         );
-        assert_eq!(clocks.earliest(now(8_599, 300_000_000), 3), None);
-        assert!(clocks.earliest(now(8_600, 300_000_000), 3).is_some());
+        let at = |secs, kind| clocks.earliest(now(secs, 300_000_000), 3, kind);
+        assert_eq!(at(8_599, NetworkKind::Open), None);
+        assert!(at(8_600, NetworkKind::Open).is_some());
+        assert!(at(5_002, NetworkKind::Own).is_some());
     }
 
     #[test]

@@ -144,7 +144,7 @@ pub use crate::serialization::InvalidMessage;
 pub use crate::shares::{Shares, eviction_victim, is_within_share};
 pub use crate::source::Source;
 pub use crate::stats::{Refused, Stats};
-pub use crate::storing_nodes::{FORGET_AFTER, MAX_STORING_NODES, StoringNode};
+pub use crate::storing_nodes::{MAX_STORING_NODES, StoringNode};
 pub use crate::summary::{Difference, Fingerprint, Prefix, Segment};
 pub use crate::token_bucket::TokenBucket;
 pub use crate::write_limits::{REWRITE_BURST, WRITER_BURST, WriteLimits};

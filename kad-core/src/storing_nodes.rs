@@ -2,14 +2,11 @@
 //!
 //! A routing table drops a machine seconds after it fails. If writes then wanted fewer replicas,
 //! the last machine of three would acknowledge a single copy. So a node counts until it has left,
-//! the operator names it as gone, another node answers at its address, or a week has passed.
+//! the operator names it as gone, or another node answers at its address.
 
 use alloc::vec::Vec;
 
-use crate::{Address, Contact, Duration, NodeId, UnixTime};
-
-/// An unreachable node no longer counts after a week.
-pub const FORGET_AFTER: Duration = Duration::from_secs(7 * 86_400);
+use crate::{Address, Contact, NodeId, UnixTime};
 
 /// Most storing nodes that are remembered; the one that answered longest ago is dropped first.
 /// Beyond k, their number has no effect.

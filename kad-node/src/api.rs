@@ -53,6 +53,7 @@ use tokio::sync::{Mutex, watch};
 
 pub use self::access::{Access, Hosts};
 use self::directories::Directories;
+pub use self::error::EMPTY_REMEDY;
 pub use self::gateway::GatewayContent;
 use self::metrics::Latencies;
 use self::page::Page;
@@ -210,9 +211,10 @@ impl Api {
             .layer(from_fn_with_state(hosts, access::check_host))
     }
 
-    /// `/metrics` and `/health` without authentication.
-    pub fn metrics_router(&self) -> Router {
+    /// `/metrics` and `/health` without authentication. It refuses other host names.
+    pub fn metrics_router(&self, hosts: Hosts) -> Router {
         self.finish(routes::monitoring())
+            .layer(from_fn_with_state(hosts, access::check_host))
     }
 
     /// Waits until a request has made the node [leave](Node::leave). The owner of the node then

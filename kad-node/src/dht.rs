@@ -42,10 +42,14 @@ pub use self::connectivity::mode::{Mode, ModePolicy};
 pub use self::disk::DiskSpace;
 pub use self::engine::address_filter::IgnoredAddress;
 pub use self::engine::handlers::Call;
+#[cfg(feature = "files")]
+pub(crate) use self::engine::holdings::Check;
 pub use self::engine::join_state::JoinState;
 pub use self::error::{JoinError, NodeError, NodeFailure, SpawnError};
 #[cfg(feature = "files")]
 pub(crate) use self::node::Renewed;
+#[cfg(feature = "files")]
+pub(crate) use self::node::holders::{HolderCount, HolderCounter};
 pub use self::node::{
     Answers, ApplicationProblem, Ban, BatchReport, CallError, Change, Closest, ConnectError,
     CopyCount, DEFAULT_LIFETIME, Destination, ForgetError, Health, HealthState, KeyOutcome,

@@ -101,6 +101,7 @@ pub use self::open::OpenFile;
 pub use self::options::{GetFileOptions, PutFileOptions};
 pub use self::partial_file::ResumableFile;
 pub use self::reference::{Reference, ReferenceError};
+pub use self::state::DEFAULT_UNDO_PERIOD;
 pub(crate) use self::state::State;
 use crate::{CopyCount, Node, Value};
 

@@ -47,6 +47,7 @@ pub use self::membership::{Certificate, InvalidMemberName, MAX_MEMBERS, MemberNa
 #[cfg(feature = "files")]
 pub(crate) use self::pin_list::PinList;
 pub use self::reference::{NameOrId, ParseNameOrIdError, ResolveError};
+pub use self::shared_set::quota::MAX_PINS_PER_KEY;
 pub use self::status::MemberStatus;
 use crate::{Builder, Node, QuicAddress};
 
@@ -73,8 +74,8 @@ impl Builder {
     /// [`Scope::Any`](crate::Scope::Any), and the node [relays](Self::relay) without limits other
     /// than `QuicLimits::max_upload`.
     ///
-    /// A store from before the membership keeps its files and pins, and its pinned records are
-    /// signed again. The store of a member with another name or network needs
+    /// A store from before the membership keeps its files, the member owns its pins and names, and
+    /// its pinned records are signed again. The store of a member with another name or network needs
     /// [`reassign_store`](Self::reassign_store).
     ///
     /// Without the feature `files`, a member cannot tell which chunks are pinned. Once its network
@@ -110,6 +111,12 @@ impl<'a, A: WireAddress> Members<'a, A> {
 
     fn join_file(&self) -> Option<&'a JoinFile> {
         Some(&self.node.members_state().member.as_ref()?.file)
+    }
+
+    /// The key with which this member signs entries of the shared set.
+    #[cfg(feature = "services")]
+    pub(crate) fn author(&self) -> Option<shared_set::entry::Author> {
+        self.join_file().map(shared_set::entry::Author::of_member)
     }
 
     /// Whether this member has not reached any other member lately. Its pins, names and services
@@ -161,6 +168,15 @@ impl<'a, A: WireAddress> Members<'a, A> {
     pub fn is_revoked(&self, id: NodeId) -> bool {
         self.membership()
             .is_some_and(|membership| membership.revocation(id).is_some())
+    }
+
+    /// Whether any key of the member with this name was revoked.
+    #[cfg(feature = "files")]
+    pub(crate) fn was_revoked(&self, name: &MemberName) -> bool {
+        let all = self.membership().map(Membership::certificates);
+        all.into_iter()
+            .flatten()
+            .any(|certificate| certificate.name() == name && self.is_revoked(certificate.id()))
     }
 
     /// The id for which a name stands. An id is returned unchanged, in any network.

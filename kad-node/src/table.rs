@@ -40,21 +40,59 @@ impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
         after: Option<[Key; N]>,
         limit: usize,
     ) -> Result<Vec<([Key; N], V)>, StoreError> {
-        let after = after.map(|after| concat(&after[within.len()..]));
+        self.list_from(meta, &concat(within), after, limit)
+    }
+
+    /// Like [`list`](Self::list), for the rows whose keys begin with these bytes.
+    pub(crate) fn list_from(
+        &self,
+        meta: &Meta<'_>,
+        start: &[u8],
+        after: Option<[Key; N]>,
+        limit: usize,
+    ) -> Result<Vec<([Key; N], V)>, StoreError> {
+        let after = after.map(|after| concat(&after).split_off(start.len()));
         let parse = |rest: &[u8], value: &[u8]| {
-            let rest = rest
-                .as_chunks::<ID_BYTES>()
-                .0
-                .iter()
-                .copied()
-                .map(Key::from_bytes);
-            let key = Vec::from_iter(within.iter().copied().chain(rest));
-            key.try_into().ok().zip(serde_json::from_slice(value).ok())
+            let key = [start, rest].concat();
+            let ids = key.as_chunks::<ID_BYTES>().0.iter().copied();
+            let ids = Vec::from_iter(ids.map(Key::from_bytes));
+            ids.try_into().ok().zip(serde_json::from_slice(value).ok())
         };
-        let rows = meta.list(&self.row(within), after.as_deref(), limit)?;
+        let prefix = [self.prefix.as_bytes(), start].concat();
+        let rows = meta.list(&prefix, after.as_deref(), limit)?;
         rows.iter()
             .map(|(rest, value)| parse(rest, value).ok_or_else(|| self.damaged()))
             .collect()
+    }
+
+    /// All rows whose keys begin with the ids of `within`.
+    #[cfg(feature = "files")]
+    pub(crate) fn list_all(
+        &self,
+        meta: &Meta<'_>,
+        within: &[Key],
+    ) -> Result<Vec<([Key; N], V)>, StoreError> {
+        self.list_all_from(meta, &concat(within))
+    }
+
+    /// All rows whose keys begin with these bytes.
+    #[cfg(feature = "files")]
+    pub(crate) fn list_all_from(
+        &self,
+        meta: &Meta<'_>,
+        start: &[u8],
+    ) -> Result<Vec<([Key; N], V)>, StoreError> {
+        const PAGE_SIZE: usize = 1024;
+        let mut rows: Vec<([Key; N], V)> = Vec::new();
+        loop {
+            let after = rows.last().map(|(key, _)| *key);
+            let page = self.list_from(meta, start, after, PAGE_SIZE)?;
+            let is_last = page.len() < PAGE_SIZE;
+            rows.extend(page);
+            if is_last {
+                return Ok(rows);
+            }
+        }
     }
 
     /// Whether the key of a row begins with this id.

@@ -76,9 +76,8 @@ pub use kad_net::memory::Delivery;
 use kad_net::memory::{self, Conditions, MemoryTransport};
 use kad_store::MemoryBackend;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::Instant;
 
-use self::machine::{Disk, Machine, START};
+use self::machine::{Disk, Machine, START, WallClock};
 use crate::dht::environment::Environment;
 use crate::{Builder, Node, SpawnError};
 
@@ -114,7 +113,7 @@ pub struct Network(Arc<Shared>);
 
 struct Shared {
     seed: u64,
-    started: Instant,
+    clock: Arc<WallClock>,
     transport: memory::Network,
     /// The nodes by their addresses.
     entries: Mutex<BTreeMap<SocketAddr, Entry>>,
@@ -144,7 +143,7 @@ impl Network {
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Shared {
             seed,
-            started: Instant::now(),
+            clock: Arc::new(WallClock::new()),
             transport: memory::Network::new(seed, Conditions::default()),
             entries: Mutex::default(),
             starting: tokio::sync::Mutex::default(),
@@ -282,16 +281,25 @@ impl Network {
         tokio::time::sleep(duration).await;
     }
 
-    /// The virtual time since the network was created.
+    /// Lets time pass at no cost, as if all machines were suspended: their wall clocks and the
+    /// [correct time](Self::now) jump ahead, and no timer fires. The nodes notice the jump within 10 s.
+    ///
+    /// Members and other trusted nodes check each other every 10 s, so each day of
+    /// [`sleep`](Self::sleep) takes them seconds of processor time.
+    pub fn suspend(&self, duration: Duration) {
+        *self.0.clock.suspended.lock() += duration;
+    }
+
+    /// The virtual time since the network was created, without the time of [`suspend`](Self::suspend).
     #[must_use]
     pub fn elapsed(&self) -> Duration {
-        self.0.started.elapsed()
+        self.0.clock.started.elapsed()
     }
 
     /// The time on a correct clock. Each network begins on 1 January 2030.
     #[must_use]
     pub fn now(&self) -> UnixTime {
-        START + self.elapsed()
+        START + self.0.clock.elapsed()
     }
 
     /// Sets the wall clock of a node to this number of seconds ahead of the [correct
@@ -355,7 +363,7 @@ impl Network {
     /// Calls `observer` with the [`elapsed`](Self::elapsed) time for each request and each answer
     /// that arrives from now on. A network has one observer; later calls have no effect.
     pub fn observe(&self, observer: impl Fn(Duration, Delivery<'_>) + Send + Sync + 'static) {
-        let started = self.0.started;
+        let started = self.0.clock.started;
         self.0
             .transport
             .observe(move |delivery| observer(started.elapsed(), delivery));
@@ -373,7 +381,7 @@ impl Network {
         let mut entries = self.entries();
         let last = entries.values().map(|entry| entry.number).max();
         let number = last.map_or(0, |last| last + 1);
-        let machine = Arc::new(Machine::new(self.0.seed, number, self.0.started));
+        let machine = Arc::new(Machine::new(self.0.seed, number, self.0.clock.clone()));
         let secret = Environment::new(machine.clone()).random();
         let keypair = builder.given_keypair().cloned();
         let backend = builder.given_backend();

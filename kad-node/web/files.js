@@ -20,7 +20,7 @@ let copies = new Map();
 
 const isShown = () => location.hash === "#files" && !document.hidden;
 const isFile = (pin) => pin.kind === "file" || pin.kind === "version";
-const isComplete = (pin) => isFile(pin) && pin.state === "pinned";
+const isCounted = (pin) => isFile(pin) && (pin.state === "pinned" || pin.state === "failed");
 const searchText = () => $("search").value.trim().toLowerCase();
 
 const page = new Resource(async () => {
@@ -47,13 +47,13 @@ async function search(text) {
   return { pins: matches.slice(0, PAGE_SIZE), cursors: [], isSearch: true, isCut: matches.length > PAGE_SIZE };
 }
 
-const uncounted = () => page.value?.pins.find((pin) => isComplete(pin) && !copies.has(pin.key));
+const uncounted = () => page.value?.pins.find((pin) => isCounted(pin) && !copies.has(pin.key));
 
-/** A count takes up to 8 lookups, so only the shown files are counted, one at a time. */
+/** A count covers all chunks of a file, so only the shown files are counted, one at a time. */
 const counter = new Resource(async () => {
   for (let pin = uncounted(); pin && isShown() && state.connection === "live"; pin = uncounted()) {
-    const count = await call(`v1/pins/${pin.key}/copies`, { signal: AbortSignal.timeout(COUNT_TIMEOUT_MS) }).catch(() => null);
-    copies.set(pin.key, count?.copies ?? null);
+    const count = await call("v1/copies", { query: { key: pin.key }, signal: AbortSignal.timeout(COUNT_TIMEOUT_MS) }).catch(() => null);
+    copies.set(pin.key, count?.files[0] ?? null);
     emit("change");
   }
 });
@@ -76,7 +76,7 @@ function pins({ pins, cursors, next, isSearch, isCut }) {
       : empty("files", "Nothing is pinned", "store a file above, or with 'kad-node put FILE'");
   }
   return [
-    table("Pins", pins, (pin) => [pin.key, pin.kind, pin.version, pin.label], {
+    table("Pins", pins, (pin) => [pin.key, pin.kind, pin.version, pin.label, pin.owner], {
       Label: (pin) => [pinName(pin), pin.error && h("p.muted", short(pin.error))],
       Size: (pin) => size(pin.bytes),
       State: pinState,
@@ -98,20 +98,25 @@ export function pinName(pin) {
   const label = short(pin.label || pin.key);
   return h("span.named", icon("files"),
     isFile(pin) ? button(label, () => openPin(pin), { class: "link" }) : label,
-    pin.kind !== "file" && h("small", pin.kind === "version" ? `version ${pin.version}` : pin.kind));
+    pin.kind === "file" ? pin.owner && h("small", `of ${pin.owner}`)
+      : h("small", pin.kind === "version" ? `version ${pin.version}` : pin.kind));
 }
 
 function pinState(pin) {
+  const count = isCounted(pin) && copies.get(pin.key);
+  if (count?.missing_chunks) return badge("bad", "unreadable");
+  if (pin.state === "pinned" && count?.under_replicated && count.copies < count.wanted) return badge("warn", "too few copies");
   if (pin.state === "pinning") return badge("idle", `fetched ${size(pin.pinned_bytes)}`);
   if (pin.state === "failed") return badge("bad", "retrying");
   return badge(pin.state === "pinned" ? "good" : "idle", pin.state);
 }
 
 function pinCopies(pin) {
-  if (!isComplete(pin)) return null;
+  if (!isFile(pin) || pin.state !== "pinned") return null;
   const count = copies.get(pin.key);
   if (count == null) return h("span.muted", count === null ? "unknown" : "counting…");
-  return count > 1 ? `${count} copies` : badge(count ? "warn" : "bad", count ? "1 copy" : "chunks missing");
+  const text = count.copies < count.wanted ? `${count.copies} of ${count.wanted} copies` : `${count.copies} copies`;
+  return count.copies > 1 ? text : badge(count.copies ? "warn" : "bad", count.copies ? "1 copy" : "chunks missing");
 }
 
 function actions(pin) {
@@ -119,7 +124,8 @@ function actions(pin) {
   // The dialog asks for the secret of an encrypted file.
   const failed = (error) => (error.code === "wrong_secret" ? openPin(pin) : announce("bad", error.message, error.hint));
   const save = async () => download(pin.key, null, await fileName(pin));
-  return isFile(pin) && h("span.actions", action("Download", () => save().catch(failed)), action("Unpin", () => confirmUnpin(pin)));
+  const mayUnpin = pin.own || !state.status?.membership;
+  return isFile(pin) && h("span.actions", action("Download", () => save().catch(failed)), mayUnpin && action("Unpin", () => confirmUnpin(pin)));
 }
 
 on("pins", () => {

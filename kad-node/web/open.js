@@ -3,7 +3,7 @@
 import { call, download, send } from "./api.js";
 import { $, announce, button, copyable, facts, failure, h, icon, loading, pager, sentence, submitted, update } from "./dom.js";
 import { short, size } from "./format.js";
-import { check, emit, state } from "./state.js";
+import { check, emit } from "./state.js";
 
 const ENTRIES_PER_PAGE = 50;
 
@@ -119,8 +119,6 @@ export function confirmUnpin({ key, kind, label }) {
   };
   show(`Unpin ${shown}?`,
     isName && h("p", h("strong", "This removes the name with all its versions.")),
-    h("p", sentence(state.status.membership
-      ? "the pin is removed on all members. A file without a pin is deleted after 24 hours; until then, 'kad-node pin add LABEL' restores it"
-      : "without another pin, this node deletes its full copy, and the other copies expire")),
+    h("p", sentence("'kad-node pin add KEY' undoes this for 7 days by default. Without another pin, the file is then deleted")),
     h("div.controls", button(isName ? "Unpin all versions" : "Unpin", reported(unpin), { class: "danger" })));
 }

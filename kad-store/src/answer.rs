@@ -66,7 +66,7 @@ impl RecordStore for Store {
     }
 
     fn end_pin(&mut self, slot: &Slot) -> bool {
-        self.unpin(slot, true).and_then(|_| self.flush()).is_ok()
+        self.unpin(slot, true).and_then(|()| self.flush()).is_ok()
     }
 }
 

@@ -27,7 +27,7 @@ use crate::StoreError;
 /// # Time limits
 /// A node [gives up](crate::Deadlines) a call after these times, unless the backend is
 /// [exclusive](Self::is_exclusive). A blocking call keeps its thread until it returns, so set the
-/// timeouts of your client too.
+/// timeouts of your client too. A read or a commit may be repeated while the abandoned call still runs.
 ///
 /// | call | limit |
 /// |---|---|

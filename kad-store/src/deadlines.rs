@@ -17,8 +17,17 @@ use crate::{Backend, Commit, Pair, StoreError, Table};
 /// fail at once.
 const MAX_ABANDONED: usize = 64;
 
+/// The attempts of a call that reaches its time limit while the database answers other calls.
+const ATTEMPTS: usize = 3;
+
+/// For this time after a call has failed, no call is repeated, as the database is not merely slow.
+const FAILURE_MEMORY: Duration = Duration::from_secs(60);
+
 /// A backend whose calls fail with [`StoreError::Timeout`] after their
 /// [time limits](Backend#time-limits). A node wraps its backend in this type by itself.
+///
+/// A read or a commit that reaches its limit is tried twice more, if the database still reports its
+/// version and no call has failed within a minute. So one slow call delays a write, and does not fail it.
 ///
 /// Each call runs on a worker thread, which later calls reuse unless it is abandoned at the
 /// deadline. While 64 abandoned reads still run, further reads fail at once, and likewise for
@@ -36,6 +45,8 @@ pub struct Deadlines {
     /// The threads of writes that timed out. They count apart from the reads, so that reads which
     /// never end do not keep the writer from trying again.
     abandoned_writes: Threads,
+    /// When a call has last failed with a timeout.
+    last_failure: Mutex<Option<Instant>>,
 }
 
 type Threads = Mutex<Vec<JoinHandle<()>>>;
@@ -119,6 +130,7 @@ impl Deadlines {
             idle: Mutex::default(),
             abandoned_reads: Threads::default(),
             abandoned_writes: Threads::default(),
+            last_failure: Mutex::default(),
         }
     }
 
@@ -126,6 +138,46 @@ impl Deadlines {
     #[must_use]
     pub fn monitor(&self) -> CallMonitor {
         self.monitor.clone()
+    }
+
+    /// Repeats an attempt that times out. A repeated attempt gets the version of the database.
+    fn persist<T>(
+        &self,
+        attempt: impl Fn(Option<u64>) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let mut result = attempt(None);
+        if !matches!(result, Err(StoreError::Timeout)) {
+            return result;
+        }
+        let last_failure = *self.last_failure.lock();
+        if last_failure.is_none_or(|at| at.elapsed() > FAILURE_MEMORY) {
+            let _overdue = self.monitor.watch(Duration::ZERO);
+            for _ in 1..ATTEMPTS {
+                let Ok(version) = self.version() else { break };
+                result = attempt(Some(version));
+                if !matches!(result, Err(StoreError::Timeout)) {
+                    return result;
+                }
+            }
+        }
+        *self.last_failure.lock() = Some(Instant::now());
+        result
+    }
+
+    fn commit_once(&self, commit: Commit<'_>) -> Result<(), StoreError> {
+        let Commit { expected, next, .. } = commit;
+        let changes = commit.changes.to_vec();
+        self.call(
+            &self.abandoned_writes,
+            time_limit::of_commit(commit),
+            move |backend| {
+                backend.commit(Commit {
+                    expected,
+                    next,
+                    changes: &changes,
+                })
+            },
+        )
     }
 
     fn call<T: Send + 'static>(
@@ -175,12 +227,14 @@ impl Deadlines {
 
 impl Backend for Deadlines {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.to_vec()).collect();
-        self.call(
-            &self.abandoned_reads,
-            time_limit::of_read(table, keys.len()),
-            move |backend| backend.get(table, &Vec::from_iter(keys.iter().map(Vec::as_slice))),
-        )
+        self.persist(|_| {
+            let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.to_vec()).collect();
+            self.call(
+                &self.abandoned_reads,
+                time_limit::of_read(table, keys.len()),
+                move |backend| backend.get(table, &Vec::from_iter(keys.iter().map(Vec::as_slice))),
+            )
+        })
     }
 
     fn range(
@@ -189,13 +243,15 @@ impl Backend for Deadlines {
         range: Range<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Pair>, StoreError> {
-        let start = range.start.to_vec();
-        let end = range.end.to_vec();
-        self.call(
-            &self.abandoned_reads,
-            time_limit::of_read(table, limit),
-            move |backend| backend.range(table, &start..&end, limit),
-        )
+        self.persist(|_| {
+            let start = range.start.to_vec();
+            let end = range.end.to_vec();
+            self.call(
+                &self.abandoned_reads,
+                time_limit::of_read(table, limit),
+                move |backend| backend.range(table, &start..&end, limit),
+            )
+        })
     }
 
     fn version(&self) -> Result<u64, StoreError> {
@@ -207,20 +263,16 @@ impl Backend for Deadlines {
     }
 
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
-        let expected = commit.expected;
-        let next = commit.next;
-        let changes = commit.changes.to_vec();
-        self.call(
-            &self.abandoned_writes,
-            time_limit::of_commit(commit),
-            move |backend| {
-                backend.commit(Commit {
-                    expected,
-                    next,
-                    changes: &changes,
-                })
+        // The version lets only one attempt take effect, which may be an abandoned attempt.
+        let is_applied = |version| version == commit.next && commit.next != commit.expected;
+        self.persist(|version| match version {
+            None => self.commit_once(commit),
+            Some(version) if is_applied(version) => Ok(()),
+            Some(_) => match self.commit_once(commit) {
+                Err(StoreError::Conflict) if self.version().is_ok_and(is_applied) => Ok(()),
+                result => result,
             },
-        )?;
+        })?;
         self.monitor.0.lock().last_commit = (!self.is_exclusive()).then(Instant::now);
         Ok(())
     }

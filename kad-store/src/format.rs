@@ -10,8 +10,8 @@ use bytes::Bytes;
 use crate::ownership::Ownership;
 use crate::{Backend, Change, StoreError, Table};
 
-/// The first format after version 0.4, and the format of a store that has recorded no format.
-const OLDEST_FORMAT: u64 = 12;
+/// The oldest format that can be migrated, and the format of a store that has recorded no format.
+const OLDEST_FORMAT: u64 = 13;
 
 /// The migration at index `i` converts format `OLDEST_FORMAT + i` to the next format.
 pub(crate) const MIGRATIONS: &[Migration] = &[];

@@ -8,7 +8,7 @@ mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kad_core::raw::{Fingerprint, Prefix, Segment, Slot};
+use kad_core::raw::{Fingerprint, Prefix, ReplicaClass, Segment, Slot};
 use kad_core::summary::{EXPIRING_LIFETIME, Position, covers, listed_mark};
 use kad_core::{Duration, Kind, UnixTime};
 
@@ -29,6 +29,9 @@ struct Trees {
     listed: BTreeMap<u8, Node>,
     /// The pinned records among `listed`.
     pinned: BTreeMap<u8, Node>,
+    /// The immutable values among `listed` that have k replicas. Signed records of that class can have
+    /// the same keys.
+    values: Node,
     /// All other records.
     expired: Node,
 }
@@ -93,7 +96,12 @@ impl Clock {
 impl Indexed {
     fn new(slot: &Slot, entry: &Entry) -> Self {
         Self {
-            expiry: entry.expiry,
+            // An unlisted record is indexed as if it had expired.
+            expiry: if entry.is_unlisted {
+                UnixTime::default()
+            } else {
+                entry.expiry
+            },
             key: slot.key.to_limbs()[0],
             mark: [96, 64, 32].map(|shift| (entry.mark >> shift) as u32),
             class: entry.replicas.to_u8(),
@@ -122,6 +130,9 @@ impl Trees {
         };
         let position = record.position(is_expiring);
         change(self.listed.entry(record.class).or_default(), position);
+        if record.is_immutable && record.class == ReplicaClass::All.to_u8() {
+            change(&mut self.values, position);
+        }
         if record.is_pinned {
             change(self.pinned.entry(record.class).or_default(), position);
         }
@@ -173,6 +184,13 @@ impl Index {
     /// Whether there are records under a prefix, expired records included.
     pub(crate) fn has(&self, prefix: Prefix) -> bool {
         let mut trees = self.trees.listed.values().chain([&self.trees.expired]);
+        trees.any(|tree| !tree.list(prefix, 1).is_empty())
+    }
+
+    /// Whether a value or a chunk under a prefix is listed.
+    pub(crate) fn has_value(&self, prefix: Prefix) -> bool {
+        let chunks = self.trees.listed.get(&ReplicaClass::Chunk.to_u8());
+        let mut trees = chunks.into_iter().chain([&self.trees.values]);
         trees.any(|tree| !tree.list(prefix, 1).is_empty())
     }
 

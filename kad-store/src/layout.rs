@@ -23,6 +23,12 @@ const IS_TOMBSTONE: u8 = 2;
 /// The flag of an index node of a file.
 const IS_FILE_INDEX: u8 = 4;
 
+/// The flag of an unlisted value.
+const IS_UNLISTED: u8 = 16;
+
+/// The flag of a protected value.
+const IS_PROTECTED: u8 = 32;
+
 /// The flag of a retained value.
 const IS_RETAINED: u8 = 64;
 
@@ -65,6 +71,8 @@ impl Entry {
         let flags = (u8::from(self.own.is_some()) * OWN)
             | (u8::from(!self.is_held) * IS_ONLY_PINNED)
             | (u8::from(self.is_retained) * IS_RETAINED)
+            | (u8::from(self.is_protected) * IS_PROTECTED)
+            | (u8::from(self.is_unlisted) * IS_UNLISTED)
             | (u8::from(self.is_tombstone) * IS_TOMBSTONE)
             | (u8::from(self.is_file_index) * IS_FILE_INDEX);
         let mut bytes = Vec::with_capacity(ENTRY_BYTES);
@@ -90,6 +98,8 @@ impl Entry {
             own: (flags & OWN != 0).then_some(lifetime),
             is_held: flags & IS_ONLY_PINNED == 0,
             is_retained: flags & IS_RETAINED != 0,
+            is_protected: flags & IS_PROTECTED != 0,
+            is_unlisted: flags & IS_UNLISTED != 0,
             is_tombstone: flags & IS_TOMBSTONE != 0,
             is_file_index: flags & IS_FILE_INDEX != 0,
             replicas: ReplicaClass::from_u8(class).ok_or_else(|| StoreError::Corrupt {
@@ -158,7 +168,9 @@ mod tests {
             let replicas = ReplicaClass::from_u8(class).unwrap();
             let is_held = mark % 2 == 0;
             let is_retained = mark % 3 == 0;
-            let entry = Entry { expiry: s, due: t, own, is_held, is_retained, is_tombstone, is_file_index, replicas, length, mark, source };
+            let is_protected = mark % 5 == 0;
+            let is_unlisted = mark % 7 == 0;
+            let entry = Entry { expiry: s, due: t, own, is_held, is_retained, is_protected, is_unlisted, is_tombstone, is_file_index, replicas, length, mark, source };
             prop_assert_eq!(Entry::from_bytes(&entry.to_bytes()).unwrap(), entry);
         }
     }

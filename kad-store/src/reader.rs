@@ -186,6 +186,14 @@ impl Reader {
         self.0.may_hold(key)
     }
 
+    /// Whether the store serves an immutable value whose key begins with these 64 bits, at the
+    /// [time](Self::set_time) of the readers. Answered from memory, so damage is not noticed.
+    #[must_use]
+    pub fn has_value(&self, key_bits: u64) -> bool {
+        let prefix = Prefix::new(key_bits, MAX_PREFIX_BITS);
+        self.0.index().has_value(prefix)
+    }
+
     /// Whether other nodes may hold subkeys of a key for which this store has had no space.
     /// Answered from memory.
     #[must_use]

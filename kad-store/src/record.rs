@@ -114,6 +114,10 @@ pub struct Entry {
     pub is_held: bool,
     /// Whether it is [retained](crate::Store::retain).
     pub is_retained: bool,
+    /// Whether it is [protected](crate::Store::protect), so that its bytes outlast its expiry.
+    pub is_protected: bool,
+    /// Whether it is [unlisted](crate::Store::unlist), so that repair does not spread it.
+    pub is_unlisted: bool,
     /// Whether it is a deletion or a withdrawal.
     pub is_tombstone: bool,
     /// Whether it is an [index node](kad_core::raw::Content::FileIndex) of a file.
@@ -140,6 +144,11 @@ impl Entry {
     /// not.
     pub(crate) const fn is_permanent(&self) -> bool {
         self.is_retained || self.is_pinned()
+    }
+
+    /// Whether [`Store::expire`](crate::Store::expire) deletes the record after its expiry.
+    pub(crate) const fn is_deletable(&self) -> bool {
+        !self.is_permanent() && !self.is_protected
     }
 
     /// Whether this node renews the record: it is pinned, and is not a tombstone.
@@ -171,9 +180,9 @@ const MAX_RESERVE: u64 = 64_000_000;
 /// no record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of all unexpired records, pinned records included, each counted as at least
-    /// [`MIN_COUNTED_BYTES`]. Default 1 GB. On disk, records of a few kB can take twice their size,
-    /// and chunks of files a few percent more.
+    /// Bytes of all records, each counted as at least [`MIN_COUNTED_BYTES`]. Pinned records count,
+    /// and so do expired records until they are deleted. Default 1 GB. On disk, records of a few kB
+    /// can take twice their size, and chunks of files a few percent more.
     pub max_bytes: u64,
     /// Unpinned records of one kind under one key: providers, or the subkeys of an application's
     /// type. Default 256: readers need fewer, and a popular key must not fill the store.
@@ -231,6 +240,8 @@ pub struct Usage {
     pub counted_bytes: u64,
     /// The part of `counted_bytes` that is pinned or retained.
     pub pinned_bytes: u64,
+    /// The part of `counted_bytes` that is [unlisted](crate::Store::unlist).
+    pub unlisted_bytes: u64,
 }
 
 /// Records that a store has refused with a [full](kad_core::Verdict::is_full) verdict, by reason.

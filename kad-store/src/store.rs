@@ -54,10 +54,6 @@ pub const MAX_BATCH_BYTES: usize = 64 << 20;
 const CHECK_VALUES: u8 = 4;
 const CHECK_VALUE_BYTES: usize = 1_000_000;
 
-/// Expired records that a put deletes if the stored bytes exceed twice the limit: at least the
-/// bytes of one record.
-const EXPIRED_PER_PUT: usize = 64;
-
 /// The records of a node in a [`Backend`].
 ///
 /// One thread writes. It should apply all waiting writes, flush once, and then acknowledge them.
@@ -66,8 +62,8 @@ const EXPIRED_PER_PUT: usize = 64;
 /// # Expiry
 /// The store has no clock: call [`set_time`](Self::set_time) before writes. A record that has
 /// expired at that time is absent for every decision, and returns if the time goes back.
-/// [`expire`](Self::expire) deletes its bytes; call that regularly. A put deletes expired records
-/// only if the stored bytes exceed twice [`Limits::max_bytes`].
+/// Its bytes count towards the [`Limits`] until [`expire`](Self::expire) deletes them; call that
+/// regularly.
 ///
 /// Pinned records never expire, except for tombstones, so that a node still has them after it was
 /// off for longer than their lifetime. Their expiry is that of the copies on other nodes, and
@@ -101,7 +97,6 @@ pub struct Store {
     rebuilds: u64,
     scrub: Scrub,
     has_shared_set: bool,
-    is_deletion_suspended: bool,
     meta_updates: u64,
 }
 
@@ -211,7 +206,6 @@ impl Store {
             rebuilds: 0,
             scrub,
             has_shared_set: false,
-            is_deletion_suspended: false,
             meta_updates: 0,
         };
         store.load()?;
@@ -232,8 +226,7 @@ impl Store {
         self
     }
 
-    /// Sets the time by which writes, [`usage`](Self::usage) and [`space`](Self::space) decide what
-    /// has expired. Readers have [their own](Reader::set_time).
+    /// Sets the time by which writes and [`usage`](Self::usage) decide what has expired. Readers have [their own](Reader::set_time).
     pub fn set_time(&mut self, now: UnixTime) {
         self.totals.set_time(now);
     }
@@ -275,9 +268,6 @@ impl Store {
         }
         let slot = put.record.slot();
         let now = self.totals.now();
-        if self.totals.stored_bytes() / 2 > self.limits.max_bytes {
-            self.expire(now, EXPIRED_PER_PUT)?;
-        }
         let expiry = put.record.expiry();
         if let (Kind::Immutable, Origin::Republished { due }) = (slot.kind, put.origin) {
             return self.reschedule(slot.key, expiry, due);
@@ -442,6 +432,7 @@ impl Store {
             (Origin::Peer(source), None) => (None, UnixTime::default(), source),
         };
         let is_held = matches!(origin, Origin::Peer(_)) || old.is_some_and(|old| old.is_held);
+        let is_protected = own.is_none() && before.is_some_and(|before| before.is_protected);
         let (entry, body) = match version {
             Version::New(raw) => {
                 let entry = Entry {
@@ -451,6 +442,8 @@ impl Store {
                     is_held,
                     is_retained: raw.content() == Content::SHARED
                         || old.is_some_and(|old| old.is_retained),
+                    is_protected,
+                    is_unlisted: false,
                     is_tombstone: raw.is_tombstone(),
                     is_file_index: raw.content() == Content::FileIndex,
                     replicas: raw.replicas(),
@@ -466,6 +459,8 @@ impl Store {
                     due,
                     own,
                     is_held,
+                    is_protected,
+                    is_unlisted: false,
                     source,
                     ..stored
                 },
@@ -475,7 +470,7 @@ impl Store {
         if body.is_none() && before == Some(entry) {
             return Ok(None);
         }
-        let obsolete = match self.admit(&slot, old, &entry)? {
+        let obsolete = match self.admit(&slot, before, &entry)? {
             Ok(obsolete) => obsolete,
             Err(full) => {
                 self.count_refusal(full);
@@ -533,14 +528,12 @@ impl Store {
     }
 
     /// Removes up to `limit` expired records, those that expired first before others, and returns
-    /// their number. Pinned records stay. The cost depends only on the number of removed records.
+    /// their number. Pinned and [protected](Self::protect) records stay. The cost depends only on the
+    /// number of removed records.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn expire(&mut self, now: UnixTime, limit: usize) -> Result<usize, StoreError> {
-        if self.is_deletion_suspended {
-            return Ok(0);
-        }
         self.recover()?;
         let limit = match MAX_BATCH_SLOTS - self.changes.len() {
             0 if limit > 0 => return Err(StoreError::BatchFull),
@@ -566,7 +559,7 @@ impl Store {
         let mut orphans = Vec::new();
         for ((time, slot), entry) in committed.into_iter().zip(self.tables.entries(&slots)?) {
             match entry {
-                Some(entry) if entry.expiry == time && !entry.is_permanent() => {
+                Some(entry) if entry.expiry == time && entry.is_deletable() => {
                     expired.push((slot, entry));
                 }
                 // The entry was damaged.
@@ -630,8 +623,7 @@ impl Store {
         Ok(())
     }
 
-    /// The earliest time for which [`expire`](Self::expire) finds a record, which may be in the
-    /// past.
+    /// The earliest expiry of a record that is not deleted yet, which may be in the past.
     #[must_use]
     pub fn first_expiry(&self) -> Option<UnixTime> {
         self.totals.first_expiry()
@@ -680,7 +672,15 @@ impl Store {
     /// The counted bytes of all records, including expired records that wait for their deletion.
     #[must_use]
     pub const fn stored_bytes(&self) -> u64 {
-        self.totals.stored_bytes()
+        self.totals.shares().total()
+    }
+
+    /// Whether a slot has a record, also an expired record, with the changes since the last flush.
+    ///
+    /// # Errors
+    /// Errors of the backend.
+    pub fn contains(&mut self, slot: &Slot) -> Result<bool, StoreError> {
+        Ok(self.entry_of(slot)?.is_some())
     }
 
     /// The limits with which the store was opened.
@@ -702,7 +702,7 @@ impl Store {
             let key = slot_to_bytes(slot);
             let before = changed.before;
             let after = changed.after;
-            let expiry = |entry: Entry| (!entry.is_permanent()).then_some(entry.expiry);
+            let expiry = |entry: Entry| entry.is_deletable().then_some(entry.expiry);
             let due = |entry: Entry| {
                 (entry.own.is_some() || entry.due != UnixTime::default()).then_some(entry.due)
             };
@@ -840,7 +840,7 @@ impl Store {
         if let Some(entry) = std::mem::replace(&mut changed.after, new) {
             self.by_expiry.remove(&(entry.expiry, slot));
         }
-        if let Some(entry) = new.filter(|entry| !entry.is_permanent()) {
+        if let Some(entry) = new.filter(Entry::is_deletable) {
             self.by_expiry.insert((entry.expiry, slot));
         }
         if new.is_none() || body.is_some() {

@@ -145,6 +145,7 @@ impl Model {
 
     fn usage(&self) -> Usage {
         Usage {
+            unlisted_bytes: 0,
             records: self.unexpired().count() as u64,
             bytes: self
                 .unexpired()
@@ -160,9 +161,6 @@ impl Model {
     }
 
     fn put(&mut self, put: Put<'_>) -> Verdict {
-        if self.now.values().map(counted).sum::<u64>() / 2 > self.limits.max_bytes {
-            self.expire(64);
-        }
         let slot = put.record.slot();
         let held = self.unexpired().find(|held| held.slot == slot).cloned();
         let pin = held.as_ref().filter(|held| held.own.is_some());
@@ -211,7 +209,7 @@ impl Model {
         let is_removal =
             new.raw.is_tombstone() && held.as_ref().is_some_and(|held| !held.raw.is_tombstone());
         let needs_space = self.now.get(&slot) != Some(&new) && !is_removal;
-        if needs_space && !self.has_space(&new, held.as_ref()) {
+        if needs_space && !self.has_space(&new, self.now.get(&slot)) {
             return Verdict::Full;
         }
         if needs_space && !self.admit_provider(&new, held.as_ref()) {
@@ -251,8 +249,9 @@ impl Model {
         is_admitted || renewed.is_some_and(|old| has_no_share || is_within_equal_share(old))
     }
 
+    /// Expired records count until they are deleted.
     fn has_space(&self, new: &StoredRecord, held: Option<&StoredRecord>) -> bool {
-        let others = self.unexpired().filter(|other| other.slot != new.slot);
+        let others = self.now.values().filter(|other| other.slot != new.slot);
         let others: Vec<_> = others.map(|other| (other.source, counted(other))).collect();
         let is_renewal = held.is_some_and(|held| counted(new) <= counted(held));
         let capacity = if is_renewal || new.slot.kind != Kind::Immutable && counted(new) == 2048 {

@@ -91,7 +91,8 @@ rules! {
         an_expired_value_is_absent_everywhere_and_returns_with_the_clock: absent,
         a_value_that_missed_its_renewal_differs_before_it_expires: expiring,
         a_pinned_signed_record_outlives_a_long_downtime: pinned,
-        expired_records_take_at_most_twice_the_limit: bounded,
+        expired_records_count_towards_the_limit_until_they_are_deleted: bounded,
+        a_protected_value_is_absent_after_its_expiry_but_can_return: protected,
     }
 }
 

@@ -23,6 +23,7 @@ mod machines;
 mod members;
 mod network_kind;
 mod outcome;
+mod pin_safety;
 mod pinning;
 mod pipes;
 mod policy;

@@ -47,9 +47,11 @@ class Operator:
         self.authority = ["--authority", shutil.copy(self.server.data / "authority.key", members.directory)]
         self.secret = ["--secret-file", str(members.directory / "secret")]
         self.full: list[Machine] = []
-        # The key and the content of each pinned file by its label, and the content of the name `backup`.
+        # The key and the content of each pinned file, and the member that pinned it, by its label.
         self.pins: dict[str, tuple[str, Path]] = {}
-        self.backup: Path | None = None
+        self.owners: dict[str, str] = {}
+        # The content of each member's name `backup`.
+        self.backups: dict[str, Path] = {}
         self.removed: set[str] = set()
 
     def running(self) -> list[Machine]:
@@ -81,13 +83,15 @@ class Operator:
 
     def put(self, through: Machine | None = None, file: Path | None = None) -> None:
         file = file or self.file()
-        if key := self.store(through or self.any(), file):
+        through = through or self.any()
+        if key := self.store(through, file):
             self.pins[file.name] = key, file
+            self.owners[file.name] = through.name
 
     def put_version(self) -> None:
-        file = self.file()
-        if self.store(self.any(), file, "--name", "backup", "--keep", "3", *self.secret):
-            self.backup = file
+        file, through = self.file(), self.any()
+        if self.store(through, file, "--name", "backup", "--keep", "3", *self.secret):
+            self.backups[through.name] = file
 
     def put_at_once(self) -> None:
         jobs = [(self.any(), self.file(SIZES[number % 2])) for number in range(16)]
@@ -95,9 +99,13 @@ class Operator:
             list(pool.map(self.put, *zip(*jobs)))
 
     def unpin(self) -> None:
-        if self.pins:
-            label = self.random.choice(sorted(self.pins))
-            self.any().kad("pin", "rm", label)
+        """An owner that runs removes its pin, or the authority removes the pin of a revoked member."""
+        running = {machine.name: machine for machine in self.running()}
+        helper = self.any()
+        revoked = {name for name, state in states(helper).items() if state == "revoked"}
+        if labels := [label for label in sorted(self.pins) if self.owners[label] in running.keys() | revoked]:
+            label = self.random.choice(labels)
+            running.get(self.owners[label], helper).kad("pin", "rm", label, *self.authority)
             del self.pins[label]
             self.removed.add(label)
 
@@ -207,7 +215,8 @@ class Operator:
             assert not self.pins.keys() - labels and not self.removed & labels, machine.name
 
     def assert_readable(self, reader: Machine) -> None:
-        for *source, file in [*self.pins.values(), ("backup", *self.secret, self.backup)]:
+        backups = [(f"backup@{owner}", *self.secret, file) for owner, file in self.backups.items()]
+        for *source, file in [*self.pins.values(), *backups]:
             reader.kad("get", *source, "-o", "copy")
             assert (reader.directory / "copy").read_bytes() == file.read_bytes(), file.name
 
@@ -243,7 +252,7 @@ def return_later(operator: Operator, seconds: int) -> None:
             machine.start()
     operator.wait_until_connected()
     operator.assert_readable(operator.any())
-    # A node deletes nothing in its first hour.
+    # A node may delete nothing in its first hour.
     for machine in before:
         machine.daemon.process.send_signal(signal.SIGUSR1)
     until(

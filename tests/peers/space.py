@@ -48,10 +48,7 @@ def small_files(testbed: Testbed, _: Options) -> Table:
 
 
 def large_store(testbed: Testbed, options: Options) -> Table:
-    """Fills one node with pinned files, leaves it idle, removes the pins, and waits for the space.
-
-    Expiry would take longer: a node deletes no expired record in its first hour, as its clock may be wrong.
-    """
+    """Fills one node with pinned files, leaves it idle, removes the pins, runs `gc`, and waits for the space."""
     size, put, keys = options.store_size, Usage(), []
     with testbed.network(1) as network:
         (node,), empty = network.nodes, disk_usage(network.directory)
@@ -67,6 +64,7 @@ def large_store(testbed: Testbed, options: Options) -> Table:
 
         removal = time.monotonic()
         network.run(node.machine, Usage(), "pin", "rm", *keys, *node.entry)
+        network.run(node.machine, Usage(), "gc", *node.entry)
 
         def returned_percent() -> float:
             return max(0, 100 * (full - disk_usage(network.directory)) / (full - empty))

@@ -76,9 +76,10 @@ def records() -> None:
 
 def shared_set() -> None:
     """Pins with the label `next-only` are entries of a new collection."""
-    shared = "kad-node/src/members/shared_set/rows.rs"
-    replace(shared, "&[self as u8]", '&[if payload.windows(9).any(|it| it == b"next-only") { 99 } else { self as u8 }]')
-    replace(shared, "usize::from(*number)", "if *number == 99 { 3 } else { usize::from(*number) }")
+    entry = "kad-node/src/members/shared_set/entry.rs"
+    is_next = 'payload.windows(9).any(|it| it == b"next-only")'
+    replace(entry, "vec![collection as u8]", f"vec![if {is_next} {{ 99 }} else {{ collection as u8 }}]")
+    replace(entry, "usize::from(number)", "if number == 99 { 3 } else { usize::from(number) }")
 
 
 def store() -> None:

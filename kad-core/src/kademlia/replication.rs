@@ -38,7 +38,8 @@ impl<A: Address> Kademlia<A> {
     /// Removes records that have expired by this node's clock and by those of the contacts, once
     /// these are reliable.
     pub(super) fn expire(&mut self) {
-        if let Some(now) = self.clocks.earliest(self.now, self.table.len()) {
+        let kind = self.config.network_kind;
+        if let Some(now) = self.clocks.earliest(self.now, self.table.len(), kind) {
             let limit = EXPIRE_BATCH;
             self.ask_store(Purpose::Expire, StoreOp::Expire { now, limit });
         }

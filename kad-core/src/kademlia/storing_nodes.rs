@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::Seed;
-use crate::raw::{Event, FORGET_AFTER, NetworkKind, Rejection, Response, StoringNode};
+use crate::raw::{Event, NetworkKind, Rejection, Response, StoringNode};
 use crate::storing_nodes::StoringNodes;
 use crate::{Address, Contact, Duration, NodeId, Verdict};
 
@@ -150,15 +150,13 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Forgets storing nodes that have been absent for long, and pings them all while there are fewer than k. A
-    /// machine that was only cut off does not announce its return, and a first node that was set up
-    /// again knows no other.
+    /// Pings all storing nodes while there are fewer than k: a machine that was only cut off does not
+    /// announce its return, and a first node that was set up again knows no other. A private network
+    /// also forgets the nodes that have been absent for long.
     pub(super) fn check_storing_nodes(&mut self) {
-        let absence = match self.config.network_kind {
-            NetworkKind::Private => FORGET_AFTER_IN_PRIVATE_NETWORK,
-            NetworkKind::Own | NetworkKind::Open => FORGET_AFTER,
-        };
-        if self.storing_nodes.expire(self.now.unix - absence) {
+        let last_seen = self.now.unix - FORGET_AFTER_IN_PRIVATE_NETWORK;
+        if self.config.network_kind == NetworkKind::Private && self.storing_nodes.expire(last_seen)
+        {
             self.emit(Event::StoringNodesChanged);
         }
         if self.count_answering() < self.config.k {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kad_core::outcome::{Copies, Stored};
 use kad_core::raw::{
-    Command, Config, Content, Event, FORGET_AFTER, Input, NetworkKind, Read, ReplicaClass, Space,
+    Command, Config, Content, Event, Input, NetworkKind, Read, ReplicaClass, Space,
 };
 use kad_core::{Duration, Kind, Parameters, Record, outcome};
 
@@ -233,13 +233,11 @@ fn a_machine_is_forgotten_also_by_nodes_that_have_not_noticed_its_failure() {
 }
 
 #[test]
-fn an_unreachable_machine_no_longer_counts_after_a_week() {
+fn an_unreachable_machine_still_counts_after_two_weeks() {
     let mut world = machines(704, 2);
     world.kill(1);
-    world.run_for(FORGET_AFTER - HOUR);
+    world.run_for(14 * 24 * HOUR);
     assert_eq!(next_put(&mut world, 0), (1, 2));
-    world.run_for(2 * HOUR);
-    assert_eq!(next_put(&mut world, 0), (1, 1));
 }
 
 #[test]

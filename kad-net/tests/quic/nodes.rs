@@ -119,7 +119,7 @@ impl Plain {
     }
 
     pub(crate) fn member(n: u8) -> Self {
-        Self::new(Some(&key(n)), &format!("nkad/11/{}", network()))
+        Self::new(Some(&key(n)), &format!("nkad/12/{}", network()))
     }
 
     pub(crate) async fn connect(&self, to: &QuicTransport) -> quinn::Connection {

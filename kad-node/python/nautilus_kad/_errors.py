@@ -64,9 +64,16 @@ class StartFailed(KadError):
     """The program was not found, or has refused to start."""
 
 
+class PartialTree(KadError):
+    """A directory was stored or restored without some entries. `reference` is that of a stored directory."""
+
+    problems: dict[str, str]
+    """What has happened to each of these entries, by its path."""
+
+
 _CODES: dict[type[KadError], str] = {
     InvalidRequest: "invalid_request invalid_record is_a_directory local_file network_limit range_not_satisfiable "
-    "too_large unknown_method unknown_route wrong_kind",
+    "too_large unknown_method unknown_route unsupported_encoding wrong_kind",
     Forbidden: "denied forbidden not_admitted not_owner unauthorized wrong_secret",
     NotFound: "no_such_entry not_found not_pinned unknown_member unknown_peer",
     Deleted: "deleted",
@@ -91,3 +98,13 @@ def from_problem(problem: dict[str, Any]) -> KadError:
 
 def invalid(detail: str, hint: str | None = None) -> InvalidRequest:
     return InvalidRequest("invalid_request", detail, hint)
+
+
+def check_tree(problems: list[dict[str, str]], reference: str | None) -> None:
+    """Raises `PartialTree` if a command has reported problems with entries."""
+    if problems:
+        more = f", and {len(problems) - 1} more entries have problems" if len(problems) > 1 else ""
+        error = PartialTree("partial_tree", problems[0]["detail"] + more)
+        error.problems = {problem["path"]: problem["detail"] for problem in problems}
+        error.reference = reference
+        raise error

@@ -3,13 +3,13 @@
 import asyncio
 import os
 import secrets
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, closing
 from dataclasses import replace
 from pathlib import Path
 from urllib.parse import quote, unquote_to_bytes
 
-from ._errors import invalid
+from ._errors import check_tree, invalid
 from ._http import PIECE, Body, Client, Fields, segment
 from ._process import flags, run_command
 from ._types import Entry, Lifetime, NameVersion, Pin, StoredFile, StrPath, parse
@@ -61,6 +61,7 @@ class Files:
         label: str | None = None,
         name: str | None = None,
         keep: int | None = None,
+        allow_empty: bool = False,
         ttl: Lifetime | None = None,
         encrypt: bool = False,
         secret: str | None = None,
@@ -74,7 +75,9 @@ class Files:
         Args:
             label: The label of the pin.
             name: A name that then points to the file.
-            keep: Unpins all but this number of the last versions, in this call only. By default all versions stay.
+            keep: Unpins all but this number of the last versions, if the file gets all its copies. By default all
+                versions stay.
+            allow_empty: Lets empty data replace a version with content.
             ttl: Lets the file expire, in seconds or as a text such as "24h". By default the file is pinned.
             encrypt: Encrypts with a new secret, which only the result has.
             secret: Encrypts with this earlier secret. All versions of a name need the same secret.
@@ -85,7 +88,7 @@ class Files:
             TooFewCopies, NoSpace: If the network has not taken the file.
         """
         query = dict(label=label, name=name, keep=keep, ttl=ttl, encrypt=encrypt, min_copies=min_copies, local=local)
-        return await self._upload(data, query, {"Kad-Secret": secret and secret.strip()})
+        return await self._upload(data, query | {"allow_empty": allow_empty}, {"Kad-Secret": secret and secret.strip()})
 
     async def put_path(
         self,
@@ -94,17 +97,22 @@ class Files:
         label: str | None = None,
         name: str | None = None,
         keep: int | None = None,
+        allow_empty: bool = False,
         ttl: Lifetime | None = None,
         encrypt: bool = False,
         secret: str | None = None,
         min_copies: int | None = None,
         local: bool = False,
+        exclude: Sequence[str] = (),
     ) -> StoredFile:
         """Stores a file or a directory of any size, with the options of `put`. The default label is its name.
 
         The program packs a directory, which so gets the same key as with `kad-node put`. A node that is attached by
         URL takes a directory only as a ZIP file. Without encryption, the program's key files, secret files, tokens and
-        join files are refused, or skipped in a directory.
+        join files are refused, or skipped in a directory. `exclude` has the patterns of `kad-node put --exclude`.
+
+        Raises:
+            PartialTree: If entries were unreadable or have changed. The other entries are stored.
         """
         if path == "":
             raise invalid("the path is empty", 'write "." to store the current directory')
@@ -112,6 +120,7 @@ class Files:
         if label is None and name is None and ttl is None:
             label = os.fsencode(path.name).decode(errors="replace")
         query: dict[str, object] = dict(label=label, name=name, keep=keep, ttl=ttl, min_copies=min_copies, local=local)
+        query["allow_empty"] = allow_empty
         if not path.is_dir():
             headers = {"Kad-Secret": secret, "Kad-Size": path.stat().st_size or None}
             async with aclosing(_read_file(path)) as pieces:
@@ -121,9 +130,14 @@ class Files:
             secret = secrets.token_hex(32)
         if isinstance(ttl, int):
             query["ttl"] = f"{ttl}s"
-        arguments = flags(**query, secret_file=secret is not None and "/dev/stdin")
-        stored = parse(StoredFile, await run_command("put", data, [*arguments, str(path)], secret or ""))
-        return replace(stored, secret=secret, reference=f"{stored.key}#{secret}") if secret else stored
+        patterns = [exclude] if isinstance(exclude, str) else list(exclude)
+        arguments = flags(**query, exclude=patterns, secret_file=secret is not None and "/dev/stdin")
+        result = await run_command("put", data, [*arguments, str(path)], secret or "")
+        stored = parse(StoredFile, result)
+        if secret:
+            stored = replace(stored, secret=secret, reference=f"{stored.key}#{secret}")
+        check_tree(result["problems"], stored.reference)
+        return stored
 
     async def _upload(self, data: Body, query: Fields, headers: Fields) -> StoredFile:
         return parse(StoredFile, await self._client.json("POST", "/v1/files", query, data, headers))
@@ -177,10 +191,14 @@ class Files:
         """Restores a directory, or its subdirectory `path`, as `destination`, which must be new or empty.
 
         The program does this, with the checks of `kad-node get --extract`. It cannot for a node attached by URL.
+
+        Raises:
+            PartialTree: If entries were left out, for example because their chunks are lost. The others are restored.
         """
         data = self._client.directory("extract a directory", "download() fetches it as a ZIP file").path
         file, _, inner = f"{reference}/{path}/".partition("/")
-        await run_command("get", data, ["-", *flags(extract=Path(destination))], f"{file.strip()}/{inner}")
+        result = await run_command("get", data, ["-", *flags(extract=Path(destination))], f"{file.strip()}/{inner}")
+        check_tree(result["problems"], None)
 
     async def ls(self, reference: str, path: str = "") -> list[Entry]:
         """Lists a directory, or its subdirectory `path`, by name."""
@@ -202,7 +220,7 @@ class Files:
         return parse(Pin, await self._client.json("PUT", f"/v1/pins/{_whole(key)}", query))
 
     async def unpin(self, key: str, *, label: str | None = None) -> None:
-        """Removes all pins of a key, or its pin with `label`. Raises `NotFound` if there is none."""
+        """Removes this node's pins of a key, or its pin with `label`. Raises `NotFound` if there is none."""
         await self._client.json("DELETE", f"/v1/pins/{_whole(key)}", {"label": label})
 
     async def pins(self, *, key: str | None = None, label: str | None = None, name: str | None = None) -> list[Pin]:
@@ -216,12 +234,12 @@ class Files:
             query["after"] = page["next"]
 
     async def resolve(self, name: str) -> NameVersion:
-        """Returns the current version of `NAME` or `NAME@OWNER_ID`, or raises `NotFound`."""
+        """Returns the current version of `NAME`, `NAME@MEMBER` or `NAME@OWNER_ID`, or raises `NotFound`."""
         return parse(NameVersion, await self._client.json("GET", f"/v1/names/{_whole(name)}"))
 
-    async def publish(self, name: str, key: str, *, keep: int | None = None) -> NameVersion:
-        """Points a name to a pinned file, such as an older version. `keep` is as for `put`."""
-        query = dict(key=_whole(key), keep=keep)
+    async def publish(self, name: str, key: str) -> NameVersion:
+        """Points a name to a pinned file, such as an older version."""
+        query = dict(key=_whole(key))
         return parse(NameVersion, await self._client.json("POST", f"/v1/names/{_whole(name)}", query))
 
     async def follow(

@@ -80,11 +80,13 @@ async def run_command(command: str, data: Path, arguments: Sequence[str], stdin:
     if not output:
         detail = f"'kad-node {command}' has ended with status {process.returncode}: {errors.decode(errors='replace')}"
         raise KadError("internal", detail)
-    if process.returncode:
-        raise from_problem(json.loads(output))
+    result = json.loads(output)
+    # A command that has left out entries of a tree fails, and has a result.
+    if process.returncode and "problems" not in result:
+        raise from_problem(result)
     for line in errors.decode(errors="replace").splitlines():
         log.warning("%s", line)
-    return json.loads(output)
+    return result
 
 
 class TemporaryData:
@@ -124,6 +126,7 @@ class Daemon:
         if data is None:
             self._temporary = TemporaryData()
             data = self._temporary.path
+            command.append("--temporary")
         self.data = data
         try:
             self._process = subprocess.Popen(

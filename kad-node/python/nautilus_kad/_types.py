@@ -53,6 +53,8 @@ class Pin:
     kind: str
     """One of "file", "version", "pair", "record", "announcement" and "typed"."""
     label: str
+    owner: str | None
+    """The member that owns the pin, or the id of the node that publishes a name."""
     version: int | None
     since: datetime
     state: str

@@ -17,7 +17,11 @@ use crate::{CopyCount, JoinError, NodeError};
 pub(super) const STORE_REMEDY: &str = "make space on its disk, or replace the disk";
 
 const LOCAL_SPACE_REMEDY: &str =
-    "remove a pin with 'kad-node pin rm', raise --max-storage, or make space on the disk";
+    "raise --max-storage, make space on the disk, or run 'kad-node pin rm' and then 'kad-node gc'";
+
+/// The hint for an empty input that would replace a version with content.
+pub const EMPTY_REMEDY: &str = "check the source, such as a disk that is not mounted; to store it \
+    anyway, add --allow-empty (in the HTTP API: allow_empty=true)";
 
 const LIFETIME_REMEDY: &str = "give a shorter lifetime with --ttl: at most 7 days by default";
 
@@ -217,8 +221,8 @@ impl From<PutFileError> for Problem {
             | PutFileError::Renewal { source, .. }
             | PutFileError::Pin(source) => Self::caused_by(source, detail),
             PutFileError::NoSpace { .. } => Self::new(Code::NoSpace, detail).with_hint(
-                "raise --max-storage on the full nodes, or make space on their disks; with \
-                 --local, or outside a network of members, a pin also needs a full copy on this \
+                "raise --max-storage on the full nodes, make space on their disks, or run \
+                 'kad-node gc' there to delete what was unpinned; with --local, or outside a network of members, a pin also needs a full copy on this \
                  node",
             ),
             PutFileError::LifetimeTooLong => {
@@ -312,6 +316,24 @@ impl From<PinError> for Problem {
                  all versions with 'kad-node pin rm {name}'"
             )),
             PinError::NotOwner(_) => Self::new(Code::NotOwner, error),
+            PinError::OtherOwner(_) => Self::new(Code::NotOwner, error).with_hint(
+                "run the command on that member; if it was revoked, give the authority's key with \
+                 --authority FILE",
+            ),
+            PinError::Ambiguous(_) => {
+                Self::new(Code::Conflict, error).with_hint("give the name with its owner")
+            }
+            PinError::Owner(error) => error.into(),
+            PinError::Empty(_) => Self::new(Code::Conflict, error).with_hint(EMPTY_REMEDY),
+            PinError::NotRevoked(_) => Self::new(Code::Conflict, error)
+                .with_hint("revoke a stolen member first, with 'kad-node member revoke --force'"),
+            PinError::TooMany => Self::new(Code::NoSpace, error).with_hint(
+                "give this member a new key: revoke it, and run 'kad-node member add --inherit'",
+            ),
+            PinError::MayLackPins => Self::new(Code::Conflict, error).with_hint(
+                "start another member, and wait until 'kad-node pin ls' shows all files as pinned; \
+                 --force may delete the last copy of a pinned chunk",
+            ),
             PinError::Unconfirmed { ref file, ref source } | PinError::NotShared { ref file, ref source } => {
                 Self {
                     reference: Some(file.reveal().as_str().into()),

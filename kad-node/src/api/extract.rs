@@ -5,10 +5,12 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{self, FromRequestParts};
+use axum::extract::{self, FromRequestParts, Request};
 use axum::http::HeaderMap;
-use axum::http::header::AsHeaderName;
+use axum::http::header::{AsHeaderName, CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::request::Parts;
+use axum::middleware::Next;
+use axum::response::Response;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use kad_core::Key;
@@ -126,6 +128,34 @@ pub(super) fn header(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&st
     headers
         .get(name)
         .map(|value| value.to_str().unwrap_or_default())
+}
+
+/// Refuses a body that would be stored with its form or its compression.
+pub(super) async fn check_encoding(request: Request, next: Next) -> Result<Response, Problem> {
+    let headers = request.headers();
+    let media_type = header(headers, CONTENT_TYPE).unwrap_or_default();
+    let is_form = media_type
+        .to_ascii_lowercase()
+        .starts_with("multipart/form-data");
+    let encoding = header(headers, CONTENT_ENCODING).unwrap_or("identity");
+    let (what, hint) = if is_form {
+        (
+            "a form",
+            "send the bytes as the whole body, as 'curl -T FILE' does",
+        )
+    } else if !encoding.eq_ignore_ascii_case("identity") {
+        (
+            "a Content-Encoding",
+            "send the bytes that are to be stored, without that header",
+        )
+    } else {
+        return Ok(next.run(request).await);
+    };
+    let problem = Problem::new(
+        Code::UnsupportedEncoding,
+        format!("the node does not decode {what}"),
+    );
+    Err(problem.with_hint(hint))
 }
 
 /// Reads a body of at most `limit` bytes.

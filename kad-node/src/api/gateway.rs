@@ -23,8 +23,8 @@ use super::extract::{Target, header};
 use super::server::Connection;
 use super::turns::{Pieces, Turn};
 use super::types::{Code, Problem};
-use crate::files::Name;
 use crate::files::directory::{Directory, Entry, EntryKind};
+use crate::members::NameOrId;
 
 const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-downloads";
 
@@ -41,7 +41,7 @@ const STYLE: &str = ":root { color-scheme: light dark; font: 16px/1.6 system-ui,
 pub enum GatewayContent {
     /// Everything in the network. A public gateway then publishes whatever any peer stores.
     All,
-    /// The files that this node pins, and the names that it publishes or follows.
+    /// The files that this node itself has pinned, and the names that it publishes or follows.
     Pinned,
 }
 
@@ -62,7 +62,7 @@ async fn respond(
     let location = Location::of(&request, 1)?;
     let is_served = match (served, &location.target) {
         (GatewayContent::All, _) => true,
-        (GatewayContent::Pinned, Target::Key(key)) => api.node.pins().contains(*key).await?,
+        (GatewayContent::Pinned, Target::Key(key)) => api.node.pins().is_pinned_here(*key).await?,
         (GatewayContent::Pinned, Target::Name(name)) => api.node.names().is_pinned(name).await?,
     };
     if !is_served {
@@ -75,12 +75,9 @@ async fn respond(
     let (key, is_guessable) = match &location.target {
         Target::Key(key) => (*key, false),
         Target::Name(name) => {
-            check_owner(&api, name)?;
             let version = api.node.names().resolve(name).await?;
-            // The id of the owner is the only part of a name that a web site cannot guess. It must
-            // have selected the version, which it does not among members.
-            let has_owner = name.owner().is_some() && version.name.owner() == name.owner();
-            (version.key, !has_owner)
+            // The id of the owner is the only part of a name that a web site cannot guess.
+            (version.key, !matches!(name.owner(), Some(NameOrId::Id(_))))
         }
     };
     let content = location.open(&api, key, &request.headers).await?;
@@ -95,21 +92,6 @@ async fn respond(
         (VARY, "accept"),
     ];
     Ok((headers, cors, response).into_response())
-}
-
-/// Among members, a name resolves with any owner. This refuses an owner that is not a member.
-fn check_owner(api: &Api, name: &Name) -> Result<(), Problem> {
-    let Some(owner) = name.owner().filter(|_| api.node.is_member()) else {
-        return Ok(());
-    };
-    let members = api.node.members().certificates();
-    if members.iter().any(|member| member.id() == owner) {
-        return Ok(());
-    }
-    Err(Problem::new(
-        Code::NotFound,
-        format!("the owner of {name} is not a member"),
-    ))
 }
 
 async fn browse(

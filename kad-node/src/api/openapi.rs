@@ -8,7 +8,7 @@ use utoipa::{IntoParams, OpenApi, ToSchema};
 use super::types::*;
 
 const KEY: &str = "^[0-9a-fA-F]{64}$";
-const NAME: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$";
+const NAME: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64}|@[a-z0-9][a-z0-9_-]{0,62})?$";
 const MEMBER: &str = "^[a-z0-9][a-z0-9_-]{0,62}$";
 const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
 
@@ -18,6 +18,7 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     Ban,
     Bans,
     ChangedService,
+    Collected,
     Forgotten,
     Forwarded,
     Forwarding,
@@ -40,13 +41,16 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     Pins,
     Problem,
     Providers,
+    Pruned,
     Record,
+    Recovered,
     Revoked,
     Services,
     Status,
     StoredFile,
     Tunnel,
     Unpinned,
+    Verified,
     Written,
 )))]
 struct Schemas;
@@ -79,7 +83,10 @@ fn operations() -> Vec<Operation> {
         op("get /v1/members/{member}", "getMember", "Ask one member for its state").json::<Member>(200),
         op("post /v1/members/{member}", "addMember", "Add a member; the response is its join file")
             .authority().query::<AddMemberQuery>().content(200, "application/json", json!({ "type": "object" })),
-        op("delete /v1/members/{member}", "revokeMember", "Revoke a member").authority().json::<Revoked>(200),
+        op("delete /v1/members/{member}", "revokeMember", "Revoke a member, unless it has the last copy of a pinned chunk")
+            .authority().query::<RevokeQuery>().json::<Revoked>(200),
+        op("post /v1/members/{member}/restorations", "restoreMemberPins", "Pin again what a revoked member had at a given time")
+            .authority().query::<RecoverQuery>().json::<Recovered>(200),
         op("post /v1/leave", "leave", "Hand all chunks over to the other nodes, and stop")
             .query::<LeaveQuery>().json::<Left>(200),
         op("get /v1/events", "watchNode", "Events: status (Status), peers (Peers), pin (PinChange), leaving (Leaving)")
@@ -99,17 +106,26 @@ fn operations() -> Vec<Operation> {
         op("get /v1/pins", "listPins", "List pins").query::<PinsQuery>().json::<Pins>(200),
         op("get /v1/pins/{key}", "getPin", "Show the first pin of a key").json::<Pin>(200),
         op("put /v1/pins/{key}", "addPin", "Pin a stored file").query::<AddPinQuery>().json::<Pin>(200).json::<Pin>(202),
-        op("delete /v1/pins/{key}", "removePin", "Remove pins").query::<RemovePinQuery>().json::<Unpinned>(200),
-        op("get /v1/pins/{key}/copies", "countCopies", "Count the copies of a pinned file").json::<PinCopies>(200),
-        op("post /v1/restorations", "restorePins", "Undo the removal of pins in a network of members")
-            .query::<RestoreQuery>().json::<Pins>(200),
+        op("delete /v1/pins/{key}", "removePin", "Remove pins").authority().query::<RemovePinQuery>().json::<Unpinned>(200),
+        op("post /v1/restorations", "restorePins", "Undo the removal of pins")
+            .authority().query::<SelectionQuery>().json::<Pins>(200),
+        op("get /v1/copies", "countCopies", "Count the copies of all chunks of pinned files")
+            .query::<SelectionQuery>().json::<PinCopies>(200),
+        op("post /v1/verifications", "verifyPins",
+            "Let the holders read their copies, and repair what is damaged. Events: progress (Verified), \
+             and at last verified (Verified) or problem (Problem)")
+            .query::<SelectionQuery>().events(),
+        op("delete /v1/garbage", "collectGarbage", "Delete expired records and the chunks of removed pins from this node now")
+            .query::<CollectQuery>().json::<Collected>(200),
         op("get /v1/names/{name}", "resolveName", "Show the version that a name points to").json::<NameVersion>(200),
         op("post /v1/names/{name}", "publishName", "Point a name of this node to a pinned file")
             .query::<PublishQuery>().json::<NameVersion>(200),
         op("put /v1/names/{name}", "followName", "Pin the current version of a name, and each later version")
             .query::<FollowQuery>().json::<NameVersion>(200).json::<NameVersion>(202),
         op("delete /v1/names/{name}", "removeName", "Unpin all versions of a name, and delete a name of this node")
-            .json::<Unpinned>(200),
+            .authority().json::<Unpinned>(200),
+        op("delete /v1/names/{name}/versions", "pruneName", "Unpin the old versions of a name of this node")
+            .query::<PruneQuery>().json::<Pruned>(200),
         op("get /v1/kv/{pair}", "getPair", "Read the value of a key; its ETag is its version, and Kad-Writer names its writer")
             .bytes(200).cached(),
         op("put /v1/kv/{pair}", "putPair", "Store the body, of up to 64 KiB, under a key; any node may, and the last write wins")
@@ -175,9 +191,6 @@ impl Operation {
             KEY.trim_matches(['^', '$']),
             NAME.trim_matches(['^', '$'])
         );
-        let [record, key_or_record] = [NAME, &key_or_name].map(|pattern| {
-            pattern.replace("(@", &format!("(@{}|@", MEMBER.trim_matches(['^', '$'])))
-        });
         let names = path
             .split('/')
             .filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
@@ -190,19 +203,19 @@ impl Operation {
             },
             |operation, name| {
                 let (description, pattern) = match (name, method) {
-                    ("member", "post") => ("The name of the new member.", Some(MEMBER)),
+                    ("member", "post") => ("The name of the member.", Some(MEMBER)),
                     ("id" | "member", _) => ("A node id, or the name of a member.", Some(NODE)),
                     ("key", _) if id == "lookup" => {
                         ("A key, a node id, a member, the name of a record, a topic, or the key of a pair.", None)
                     }
                     ("record", "get") => (
                         "A key, `NAME`, `NAME@MEMBER` or `NAME@OWNER_ID`.",
-                        Some(&*key_or_record),
+                        Some(&*key_or_name),
                     ),
-                    ("record", _) => ("`NAME`, `NAME@MEMBER` or `NAME@OWNER_ID`.", Some(&*record)),
+                    ("record", _) => ("`NAME`, `NAME@MEMBER` or `NAME@OWNER_ID`.", Some(NAME)),
                     ("key", _) => ("A key.", Some(KEY)),
-                    ("file", _) => ("A key, `NAME` or `NAME@OWNER_ID`.", Some(&*key_or_name)),
-                    ("name", _) => ("`NAME` or `NAME@OWNER_ID`.", Some(NAME)),
+                    ("file", _) => ("A key, `NAME`, `NAME@MEMBER` or `NAME@OWNER_ID`.", Some(&*key_or_name)),
+                    ("name", _) => ("`NAME`, `NAME@MEMBER` or `NAME@OWNER_ID`.", Some(NAME)),
                     ("path", _) => (
                         "A path in the directory. Its slashes need not be encoded.",
                         None,

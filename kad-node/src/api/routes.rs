@@ -20,7 +20,7 @@ use axum::http::HeaderName;
 use axum::http::header::{
     CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
 };
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use kad_core::{Keypair, NodeId};
@@ -49,6 +49,10 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/pins", get(pins::list))
         .route("/v1/pins/{key}", get(pins::get).put(pins::add).delete(pins::remove))
         .route("/v1/restorations", post(pins::restore))
+        .route("/v1/copies", get(pins::copies))
+        .route("/v1/verifications", post(pins::verify))
+        .route("/v1/members/{member}/restorations", post(members::recover))
+        .route("/v1/names/{name}/versions", delete(pins::prune))
         .route("/v1/names/{name}", get(pins::resolve).post(pins::publish).put(pins::follow).delete(pins::remove_name))
         .route("/v1/services", get(services::list))
         .route("/v1/services/{service}", put(services::add).delete(services::remove))
@@ -69,7 +73,7 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/files/{*path}", get(files::get))
         .route("/v1/links/{*path}", post(browsers::create_link))
         .route("/v1/page", post(browsers::open_page))
-        .route("/v1/pins/{key}/copies", get(pins::copies))
+        .route("/v1/garbage", delete(pins::collect_garbage))
         .route("/v1/kv/{*key}", get(key_value::get).put(key_value::put).delete(key_value::delete))
         .route("/v1/watch/kv/{*key}", get(key_value::watch))
         .route("/v1/records", post(records::put_signed))
@@ -85,6 +89,7 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/lookups/{key}", get(lookups::lookup))
         .route("/v1/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI)))
         .route("/metrics", get(metrics::respond))
+        .route_layer(from_fn(extract::check_encoding))
 }
 
 /// The routes that take a ticket in place of a token.

@@ -3,6 +3,7 @@
 mod health;
 mod network;
 
+use bytesize::ByteSize;
 use kad_core::raw::MAX_RECORD;
 use kad_net::WireAddress as _;
 
@@ -147,7 +148,13 @@ fn space_warning(storage: &StorageStats) -> Option<String> {
     } else {
         return None;
     };
-    Some(warning.to_owned())
+    if storage.expired_bytes < MAX_RECORD as u64 {
+        return Some(warning.to_owned());
+    }
+    let waiting = ByteSize(storage.expired_bytes).display().si();
+    Some(format!(
+        "{warning}; 'kad-node gc' frees {waiting} that wait for deletion"
+    ))
 }
 
 /// The warning for chunks whose missing copies no node has space for.
@@ -214,6 +221,7 @@ impl From<StorageStats> for Storage {
             storage_limit_bytes: storage.max_bytes,
             storage_free_bytes: storage.free_bytes,
             storage_pinned_bytes: storage.pinned_bytes,
+            storage_waiting_bytes: storage.expired_bytes,
             storage_disk_bytes: storage.disk_bytes,
         }
     }

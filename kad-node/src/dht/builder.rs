@@ -87,6 +87,7 @@ pub struct Builder {
     nat: bool,
     relay: bool,
     stores: bool,
+    is_temporary: bool,
     types: RecordTypes,
     /// The id of a type that was added twice.
     duplicate_type: Option<RecordTypeId>,
@@ -137,6 +138,7 @@ impl Default for Builder {
             nat: true,
             relay: true,
             stores: true,
+            is_temporary: false,
             types: RecordTypes::default(),
             duplicate_type: None,
             signers: Vec::new(),
@@ -330,6 +332,15 @@ impl Builder {
     #[must_use]
     pub fn stores(mut self, stores: bool) -> Self {
         self.stores = stores;
+        self
+    }
+
+    /// Whether the store of the node is deleted after the node has stopped. Default false. The other
+    /// machines then stop counting the node when it stops, as they do for a node with a store in
+    /// memory.
+    #[must_use]
+    pub fn temporary(mut self, is_temporary: bool) -> Self {
+        self.is_temporary = is_temporary;
         self
     }
 

@@ -8,6 +8,7 @@ pub(crate) mod claims;
 pub(crate) mod driver;
 pub(crate) mod handle;
 pub(crate) mod handlers;
+pub(crate) mod holdings;
 pub(crate) mod join_state;
 pub(super) mod postponed;
 pub(super) mod rpc;

@@ -10,6 +10,7 @@ mod copies;
 mod dyn_transport;
 mod external_address;
 mod health;
+pub(super) mod holders;
 mod key_value;
 mod leave;
 mod local;

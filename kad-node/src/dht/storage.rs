@@ -294,22 +294,22 @@ impl Storage {
             .await
     }
 
-    /// Stores a record on this node alone, and waits until it is durable.
+    /// Stores a record on this node alone, and waits until it is durable. It is tried even while the
+    /// store fails, as a small record may still fit on a full disk.
     pub(crate) async fn insert(&self, record: Record) -> Result<(), NodeError> {
-        let kind = |change, done| Write::Change(change, done, Prefetch::default());
-        let put = |writer: &mut Writer| {
-            Ok(writer.put(vec![record.into()], Origin::Peer(Source::UNKNOWN)))
-        };
-        match self.submit(kind, Box::new(put)).await.await? {
-            StoreReply::Put(verdicts)
-                if verdicts.iter().all(|verdict| verdict.is_acknowledgement()) =>
-            {
-                Ok(())
-            }
-            _ => Err(self
-                .error()
-                .map_or_else(|| RecordError::Denied.into(), NodeError::Store)),
+        let put = move |writer: &mut Writer| writer.insert(&record);
+        let verdict = self.submit(Write::Removal, Box::new(put)).await.await?;
+        if verdict.is_acknowledgement() {
+            Ok(())
+        } else {
+            Err(RecordError::Denied.into())
         }
+    }
+
+    /// Whether all applications allow the deletion of expired records now.
+    pub(crate) async fn may_delete(&self) -> Result<bool, NodeError> {
+        let ask = Box::new(Writer::may_delete);
+        self.submit(Write::Removal, ask).await.await
     }
 
     /// Waits until a change is queued, so that later writes follow it. The returned future waits

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::raw::{Read, ReplicaClass, Slot};
-use kad_core::record::Content;
+use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, Kind, QueryError, Record, UnixTime};
 use kad_net::WireAddress;
 use tracing::Instrument as _;
 
 use super::CHUNK_ATTEMPTS;
-use crate::dht::Renewed;
 use crate::dht::environment::Environment;
+use crate::dht::{Check, HolderCounter, Renewed};
 use crate::{Node, NodeError, PutOptions, Stored, Value};
 
 /// A store of immutable values.
@@ -140,21 +140,14 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         value: &Bytes,
         min_replicas: usize,
     ) -> Result<bool, NodeError> {
-        let record = self.chunk(content, value, Duration::from_secs(1))?;
-        let key = record.key();
-        let digest = record.digest();
-        let holders = self.holders(key, Kind::Immutable).await?;
-        // A holder of another record under this key is not a holder of the value.
-        let held = holders
-            .iter()
-            .filter(|holder| holder.digest == digest)
-            .count();
-        if held >= self.config().scale_to(content.replicas(), min_replicas) {
-            return Ok(false);
+        if self.contacts().await?.is_empty() {
+            return Err(QueryError::NoContacts.into());
         }
+        let wanted = self.config().scale_to(content.replicas(), min_replicas);
+        let counter = HolderCounter::new(self, Check::Index, wanted);
+        let count = counter.count(&[immutable_key(content, value)]).await?[0];
         // A small network has no other nodes that could hold it.
-        let closest = self.closest_holders(key).await?.len();
-        Ok(held < closest + usize::from(self.is_storing()))
+        Ok(count.holders < wanted && count.lacking > 0)
     }
 
     async fn is_pinned(&self, key: Key) -> bool {

@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::{io, iter};
 
 pub use self::entry::{Entry, EntryKind, Totals};
-pub use self::error::{Defect, DirectoryError, ExtractError, PackError};
+pub use self::error::{Defect, DirectoryError, EntryError, EntryProblem, ExtractError, PackError};
 use self::listing::Listing;
 #[cfg(unix)]
 pub use self::pack::{Archive, PackOptions};
@@ -47,6 +47,25 @@ pub const MAX_LISTING: usize = 128 << 20;
 
 /// The longest path or link target in bytes, as on Linux.
 pub const MAX_PATH: usize = 4095;
+
+/// The result of packing or extracting a tree. One bad entry does not end either operation.
+#[derive(Debug)]
+#[must_use = "entries may have been left out"]
+#[non_exhaustive]
+pub struct Report {
+    /// What was packed or restored.
+    pub totals: Totals,
+    /// The entries that were left out, or that have changed meanwhile, sorted by path.
+    pub problems: Vec<EntryProblem>,
+}
+
+#[cfg(unix)]
+impl Report {
+    fn new(totals: Totals, mut problems: Vec<EntryProblem>) -> Self {
+        problems.sort_by(|one, other| one.path.cmp(&other.path));
+        Self { totals, problems }
+    }
+}
 
 /// The validated list of the entries of an archive. Clones share their memory.
 ///

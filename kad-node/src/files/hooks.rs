@@ -1,21 +1,39 @@
 //! The hooks of files and pins in the DHT node and in the members.
 
+use std::io;
+
 use futures::future::BoxFuture;
 use kad_core::raw::{Origin, Slot};
-use kad_core::{Key, Kind, NodeId, Record, Rules, Verdict};
+use kad_core::{Key, Kind, NodeId, Record, Rules, UnixTime, Verdict};
 use kad_net::WireAddress;
 use kad_store::{Meta, Put, Reader, Store, StoreError};
 
+use super::pins::editor::{EditError, Editor};
 use super::pins::pinner;
 use super::purge;
 use super::state::State;
-use super::tables::names::{FORMER_IDS, NAMES};
-use super::tables::{self, UNRETAINED, additions, leases};
+use super::tables::{
+    self, FILES, NAMES, PINS_BY_KEY, PinRow, Reason, UNRETAINED, additions, leases, removals,
+};
 use crate::dht::hooks::{Application, HookFuture, StoreHooks};
-use crate::members::PinList;
+use crate::members::shared_set::entry::{Collection, SignedEntry};
+use crate::members::shared_set::quota;
+use crate::members::{MemberName, PinList};
 use crate::{ApplicationProblem, DenyList, Node};
 
 impl StoreHooks for State {
+    /// A member that cannot add a further pin refuses to pin a value.
+    fn before_put(&self, store: &mut Store, put: Put<'_>) -> Result<Option<Verdict>, StoreError> {
+        let Some(author) = self.author.as_ref().filter(|_| pins_a_value(put)) else {
+            return Ok(None);
+        };
+        store.update_meta(|meta| {
+            let is_refused = !quota::has_space(meta, author.id(), Some(Collection::Additions))?
+                && tables::is_pinned_alone(meta, put.record)?;
+            Ok(is_refused.then_some(Verdict::Full))
+        })
+    }
+
     fn after_put(
         &self,
         store: &mut Store,
@@ -23,14 +41,21 @@ impl StoreHooks for State {
         verdict: Verdict,
     ) -> Result<(), StoreError> {
         let record = put.record;
-        if self.is_member && record.kind() == Kind::Immutable {
+        if self.is_member() && record.kind() == Kind::Immutable {
             let is_pinned = store.update_meta(|meta| leases::has_file(meta, record.key()))?;
             if is_pinned {
                 store.retain(record.key())?;
             }
         }
-        if matches!(put.origin, Origin::Pin { .. }) && verdict.is_acknowledgement() {
-            store.update_meta(|meta| tables::on_pinned(meta, record))?;
+        if !matches!(put.origin, Origin::Pin { .. }) || !verdict.is_acknowledgement() {
+            return Ok(());
+        }
+        if record.kind() != Kind::Immutable {
+            return store.update_meta(|meta| tables::on_signed_pinned(meta, record));
+        }
+        if store.update_meta(|meta| tables::is_pinned_alone(meta, record))? {
+            let added = Editor::new(store, self, None).add_value(record);
+            added.map_err(as_store_error)?;
         }
         Ok(())
     }
@@ -46,12 +71,22 @@ impl StoreHooks for State {
         tables::on_lost(meta, slot)
     }
 
+    /// Removes the pin that [`after_put`](Self::after_put) has added for a record. The pin of a
+    /// member's value is in the shared set, and stays.
     fn on_unpin(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
-        tables::on_unpin(meta, slot, self.is_member)
+        match slot.kind {
+            Kind::Immutable => unpin_value(meta, slot.key, self.is_member()),
+            Kind::Mutable if NAMES.has_any(meta, slot.key)? => Ok(false),
+            _ => tables::remove_pins_of_signed(meta, slot).map(|_| true),
+        }
+    }
+
+    fn before_expiry(&self, meta: &mut Meta<'_>, now: UnixTime) -> Result<(), StoreError> {
+        removals::expire(meta, now, self.undo_period)
     }
 
     fn may_delete(&self, meta: &Meta<'_>) -> Result<bool, StoreError> {
-        Ok(!self.is_member || UNRETAINED.list(meta, &[], None, 1)?.is_empty())
+        Ok(!self.is_member() || UNRETAINED.list(meta, &[], None, 1)?.is_empty())
     }
 
     fn parts_of_denied(
@@ -61,6 +96,40 @@ impl StoreHooks for State {
         rules: &Rules,
     ) -> Result<Vec<Slot>, StoreError> {
         purge::parts_of_denied(reader, denied, rules)
+    }
+}
+
+fn pins_a_value(put: Put<'_>) -> bool {
+    matches!(put.origin, Origin::Pin { .. }) && put.record.kind() == Kind::Immutable
+}
+
+/// Removes the only pin of a value if it has no label. Returns whether no file needs the value.
+fn unpin_value(meta: &mut Meta<'_>, key: Key, is_member: bool) -> Result<bool, StoreError> {
+    let its_leases = leases::BY_RECORD.list(meta, &[key], None, 2)?;
+    let [([_, lease], ())] = its_leases[..] else {
+        return Ok(its_leases.is_empty());
+    };
+    let unlabelled = PinRow::new(Reason::Label(String::new()), None, meta.now());
+    let is_single_value = FILES
+        .get(meta, [key])?
+        .is_some_and(|file| file.lease == lease)
+        && leases::RECORDS.list(meta, &[lease], None, 2)?.len() == 1
+        && PINS_BY_KEY.list(meta, &[key], None, 2)? == [([key, unlabelled.tag()], ())];
+    if is_member || !is_single_value {
+        return Ok(false);
+    }
+    additions::discard_pin(meta, key, &unlabelled)?;
+    // Without these rows, a later pin of the value is listed again.
+    leases::RECORDS.remove(meta, [lease, key]);
+    leases::BY_RECORD.remove(meta, [key, lease]);
+    Ok(true)
+}
+
+/// A hook can only fail with an error of the store.
+fn as_store_error(error: EditError) -> StoreError {
+    match error {
+        EditError::Store(error) => error,
+        EditError::Pin(error) => io::Error::other(error).into(),
     }
 }
 
@@ -77,26 +146,46 @@ impl<A: WireAddress> Application<A> for State {
         &'a self,
         node: &'a Node<A>,
     ) -> HookFuture<'a, Option<ApplicationProblem>> {
-        Box::pin(node.pins().check_shared())
+        Box::pin(async { node.pins().wait_for_new_pins().await.map(|()| None) })
     }
 
     fn check_health<'a>(
         &'a self,
         node: &'a Node<A>,
         is_degraded: bool,
-    ) -> HookFuture<'a, Option<ApplicationProblem>> {
+    ) -> HookFuture<'a, Vec<ApplicationProblem>> {
         Box::pin(node.pins().check_health(is_degraded))
+    }
+
+    fn check_loss_of<'a>(
+        &'a self,
+        node: &'a Node<A>,
+        id: NodeId,
+    ) -> HookFuture<'a, Option<ApplicationProblem>> {
+        Box::pin(node.pins().check_loss_of(id))
     }
 }
 
 impl PinList for State {
-    fn apply(&self, meta: &mut Meta<'_>, id: Key, payload: &[u8]) -> Result<bool, StoreError> {
-        let Ok(edit) = serde_json::from_slice(payload) else {
+    fn apply(
+        &self,
+        meta: &mut Meta<'_>,
+        id: Key,
+        entry: &SignedEntry<'_>,
+    ) -> Result<bool, StoreError> {
+        let Some(files) = additions::apply(meta, id, entry)? else {
             return Ok(false);
         };
-        let files = additions::apply(meta, id, edit)?;
         self.unreported.lock().extend(files);
         Ok(true)
+    }
+
+    fn removes_a_pin(&self, meta: &Meta<'_>, entry: &SignedEntry<'_>) -> Result<bool, StoreError> {
+        additions::removes_any(meta, entry)
+    }
+
+    fn has_pins_of(&self, meta: &Meta<'_>, member: &MemberName) -> Result<bool, StoreError> {
+        Ok(!additions::of_owner(meta, &member.clone().into(), 1)?.is_empty())
     }
 
     fn is_name(&self, meta: &Meta<'_>, key: Key) -> Result<bool, StoreError> {
@@ -104,7 +193,7 @@ impl PinList for State {
     }
 
     fn add_signed(&self, meta: &mut Meta<'_>, record: &Record) -> Result<(), StoreError> {
-        tables::on_pinned(meta, record)
+        tables::on_signed_pinned(meta, record)
     }
 
     fn remove_signed(&self, store: &mut Store, slot: &Slot) -> Result<(), StoreError> {
@@ -112,8 +201,9 @@ impl PinList for State {
         store.update_meta(|meta| tables::remove_pins_of_signed(meta, slot).map(drop))
     }
 
-    fn add_former_id(&self, meta: &mut Meta<'_>, id: NodeId) {
-        FORMER_IDS.insert(meta, [id.to_key()], &());
+    fn adopt(&self, store: &mut Store, former: Option<NodeId>) -> Result<(), StoreError> {
+        let adopted = Editor::new(store, self, None).adopt(former);
+        adopted.map_err(as_store_error)
     }
 
     fn parity(&self) -> String {
@@ -122,125 +212,4 @@ impl PinList for State {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-    use std::time::Duration;
-
-    use kad_core::raw::{Content, Source};
-    use kad_core::{Keypair, UnixTime};
-    use kad_store::Limits;
-
-    use super::*;
-    use crate::members::shared_set::Collection;
-    use crate::members::{self, JoinFile};
-
-    /// The store of a member with its hooks, but without its tasks.
-    struct Member {
-        store: Store,
-        rules: Rules,
-        members: members::State,
-        files: Option<Arc<State>>,
-    }
-
-    impl Member {
-        fn open(store: Store, has_files: bool) -> Self {
-            let [authority, keypair] = [1, 2].map(|secret| Keypair::from_secret(&[secret; 32]));
-            let [network, name] = ["family", "home"].map(|name| name.parse().unwrap());
-            let file = JoinFile::new(&authority, network, name, keypair, true);
-            let rules = Rules::new(file.network_id(), &file.parameters);
-            let builder = Node::builder().membership(file);
-            let files = has_files.then(|| Arc::new(State::new(&builder).unwrap()));
-            let (_, members) = members::State::new(builder, files.clone().map(|files| files as _));
-            let mut member = Self {
-                store,
-                rules: rules.clone(),
-                members,
-                files,
-            };
-            member.members.on_open(&mut member.store, &rules).unwrap();
-            member
-        }
-
-        fn put(&mut self, content: Content, value: &[u8]) -> Key {
-            let now = UnixTime::system();
-            let expiry = now + Duration::from_secs(3600);
-            let record = &Record::with_content(content, value, expiry, &self.rules, now).unwrap();
-            self.members.before_put(&mut self.store, record).unwrap();
-            let origin = Origin::Peer(Source::UNKNOWN);
-            self.store
-                .put(Put {
-                    record,
-                    expected: None,
-                    origin,
-                })
-                .unwrap();
-            record.key()
-        }
-
-        /// Receives the pin of a new value, and returns its key.
-        fn receive_pin(&mut self) -> Key {
-            let file = self.put(Content::PLAIN, b"pinned");
-            let edit = serde_json::json!({
-                "add": {"nonce": file.to_string(), "file": file.to_string(), "reason": {"label": ""}, "since": 0},
-                "remove": [],
-            });
-            self.put(
-                Content::SHARED,
-                &Collection::Pins.entry(edit.to_string().as_bytes()),
-            );
-            file
-        }
-
-        fn may_delete(&mut self) -> bool {
-            let ask = |meta: &mut Meta<'_>| {
-                let files = self
-                    .files
-                    .iter()
-                    .all(|files| files.may_delete(meta).unwrap());
-                Ok(files && self.members.may_delete(meta)?)
-            };
-            self.store.update_meta(ask).unwrap()
-        }
-
-        fn finish_retaining(&mut self, file: Key) {
-            let finish = |meta: &mut Meta<'_>| {
-                UNRETAINED.remove(meta, [file]);
-                Ok(())
-            };
-            self.store.update_meta(finish).unwrap();
-        }
-    }
-
-    fn empty_store() -> Store {
-        Store::in_memory(Limits::default()).with_shared_set()
-    }
-
-    #[test]
-    fn a_member_deletes_nothing_before_it_has_compared_the_set_and_retained_its_pins() {
-        let mut member = Member::open(empty_store(), true);
-        assert!(!member.may_delete());
-        member.members.set_current(true);
-        assert!(member.may_delete());
-        let file = member.receive_pin();
-        assert!(!member.may_delete());
-        member.finish_retaining(file);
-        assert!(member.may_delete());
-    }
-
-    #[test]
-    fn a_member_without_files_deletes_nothing_after_the_first_pin_and_a_later_start_lists_the_pin()
-    {
-        let mut member = Member::open(empty_store(), false);
-        member.members.set_current(true);
-        assert!(member.may_delete());
-        let file = member.receive_pin();
-        assert!(!member.may_delete());
-        member.store.flush().unwrap();
-
-        let mut member = Member::open(member.store, true);
-        member.members.set_current(true);
-        assert!(!member.may_delete(), "the file is not retained yet");
-        member.finish_retaining(file);
-        assert!(member.may_delete());
-    }
-}
+mod tests;

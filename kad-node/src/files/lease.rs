@@ -7,14 +7,14 @@ use kad_core::raw::ReplicaClass;
 use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, UnixTime};
 use kad_net::WireAddress;
-use kad_store::{Meta, Prefetch, StoreError};
+use kad_store::{Meta, Prefetch, Store, StoreError};
 
 use super::chunk_store::ChunkStore;
 use crate::dht::Renewed;
 use crate::dht::environment::Environment;
 use crate::files::state::LeaseUse;
+use crate::files::tables::PAGE_SIZE;
 use crate::files::tables::leases::{self, LeaseId};
-use crate::files::tables::{self as pins, PAGE_SIZE, Reason};
 use crate::{Node, NodeError, PutOptions, Stored, Value};
 
 /// The exclusive use of a lease. If the lease has no file when this is dropped, the node releases
@@ -86,29 +86,8 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         });
     }
 
-    /// Pins a file whose upload has added all its records to this lease.
-    pub(crate) async fn pin_upload(
-        self,
-        key: Key,
-        bytes: u64,
-        reason: Reason,
-        seq: Option<u64>,
-    ) -> Result<(), NodeError> {
-        let id = self.id;
-        let check = self.loss_check();
-        let pinned = self.node.storage().update_meta(move |meta| {
-            check(meta)?;
-            pins::attach(meta, key, id, Some(bytes))?;
-            pins::add(meta, key, reason, seq)
-        });
-        pinned.await?;
-        self.node.files_state().on_pin_changed(key);
-        Ok(())
-    }
-
-    /// Unpins the records that no other lease has, unless the lease has a file. Returns the freed
-    /// bytes.
-    pub(crate) async fn release(&self) -> Result<u64, NodeError> {
+    /// Unpins the records that no other lease has, unless the lease has a pinned file.
+    pub(crate) async fn release(&self) -> Result<(), NodeError> {
         let node = self.node;
         let id = self.id;
         // This passes through the driver, so the writes of a cancelled transfer reach the store
@@ -118,16 +97,29 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         let holds_all =
             node.is_storing() && (1..node.config().chunk_replicas).contains(&stats.core.contacts);
         let keep = holds_all && !stats.storage.is_disk_full;
-        let mut freed = 0;
-        let expiry = node.now() + node.shared().lifetime();
-        while let Some(bytes) = node
-            .storage()
-            .shrink(move |store| leases::release_page(store, id, keep, expiry))
-            .await?
-        {
-            freed += bytes;
+        let mut after = None;
+        loop {
+            let release = move |store: &mut Store| leases::release_page(store, id, after, keep);
+            after = node.storage().shrink(release).await?;
+            if after.is_none() {
+                return Ok(());
+            }
         }
-        Ok(freed)
+    }
+
+    /// Brings back the records that have ended while the lease was set aside, so that a download
+    /// finds them.
+    pub(crate) async fn revive(&self) -> Result<(), NodeError> {
+        let id = self.id;
+        let expiry = self.node.now() + self.node.files().replica_lifetime();
+        let mut after = None;
+        loop {
+            let extend = move |store: &mut Store| leases::extend_page(store, id, after, expiry);
+            after = self.node.storage().enqueue(extend).await.await?;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     /// Adds a record to the lease, and then starts a write that pins the record. Both may share a

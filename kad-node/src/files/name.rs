@@ -1,4 +1,4 @@
-//! The text by which users refer to a signed record.
+//! The text by which users refer to a name or a signed record.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,11 +6,13 @@ use std::str::FromStr;
 use kad_core::record::mutable_key;
 use kad_core::{Key, NodeId};
 
+use crate::members::NameOrId;
+
 /// The longest name without its owner. A key has 64 digits, so no key is a name.
 const MAX_LENGTH: usize = 63;
 
-/// The name of a signed record: `docs` for a record of this node, `docs@OWNER_ID` for a record of
-/// any node.
+/// The name of a file or of a signed record: `docs` alone, `docs@MEMBER` in a network of members, or
+/// `docs@OWNER_ID`.
 ///
 /// The part before the `@` is the salt of the record. It has 1 to 63 ASCII letters, digits, `.`,
 /// `_` and `-`, and begins with a letter or a digit.
@@ -24,7 +26,7 @@ const MAX_LENGTH: usize = 63;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Name {
     salt: String,
-    owner: Option<NodeId>,
+    owner: Option<NameOrId>,
 }
 
 /// Why a text is not a [`Name`]. Messages do not repeat the text, which may contain a secret.
@@ -38,10 +40,7 @@ pub enum ParseNameError {
     )]
     Salt,
     /// The part after the `@` is malformed.
-    #[error(
-        "the owner after the @ is a node id of 64 hexadecimal digits; among members, a stored name \
-         needs no @"
-    )]
+    #[error("the owner after the @ is the name of a member, or a node id of 64 hexadecimal digits")]
     Owner,
 }
 
@@ -54,36 +53,32 @@ impl Name {
 
     /// The part after the `@`.
     #[must_use]
-    pub const fn owner(&self) -> Option<NodeId> {
-        self.owner
+    pub const fn owner(&self) -> Option<&NameOrId> {
+        self.owner.as_ref()
     }
 
-    /// The name as other nodes write it: with the owner `local`, unless it has an owner.
+    /// The name with this owner, in place of its present owner.
     #[must_use]
-    pub fn qualified(&self, local: NodeId) -> Self {
-        let salt = self.salt.clone();
-        let owner = self.owner.or(Some(local));
-        Self { salt, owner }
+    pub fn with_owner(&self, owner: impl Into<NameOrId>) -> Self {
+        Self {
+            salt: self.salt.clone(),
+            owner: Some(owner.into()),
+        }
     }
 
-    /// The name in a network of members, where names have no owner.
-    pub(crate) fn without_owner(&self) -> Self {
+    /// The key of the signed record that the node `owner` has under this name. The part after the `@`
+    /// has no effect.
+    #[must_use]
+    pub fn key(&self, owner: NodeId) -> Key {
+        mutable_key(owner, self.salt.as_bytes())
+    }
+
+    /// The name without its owner.
+    pub(crate) fn bare(&self) -> Self {
         Self {
             salt: self.salt.clone(),
             owner: None,
         }
-    }
-
-    /// The key of the record. A name without an owner belongs to `local`.
-    #[must_use]
-    pub fn key(&self, local: NodeId) -> Key {
-        mutable_key(self.owner.unwrap_or(local), self.salt.as_bytes())
-    }
-
-    /// Whether the name has the owner `local`, or no owner.
-    #[must_use]
-    pub fn belongs_to(&self, local: NodeId) -> bool {
-        self.owner.is_none_or(|owner| owner == local)
     }
 }
 
@@ -113,6 +108,6 @@ impl FromStr for Name {
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.salt)?;
-        self.owner.map_or(Ok(()), |owner| write!(f, "@{owner}"))
+        self.owner().map_or(Ok(()), |owner| write!(f, "@{owner}"))
     }
 }

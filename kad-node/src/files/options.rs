@@ -30,7 +30,8 @@ pub struct PutFileOptions {
     pub parity: Option<Parity>,
     /// The expected size in bytes. Default `None`. With it, a file that cannot fit into a network
     /// of at most k nodes fails with [`PutFileError::NoSpace`](super::PutFileError::NoSpace) before
-    /// it takes any space. Chunks at its beginning that are stored already need no space.
+    /// it takes any space. Chunks at its beginning that are stored already need no space. An
+    /// unencrypted file is assumed to share its chunks with an earlier file of its label or name.
     pub size: Option<u64>,
 }
 

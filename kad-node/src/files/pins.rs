@@ -5,10 +5,11 @@
 //! restart, and only space limits their number. A file has one pin for each of its labels and
 //! [names](Names), and stays until its last pin is removed.
 //!
-//! In a network of [members](crate::members), the pins of files belong to the network. Any member
-//! lists, adds and removes them, also while it reaches no other member, and a concurrent addition
-//! wins over a removal. The chunks of a pinned file never expire on the members that hold them, and
-//! only a member that [asks for it](Pins::local) has a full copy.
+//! In a network of [members](crate::members), each member lists all pins, but adds and removes only
+//! its own, also while it reaches no other member. The chunks of a pinned file never expire on the
+//! members that hold them, and only a member that [asks for it](Pins::local) has a full copy.
+//!
+//! Each removal can be [undone](Pins::restore) for the [undo period](crate::Builder::undo_period).
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -22,6 +23,7 @@
 //! assert_eq!((page.pins[0].key, page.pins[0].label.as_str()), (stored.key, "notes.txt"));
 //!
 //! node.pins().remove(stored.key, None).await?;
+//! node.pins().restore(PinFilter::Key(stored.key)).await?;
 //! # node.shutdown().await?;
 //! # Ok(())
 //! # }
@@ -30,31 +32,50 @@
 //! Records that were written with [`PutOptions::pin`](crate::PutOptions::pin) are pins too, and so
 //! are the key-value pairs that the node renews.
 
+mod copies;
+pub(super) mod editor;
 mod error;
 mod health;
 mod list;
 mod names;
 pub(crate) mod pinner;
+mod records;
 mod secrets;
-mod shared;
+mod undo;
+mod upkeep;
 
-use kad_core::{Key, NodeId, UnixTime};
+use futures::future::try_join_all;
+use kad_core::{Key, Keypair, NodeId, Record, UnixTime};
 use kad_net::WireAddress;
 use kad_net::quic::QuicAddress;
-use kad_store::{Store, StoreError};
+use kad_store::Store;
 use tokio::io::AsyncRead;
 use tokio::sync::broadcast;
 
+pub use self::copies::{FileCopies, Verified};
+use self::editor::{EditError, Editor};
 pub use self::error::PinError;
-pub use self::health::PinProblem;
-pub use self::list::{Cursor, MAX_PAGE, Pin, PinCopies, PinFilter, PinKind, PinPage, PinState};
+pub use self::health::{AffectedFiles, PinProblem};
+pub use self::list::{Cursor, MAX_PAGE, Pin, PinFilter, PinKind, PinPage, PinState};
 pub use self::names::{MAX_KEEP, Names, Version};
+pub use self::undo::{Collected, Recovered};
 use crate::files::lease::Lease;
 use crate::files::tables::leases::LeaseId;
-use crate::files::tables::names::NAMES;
-use crate::files::tables::{self as tables, FILES, PAGE_SIZE, Reason};
+use crate::files::tables::{
+    self as tables, ASIDE, FILES, PAGE_SIZE, PINS, PinRow, Reason, SIGNED_BY_KEY, UNRETAINED,
+    additions,
+};
 use crate::files::{GetFileError, Name, Progress, PutFileOptions, StoredFile};
+use crate::members::shared_set::Collection;
+use crate::members::{MemberError, NameOrId, ResolveError};
 use crate::{Node, NodeError};
+
+/// The entries of an edit that a member sends at once. The other members fetch any further entries.
+const MAX_SENT_ENTRIES: usize = 32;
+
+/// The earlier files of a label or a name of which the largest is taken for the predecessor of a new
+/// file.
+const MAX_PREDECESSORS: usize = 16;
 
 /// The longest label, in characters.
 pub const MAX_LABEL: usize = 255;
@@ -64,6 +85,7 @@ pub const MAX_LABEL: usize = 255;
 pub struct Pins<'a, A = QuicAddress> {
     node: &'a Node<A>,
     is_local: bool,
+    authority: Option<&'a Keypair>,
 }
 
 impl<A: Clone> Copy for Pins<'_, A> {}
@@ -74,13 +96,17 @@ impl<A: Clone> Copy for Pins<'_, A> {}
 pub struct Unpinned {
     /// The number of removed pins.
     pub pins: u64,
-    /// The bytes that this node has freed at once. Chunks of other pinned files stay, and chunks
-    /// that the node holds for the network stay until they expire.
-    pub freed_bytes: u64,
-    /// Among members, when the chunks without another pin expire: after 24 h. Until then,
-    /// [`Pins::add`] and [`Pins::restore`] undo the removal. A member that is off now keeps its
-    /// chunks for 24 h after its return.
-    pub expires: Option<UnixTime>,
+    /// The end of this node's undo period, until which [`Pins::restore`] undoes the removal. The space
+    /// of chunks without another pin returns then. `None` if only signed records were unpinned.
+    pub restorable_until: Option<UnixTime>,
+}
+
+/// A file that was stored, and is about to be pinned.
+struct Upload<'a, A> {
+    stored: StoredFile<A>,
+    /// The lease with this node's full copy.
+    lease: Option<Lease<'a, A>>,
+    min_copies: Option<usize>,
 }
 
 impl<A: WireAddress> Node<A> {
@@ -90,11 +116,12 @@ impl<A: WireAddress> Node<A> {
         Pins {
             node: self,
             is_local: false,
+            authority: None,
         }
     }
 }
 
-impl<A: WireAddress> Pins<'_, A> {
+impl<'a, A: WireAddress> Pins<'a, A> {
     /// Whether a member keeps a full copy of the files that this handle pins, until their last pin
     /// is removed. Default false. A node that is not a member always keeps one.
     #[must_use]
@@ -102,12 +129,31 @@ impl<A: WireAddress> Pins<'_, A> {
         Self { is_local, ..self }
     }
 
+    /// Lets this handle also remove, restore and [recover](Self::recover) the pins and names of
+    /// revoked members.
+    ///
+    /// # Errors
+    /// [`MemberError::WrongAuthority`], [`MemberError::NotAMember`] or [`MemberError::Revoked`].
+    pub fn authority(self, authority: &'a Keypair) -> Result<Self, MemberError> {
+        self.node.members().check_authority(authority)?;
+        Ok(Self {
+            authority: Some(authority),
+            ..self
+        })
+    }
+
+    /// The names of the node, with the settings of this handle.
+    #[must_use]
+    pub const fn names(self) -> Names<'a, A> {
+        Names::new(self)
+    }
+
     /// Stores a file as [`Files::put`](crate::files::Files::put) does, and pins it with a label,
     /// which may be empty.
     ///
     /// # Errors
-    /// [`PinError::LabelTooLong`] or [`PinError::Put`]. No pin is added. Among members also
-    /// [`PinError::NotShared`].
+    /// [`PinError::LabelTooLong`] or [`PinError::Put`], and among members [`PinError::TooMany`]. No
+    /// pin is added. After [`PinError::NotShared`], the pin exists.
     ///
     /// # Cancel safety
     /// After dropping the future, or after a crash, either the whole file is pinned or none of it.
@@ -118,25 +164,19 @@ impl<A: WireAddress> Pins<'_, A> {
         options: PutFileOptions,
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<StoredFile<A>, PinError> {
-        if self.node.is_member() {
-            return Box::pin(self.put_shared(
-                labelled(label)?,
-                &mut reader,
-                options,
-                &mut progress,
-            ))
-            .await;
-        }
-        Ok(self
-            .node
-            .files()
-            .put_pinned(labelled(label)?, reader, options, progress)
-            .await?)
+        let reason = labelled(label)?;
+        let owner = self.local_owner();
+        let tag = (!label.is_empty()).then(|| reason.tag(owner.as_ref()));
+        let mut upload = Box::pin(self.upload(tag, &mut reader, options, &mut progress)).await?;
+        let pin = PinRow::new(reason, owner, self.node.now());
+        let entries = self.pin_upload(&mut upload, pin, |_| Ok(())).await?;
+        Box::pin(self.confirm(entries, &upload)).await?;
+        Ok(upload.stored)
     }
 
     /// Pins a stored file or value, and waits until this node has all of it. Missing copies are
     /// restored meanwhile. An encrypted file needs no secret. Without a label, a file that has a
-    /// labelled pin gets no further pin.
+    /// labelled pin of this node gets no further pin.
     ///
     /// A member waits until it has found each chunk at a member, and keeps the pin after any error
     /// once it has found the root.
@@ -152,26 +192,29 @@ impl<A: WireAddress> Pins<'_, A> {
         self,
         key: Key,
         label: Option<&str>,
-        progress: impl FnMut(Progress) + Send,
+        mut progress: impl FnMut(Progress) + Send,
     ) -> Result<Pin, PinError> {
-        if self.node.is_member() {
-            let bytes = self.node.files().size(key).await.map_err(PinError::Get)?;
-            let reason = self.add_shared(key, label, Some(bytes)).await?;
-            self.verify(key, progress).await?;
-            return self.get(key, &reason).await;
+        let given = label.map(labelled).transpose()?;
+        self.refresh().await?;
+        let (removed, _) = self.removals(PinFilter::Key(key), None, 1).await?;
+        if let Some(removal) = removed.first() {
+            // The holders serve a removed file again only once they have its new pin.
+            let (pin, _) = self.insert(key, given, removal.addition.bytes).await?;
+            self.wait_for_restored(&[key], &mut progress).await?;
+            return self.get(key, &pin).await;
         }
-        let (reason, is_new) = self.insert(key, label).await?;
-        if let Err(error) = self.complete(key, progress).await {
-            if is_new && error.is_final() {
-                let storage = self.node.storage();
-                let lease = storage.shrink(move |store| {
-                    store.update_meta(|meta| tables::remove(meta, key, &reason))
-                });
-                self.release(key, vec![lease.await?]).await?;
+        let mut bytes = None;
+        if self.node.is_member() {
+            bytes = Some(self.node.files().size(key).await.map_err(PinError::Get)?);
+        }
+        let (pin, is_new) = self.insert(key, given, bytes).await?;
+        if let Err(error) = self.wait_for_file(key, &mut progress).await {
+            if is_new && error.is_final() && !self.node.is_member() {
+                self.discard(key, pin).await?;
             }
             return Err(error);
         }
-        self.get(key, &reason).await
+        self.get(key, &pin).await
     }
 
     /// Like [`add`](Self::add), but returns once the pin is on disk. The node downloads the file,
@@ -180,50 +223,46 @@ impl<A: WireAddress> Pins<'_, A> {
     /// # Errors
     /// [`PinError::LabelTooLong`], or [`PinError::Node`] if the store fails.
     pub async fn add_in_background(self, key: Key, label: Option<&str>) -> Result<Pin, PinError> {
-        if self.node.is_member() {
-            let reason = self.add_shared(key, label, None).await?;
-            self.request_copy(key).await?;
-            return self.get(key, &reason).await;
-        }
-        let (reason, _) = self.insert(key, label).await?;
-        self.node.files_state().on_pin_changed(key);
-        self.get(key, &reason).await
+        let given = label.map(labelled).transpose()?;
+        self.refresh().await?;
+        let (pin, _) = self.insert(key, given, None).await?;
+        self.request_copy(key).await?;
+        self.get(key, &pin).await
     }
 
-    /// Removes the pin of a file with this label, or all pins of a key. Removing the last pin ends
-    /// a download, and lets the copies at other nodes expire. Works on a full disk, and reads no
-    /// chunk.
+    /// Removes this node's pin of a file with this label, or all its pins of a key. Removing the last
+    /// pin ends a download, and lets the copies expire. Their bytes stay for the
+    /// [undo period](crate::Builder::undo_period). Works on a full disk, and reads no chunk.
     ///
     /// # Errors
-    /// [`PinError::NotPinned`], [`PinError::CurrentVersion`], or [`PinError::Node`] if the store
-    /// fails.
+    /// [`PinError::NotPinned`], [`PinError::OtherOwner`], [`PinError::CurrentVersion`], or
+    /// [`PinError::Node`] if the store fails.
     ///
     /// # Cancel safety
-    /// If the future is dropped after the pins were removed, the node frees their space in the
-    /// background.
+    /// If the future is dropped, the pins may have been removed.
     pub async fn remove(self, key: Key, label: Option<&str>) -> Result<Unpinned, PinError> {
         let only = label.map(labelled).transpose()?;
-        let local = self.node.id();
-        let mut leases = Vec::new();
-        // The pins of signed records belong to their node.
-        if self.node.is_member()
-            && let Some(unpinned) = self.remove_shared(key, only.clone()).await?
-        {
-            return Ok(unpinned);
-        }
-        loop {
-            let only = only.clone();
-            let page = self
-                .node
-                .storage()
-                .shrink(move |store| remove_page(store, key, only, local))
-                .await?;
-            let page = page.map_err(PinError::CurrentVersion)?;
-            leases.extend(&page);
-            if page.len() < PAGE_SIZE {
-                return self.release(key, leases).await;
+        self.refresh().await?;
+        let all = self
+            .node
+            .read_meta(move |meta| list::pins_of_file(meta, key));
+        let mut pins = all.await?;
+        pins.retain(|(_, pin)| only.as_ref().is_none_or(|only| *only == pin.reason));
+        let allowed = self.keep_changeable(&mut pins);
+        for name in pins.iter().filter_map(|(_, pin)| pin.name()) {
+            if self.names().needs(&name, key).await? {
+                return Err(PinError::CurrentVersion(name));
             }
         }
+        let mut unpinned = self.remove_all(pins).await?;
+        if only.is_none() {
+            unpinned.pins += self.remove_signed(key).await?;
+        }
+        if unpinned.pins == 0 {
+            allowed?;
+            return Err(PinError::NotPinned);
+        }
+        Ok(unpinned)
     }
 
     /// The keys of files and names whose pins change from now on. A receiver that falls more than
@@ -239,11 +278,9 @@ impl<A: WireAddress> Pins<'_, A> {
     /// # Errors
     /// [`NodeError::Store`].
     pub async fn stop_renewing_record(self, name: &Name) -> Result<(), NodeError> {
-        self.stop_renewing(
-            name.key(self.node.id()),
-            Reason::Record(name.salt().to_owned()),
-        )
-        .await
+        let key = self.names().record_key(name);
+        self.stop_renewing(key, Reason::Record(name.salt().to_owned()))
+            .await
     }
 
     /// Stops renewing an announcement, which stays until it expires.
@@ -262,18 +299,301 @@ impl<A: WireAddress> Pins<'_, A> {
     async fn stop_renewing(self, key: Key, reason: Reason) -> Result<(), NodeError> {
         self.node
             .storage()
-            .shrink(move |store| tables::remove_signed(store, key, &reason))
+            .shrink(move |store| tables::remove_signed(store, key, reason))
             .await
     }
 
-    /// Adds a pin to the tables. Returns its reason, and whether it is new.
-    async fn insert(self, key: Key, label: Option<&str>) -> Result<(Reason, bool), PinError> {
-        let given = label.map(labelled).transpose()?;
-        let inserted = self.node.storage().update_meta(move |meta| {
-            let reason = list::label_or_default(meta, key, given)?;
-            Ok((reason.clone(), tables::add(meta, key, reason, None)?))
+    /// Ends the renewal of all signed records under a key, and returns their number.
+    async fn remove_signed(self, key: Key) -> Result<u64, NodeError> {
+        let remove_page = move |store: &mut Store| {
+            let page =
+                store.update_meta(|meta| SIGNED_BY_KEY.list(meta, &[key], None, PAGE_SIZE))?;
+            for &([_, tag], ()) in &page {
+                if let Some(pin) = store.update_meta(|meta| PINS.get(meta, [tag, key]))? {
+                    tables::remove_signed(store, key, pin.reason)?;
+                }
+            }
+            Ok(page.len())
+        };
+        let mut total = 0;
+        loop {
+            let count = self.node.storage().shrink(remove_page).await?;
+            total += count as u64;
+            if count < PAGE_SIZE {
+                return Ok(total);
+            }
+        }
+    }
+
+    /// The owner of this node's labelled pins; `None` outside a network of members.
+    fn local_owner(self) -> Option<NameOrId> {
+        let author = self.node.files_state().author.as_ref()?;
+        Some(author.name().clone().into())
+    }
+
+    /// Fails unless this handle may change the pins of an owner.
+    fn check_owner(self, owner: Option<&NameOrId>) -> Result<(), PinError> {
+        let Some(owner @ NameOrId::Name(name)) = owner.filter(|_| self.node.is_member()) else {
+            return Ok(());
+        };
+        let is_revoked = || {
+            matches!(
+                self.node.members().resolve(owner),
+                Err(ResolveError::Revoked(_))
+            )
+        };
+        if self.local_owner().as_ref() == Some(owner) || self.authority.is_some() && is_revoked() {
+            return Ok(());
+        }
+        Err(PinError::OtherOwner(name.clone()))
+    }
+
+    /// Keeps the pins that this handle may change. Returns the error for the first other pin.
+    fn keep_changeable(self, pins: &mut Vec<(Key, PinRow)>) -> Result<(), PinError> {
+        let check = |(_, pin): &(Key, PinRow)| self.check_owner(pin.owner.as_ref());
+        let first_refusal = pins.iter().try_for_each(check);
+        pins.retain(|pin| check(pin).is_ok());
+        first_refusal
+    }
+
+    /// Brings the list of a member up to date with those of the members that answer.
+    async fn refresh(self) -> Result<(), NodeError> {
+        if self.node.is_member() {
+            self.node.shared().synchronize().await?;
+        }
+        Ok(())
+    }
+
+    /// Stores a file. Among members, its lifetime is the time within which the holders retain its
+    /// records. `tag` selects earlier files with which the file may share chunks.
+    async fn upload(
+        self,
+        tag: Option<Key>,
+        reader: &mut (dyn AsyncRead + Unpin + Send),
+        mut options: PutFileOptions,
+        progress: &mut (dyn FnMut(Progress) + Send),
+    ) -> Result<Upload<'a, A>, PinError> {
+        let files = self.node.files();
+        let min_copies = options.put.min_copies;
+        let is_encrypted = options.encrypt || options.secret.is_some();
+        if let (Some(size), Some(tag), false) = (options.size, tag, is_encrypted) {
+            options.size = Some(size.saturating_sub(self.largest_file(tag).await?));
+        }
+        if self.node.is_member() {
+            options.put.ttl = files.replica_lifetime();
+        }
+        let (stored, lease) = if self.is_local || !self.node.is_member() {
+            let (stored, lease) = files.put_leased(reader, options, progress).await?;
+            (stored, Some(lease))
+        } else {
+            (files.put_unpinned(reader, options, progress).await?, None)
+        };
+        Ok(Upload {
+            stored,
+            lease,
+            min_copies,
+        })
+    }
+
+    /// The size of the largest among some files with a tag.
+    async fn largest_file(self, tag: Key) -> Result<u64, NodeError> {
+        let largest = self.node.read_meta(move |meta| {
+            let mut largest = None;
+            for ([_, key], _) in PINS.list(meta, &[tag], None, MAX_PREDECESSORS)? {
+                largest = largest.max(FILES.get(meta, [key])?.and_then(|file| file.bytes));
+            }
+            Ok(largest.unwrap_or(0))
         });
-        Ok(inserted.await?)
+        largest.await
+    }
+
+    /// Adds the pin of an upload, in the same commit as `further`. Returns the entries of a member.
+    async fn pin_upload(
+        self,
+        upload: &mut Upload<'a, A>,
+        pin: PinRow,
+        further: impl FnOnce(&mut Editor<'_>) -> Result<(), EditError> + Send + 'static,
+    ) -> Result<Vec<Record>, PinError> {
+        let file = upload.stored.key;
+        let bytes = upload.stored.bytes;
+        let lease = upload.lease.take();
+        let copy = lease.as_ref().map(|lease| (lease.id, lease.loss_check()));
+        let edited = self.edit(Queue::Writes, move |editor| {
+            match copy {
+                Some((lease, check)) => {
+                    editor.meta(|meta| check(meta))?;
+                    editor.add_with_lease(file, pin, bytes, lease)?;
+                }
+                None => editor.add(file, pin, Some(bytes))?,
+            }
+            further(editor)
+        });
+        let ((), entries) = edited.await?;
+        Ok(entries)
+    }
+
+    /// Among members, waits until the pin of an upload has as many copies as its chunks need, and this
+    /// node has retained its share.
+    async fn confirm(self, entries: Vec<Record>, upload: &Upload<'a, A>) -> Result<(), PinError> {
+        let file = upload.stored.key;
+        if !self.node.is_member() {
+            return Ok(());
+        }
+        for entry in entries {
+            let sent = self.node.shared().send(entry, upload.min_copies).await;
+            sent.map_err(|source| PinError::NotShared {
+                file: Box::new(upload.stored.reference()),
+                source,
+            })?;
+        }
+        // The upload has proven the copies, and the node retries by itself.
+        if let Some(id) = self.lease_of(file).await? {
+            let lease = Lease::lock(self.node, id, false).await;
+            let is_unretained = self
+                .node
+                .read_meta(move |meta| UNRETAINED.has_any(meta, file));
+            if is_unretained.await? {
+                self.download(file, lease, &mut |_| ()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a labelled pin, and returns it with whether it is new. `bytes` is the size of the file, if
+    /// this node has found the file.
+    async fn insert(
+        self,
+        key: Key,
+        label: Option<Reason>,
+        bytes: Option<u64>,
+    ) -> Result<(PinRow, bool), PinError> {
+        let now = self.node.now();
+        let inserted = self.edit_and_share(Queue::Writes, move |editor| {
+            let owner = editor.local_owner();
+            let reason =
+                editor.meta(|meta| list::label_or_default(meta, key, owner.as_ref(), label))?;
+            let pin = PinRow::new(reason, owner, now);
+            let old = editor.meta(|meta| PINS.get(meta, [pin.tag(), key]))?;
+            editor.add(key, pin.clone(), bytes)?;
+            Ok((pin, old.is_none()))
+        });
+        inserted.await
+    }
+
+    /// Removes the pins of files so that they can be restored.
+    async fn remove_all(self, pins: Vec<(Key, PinRow)>) -> Result<Unpinned, PinError> {
+        let now = self.node.now();
+        for page in pins.chunks(PAGE_SIZE) {
+            let page = page.to_vec();
+            let removed = self.edit_and_share(Queue::Removals, move |editor| {
+                editor.remove(&page)?;
+                let mut leases = Vec::new();
+                for (file, _) in page {
+                    let aside = editor.meta(|meta| ASIDE.get(meta, [file]))?;
+                    leases.extend(aside.map(|file| file.lease));
+                }
+                Ok(leases)
+            });
+            for lease in removed.await? {
+                Lease::lock(self.node, lease, true).await.release().await?;
+            }
+        }
+        let undo_period = self.node.files_state().undo_period;
+        Ok(Unpinned {
+            pins: pins.len() as u64,
+            restorable_until: (!pins.is_empty()).then(|| now + undo_period),
+        })
+    }
+
+    /// Takes back a pin that has failed, outside a network of members.
+    async fn discard(self, key: Key, pin: PinRow) -> Result<(), PinError> {
+        let lease = self.lease_of(key).await?;
+        let discard = move |store: &mut Store| {
+            store.update_meta(|meta| additions::discard_pin(meta, key, &pin))
+        };
+        self.node.storage().shrink(discard).await?;
+        self.node.files_state().on_pin_changed(key);
+        if let Some(lease) = lease
+            && !self.contains(key).await?
+        {
+            Lease::lock(self.node, lease, true).await.release().await?;
+        }
+        Ok(())
+    }
+
+    /// Makes an edit, also while no other member answers, and sends its entries to the members that
+    /// do.
+    async fn edit_and_share<T: Send + 'static>(
+        self,
+        queue: Queue,
+        plan: impl FnOnce(&mut Editor<'_>) -> Result<T, EditError> + Send + 'static,
+    ) -> Result<T, PinError> {
+        let (result, mut entries) = self.edit(queue, plan).await?;
+        entries.truncate(MAX_SENT_ENTRIES);
+        let shared = self.node.shared();
+        Box::pin(try_join_all(
+            entries.into_iter().map(|entry| shared.offer(entry)),
+        ))
+        .await?;
+        Ok(result)
+    }
+
+    /// Makes an edit, and waits until it is durable. Returns its result, and the entries of a member.
+    async fn edit<T: Send + 'static>(
+        self,
+        queue: Queue,
+        plan: impl FnOnce(&mut Editor<'_>) -> Result<T, EditError> + Send + 'static,
+    ) -> Result<(T, Vec<Record>), PinError> {
+        let node = self.node.clone();
+        let authority = self.authority.cloned();
+        let change = move |store: &mut Store| {
+            let authority = authority.as_ref().map(|key| (key, node.rules()));
+            let mut editor = Editor::new(store, node.files_state(), authority);
+            match plan(&mut editor) {
+                Ok(result) => Ok(Ok((result, editor.entries))),
+                Err(EditError::Pin(error)) => Ok(Err(error)),
+                Err(EditError::Store(error)) => Err(error),
+            }
+        };
+        let storage = self.node.storage();
+        let (edited, collection) = match queue {
+            Queue::Writes => (storage.enqueue(change).await.await?, Collection::Additions),
+            Queue::Removals => (storage.shrink(change).await?, Collection::Removals),
+        };
+        self.node.shared().on_appended(collection);
+        edited
+    }
+
+    /// Waits until this node has all of a pinned file. A member whose handle is not
+    /// [local](Self::local) waits until the members are known to have it.
+    async fn wait_for_file(
+        self,
+        file: Key,
+        progress: &mut (dyn FnMut(Progress) + Send),
+    ) -> Result<(), PinError> {
+        self.request_copy(file).await?;
+        let result = Box::pin(self.complete(file, progress)).await;
+        if self.node.is_member() && is_too_large(&result) {
+            self.set_partial(file, true).await?;
+        }
+        result
+    }
+
+    /// Lets a member fetch a full copy of a pinned file if the handle is [local](Self::local).
+    async fn request_copy(self, file: Key) -> Result<(), NodeError> {
+        if self.is_local && self.node.is_member() {
+            self.set_partial(file, false).await?;
+        }
+        Ok(())
+    }
+
+    async fn set_partial(self, file: Key, is_partial: bool) -> Result<(), NodeError> {
+        self.node
+            .storage()
+            .update_meta(move |meta| tables::set_partial(meta, file, is_partial))
+            .await?;
+        self.node.files_state().on_pin_changed(file);
+        Ok(())
     }
 
     /// Downloads what a pinned file lacks. If another task is doing that, this one continues in its
@@ -281,14 +601,14 @@ impl<A: WireAddress> Pins<'_, A> {
     async fn complete(
         self,
         key: Key,
-        mut progress: impl FnMut(Progress) + Send,
+        progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<(), PinError> {
         let mut takes_over = true;
         while let Some(id) = self.lease_of(key).await? {
             // Only the first attempt cancels another task, or two callers would cancel each other
             // forever.
             let lease = Lease::lock(self.node, id, std::mem::take(&mut takes_over)).await;
-            if let Some(result) = self.download(key, lease, Some(&mut progress)).await? {
+            if let Some(result) = self.download(key, lease, progress).await? {
                 return result;
             }
         }
@@ -296,12 +616,11 @@ impl<A: WireAddress> Pins<'_, A> {
     }
 
     /// Makes one attempt to complete a file, and records its result. `None` if it was cancelled.
-    /// Background work has no `progress`.
     async fn download(
         self,
         key: Key,
         lease: Lease<'_, A>,
-        progress: Option<&mut (dyn FnMut(Progress) + Send)>,
+        progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<Option<Result<(), PinError>>, NodeError> {
         let id = lease.id;
         let file = self
@@ -315,10 +634,8 @@ impl<A: WireAddress> Pins<'_, A> {
             if self.node.is_member() {
                 self.maintain(key, file, &lease, progress).await
             } else {
-                Ok(lease
-                    .download(key, file.bytes.is_none(), progress.unwrap_or(&mut |_| ()))
-                    .await
-                    .map(Some))
+                self.revive(key, &lease).await?;
+                Ok(lease.download(key, file.bytes.is_none(), progress).await)
             }
         };
         let downloaded = tokio::select! {
@@ -343,6 +660,22 @@ impl<A: WireAddress> Pins<'_, A> {
                 .map(drop)
                 .map_err(|error| PinError::of_download(key, error)),
         ))
+    }
+
+    /// Outside a network of members, brings back the records of a file whose pin was restored.
+    async fn revive(self, key: Key, lease: &Lease<'_, A>) -> Result<(), NodeError> {
+        let is_restored = self
+            .node
+            .read_meta(move |meta| UNRETAINED.has_any(meta, key));
+        if !is_restored.await? {
+            return Ok(());
+        }
+        lease.revive().await?;
+        let revived = self.node.storage().update_meta(move |meta| {
+            UNRETAINED.remove(meta, [key]);
+            Ok(())
+        });
+        revived.await
     }
 
     /// Records a failed attempt for a file whose download has panicked.
@@ -381,68 +714,24 @@ impl<A: WireAddress> Pins<'_, A> {
             .await?;
         Ok(file.map(|file| file.lease))
     }
+}
 
-    /// Frees the space of removed pins. `leases` has an item for each pin.
-    async fn release(self, key: Key, leases: Vec<Option<LeaseId>>) -> Result<Unpinned, PinError> {
-        if leases.is_empty() {
-            return Err(PinError::NotPinned);
-        }
-        let pins = leases.len() as u64;
-        let mut freed_bytes = 0;
-        let locks = leases
-            .into_iter()
-            .flatten()
-            .map(|id| Lease::lock(self.node, id, true));
-        for lease in futures::future::join_all(locks).await {
-            freed_bytes += lease.release().await?;
-        }
-        self.node.files_state().on_pin_changed(key);
-        Ok(Unpinned {
-            pins,
-            freed_bytes,
-            expires: None,
-        })
-    }
+/// How an edit reaches the store.
+#[derive(Clone, Copy)]
+enum Queue {
+    /// It shares its commit with other writes.
+    Writes,
+    /// It is tried also on a full disk.
+    Removals,
+}
+
+/// Whether a full copy of a file does not fit into this node's store.
+const fn is_too_large(result: &Result<(), PinError>) -> bool {
+    matches!(result, Err(PinError::Get(GetFileError::PinLimit { .. })))
 }
 
 fn labelled(label: &str) -> Result<Reason, PinError> {
     let fits = label.chars().count() <= MAX_LABEL;
     fits.then(|| Reason::Label(label.to_owned()))
         .ok_or(PinError::LabelTooLong)
-}
-
-/// Removes a page of the pins of a key, and returns an item for each pin. Refuses with a name that
-/// needs the file.
-fn remove_page(
-    store: &mut Store,
-    key: Key,
-    only: Option<Reason>,
-    local: NodeId,
-) -> Result<Result<Vec<Option<LeaseId>>, Name>, StoreError> {
-    let rows = store.update_meta(|meta| match only {
-        Some(reason) => Ok(Vec::from_iter(tables::PINS.get(meta, [reason.tag(), key])?)),
-        None => Ok(list::rows_of_key(meta, key, None, PAGE_SIZE)?
-            .into_iter()
-            .map(|(_, row)| row)
-            .collect()),
-    })?;
-    for row in &rows {
-        if let Reason::Name(name) = &row.reason
-            && store
-                .update_meta(|meta| NAMES.get(meta, [name.key(local)]))?
-                .is_some_and(|name| name.needs(key))
-        {
-            return Ok(Err(name.clone()));
-        }
-    }
-    for slot in rows.iter().filter_map(|row| row.reason.signed_slot(key)) {
-        store.unpin(&slot, true)?;
-    }
-    store
-        .update_meta(|meta| {
-            rows.iter()
-                .map(|row| tables::remove(meta, key, &row.reason))
-                .collect()
-        })
-        .map(Ok)
 }

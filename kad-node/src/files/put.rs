@@ -22,7 +22,6 @@ use super::upload::{Tally, Upload};
 use super::window::Window;
 use super::{Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredFile};
 use crate::dht::environment::Environment;
-use crate::files::tables::Reason;
 use crate::{CopyCount, NodeError, PutOptions, Stored};
 
 /// The bytes that a record adds to its immutable value: version, kind and content type.
@@ -61,40 +60,34 @@ impl<'a, A: WireAddress> Files<'a, A> {
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<StoredFile<A>, PutFileError> {
         if options.put.pin {
-            self.put_pinned(Reason::Label(String::new()), reader, options, progress)
-                .await
-        } else {
-            self.put_into(self.node, &mut reader, options, &mut progress)
-                .await
+            let pins = self.node.pins().local(true);
+            return Ok(pins.put("", reader, options, progress).await?);
         }
+        self.put_unpinned(&mut reader, options, &mut progress).await
     }
 
-    pub(crate) async fn put_pinned(
+    /// Stores a file that expires.
+    pub(crate) async fn put_unpinned(
         self,
-        reason: Reason,
-        reader: impl AsyncRead + Unpin + Send,
+        reader: &mut (dyn AsyncRead + Unpin + Send),
         options: PutFileOptions,
-        progress: impl FnMut(Progress) + Send,
+        progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<StoredFile<A>, PutFileError> {
-        let (stored, lease) = self.put_leased(reader, options, progress).await?;
-        lease
-            .pin_upload(stored.key, stored.bytes, reason, None)
+        self.put_into(self.node, reader, options.pin(false), progress)
             .await
-            .map_err(PutFileError::Pin)?;
-        Ok(stored)
     }
 
     /// Stores a file, and pins its records under a new lease.
     pub(crate) async fn put_leased(
         self,
-        mut reader: impl AsyncRead + Unpin + Send,
+        reader: &mut (dyn AsyncRead + Unpin + Send),
         options: PutFileOptions,
-        mut progress: impl FnMut(Progress) + Send,
+        progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<(StoredFile<A>, Lease<'a, A>), PutFileError> {
         let id = Key::from_bytes(self.node.environment().random());
         let lease = Lease::lock(self.node, id, false).await;
         let stored = self
-            .put_into(&lease, &mut reader, options.pin(true), &mut progress)
+            .put_into(&lease, reader, options.pin(true), progress)
             .await?;
         Ok((stored, lease))
     }

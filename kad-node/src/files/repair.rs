@@ -132,9 +132,9 @@ impl<A: WireAddress> Files<'_, A> {
         Ok(totals.repair)
     }
 
-    /// The time to live of restored replicas. The default exceeds the longest lifetime of some
+    /// The time to live of restored replicas, and of the chunks that members pin. The default exceeds the longest lifetime of some
     /// networks.
-    fn replica_lifetime(self) -> Duration {
+    pub(super) fn replica_lifetime(self) -> Duration {
         DEFAULT_LIFETIME.min(self.node.rules().max_lifetime)
     }
 }

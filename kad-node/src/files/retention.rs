@@ -4,8 +4,7 @@
 
 use std::collections::HashSet;
 
-use kad_core::raw::ReplicaClass;
-use kad_core::{Key, Kind};
+use kad_core::Key;
 use kad_net::WireAddress;
 
 use super::download::Root;
@@ -13,8 +12,9 @@ use super::fetcher::Fetcher;
 use super::lease::Lease;
 use super::tree::Step;
 use super::{Files, GetFileError};
+use crate::NodeError;
+use crate::dht::{Check, HolderCounter};
 use crate::files::tables::{PAGE_SIZE, leases};
-use crate::{NodeError, PutOptions};
 
 impl<A: WireAddress> Lease<'_, A> {
     /// Adds all records of a file to the lease, and retains those that the store has, even if they
@@ -93,6 +93,7 @@ impl<A: WireAddress> Lease<'_, A> {
     async fn first_missing(&self) -> Result<Option<Key>, NodeError> {
         let node = self.node;
         let id = self.id;
+        let counter = HolderCounter::new(node, Check::Index, 1);
         let mut after = None;
         loop {
             let page = node
@@ -102,27 +103,11 @@ impl<A: WireAddress> Lease<'_, A> {
                 return Ok(None);
             };
             after = Some(last);
-            // A renewal asks about many keys in one request, but only the members that should hold
-            // them.
-            let keys = page
-                .into_iter()
-                .map(|([_, key], ())| key)
-                .filter(|key| !node.reader().may_hold(*key));
-            let expiry = node.now() + node.shared().lifetime();
-            let options = PutOptions::default().min_copies(1);
-            for (key, outcome) in node
-                .renew(keys.collect(), ReplicaClass::Chunk, expiry, options)
-                .await?
-                .outcomes
-            {
-                if outcome.is_err()
-                    && !node
-                        .holders(key, Kind::Immutable)
-                        .await
-                        .is_ok_and(|holders| !holders.is_empty())
-                {
-                    return Ok(Some(key));
-                }
+            let keys = page.into_iter().map(|([_, key], ())| key);
+            let keys = Vec::from_iter(keys.filter(|key| !node.reader().may_hold(*key)));
+            let counts = counter.count(&keys).await?;
+            if let Some(position) = counts.iter().position(|count| count.holders == 0) {
+                return Ok(Some(keys[position]));
             }
         }
     }
@@ -132,30 +117,6 @@ impl<A: WireAddress> Files<'_, A> {
     /// The bytes of the data chunks of a file. Fetches only its root.
     pub(crate) async fn size(self, key: Key) -> Result<u64, GetFileError> {
         Ok(Root::fetch(self.node, self.plan(1), key).await?.total())
-    }
-
-    /// The keys of the first `count` data chunks of a file, whose holders are a random choice.
-    pub(crate) async fn first_chunks(
-        self,
-        key: Key,
-        count: usize,
-    ) -> Result<Vec<Key>, GetFileError> {
-        let Some(mut tree) = Root::fetch(self.node, self.plan(1), key).await?.reader else {
-            return Ok(vec![key]);
-        };
-        let fetcher = Fetcher::new(self.node, self.plan(1), None);
-        let mut keys = Vec::new();
-        while keys.len() < count {
-            match tree.step() {
-                Step::Stripe(stripe) => keys.extend(stripe.data.iter().map(|chunk| chunk.key)),
-                Step::Index(at) => {
-                    fetcher.open_index(&mut tree, at).await?;
-                }
-                Step::Done => break,
-            }
-        }
-        keys.truncate(count);
-        Ok(keys)
     }
 }
 

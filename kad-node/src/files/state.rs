@@ -2,13 +2,16 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kad_core::{Key, UnixTime};
 use tokio::sync::{Mutex, Notify, Semaphore, broadcast, watch};
 
 use super::code::Parity;
+use crate::dht::environment::Environment;
 use crate::files::tables::leases::LeaseId;
 use crate::members::JoinFile;
+use crate::members::shared_set::entry::Author;
 use crate::{Builder, Node, SpawnError};
 
 /// Chunks that all uploads have in flight, and chunks that all open files have in flight: three
@@ -32,6 +35,12 @@ const MAX_SMALL_PINS: usize = 4;
 /// Changes of pins that are buffered for a slow receiver, which then misses the oldest changes.
 const MAX_CHANGES: usize = 256;
 
+/// How long the removal of a pin can be undone by default: 7 days.
+pub const DEFAULT_UNDO_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The setting of [`Builder::undo_period`].
+struct UndoPeriod(Duration);
+
 /// No semaphore is ever closed.
 pub(crate) struct State {
     pub(crate) writes: Semaphore,
@@ -46,13 +55,15 @@ pub(crate) struct State {
     pub(crate) retry_before: watch::Sender<UnixTime>,
     /// The keys whose pins have changed.
     pub(crate) changed_pins: broadcast::Sender<Key>,
-    /// Held while this node writes the record of a name.
+    /// Held while this node numbers a version, and writes the record of its name.
     pub(crate) naming: Mutex<()>,
     /// The parity of files that are stored without one of their own.
     pub(crate) parity: Parity,
-    pub(crate) is_member: bool,
-    /// The files whose pins the entries of the shared set have changed since the last flush, which
-    /// limits their number.
+    pub(crate) undo_period: Duration,
+    /// Signs the changes of pins; `None` outside a network of members.
+    pub(crate) author: Option<Author>,
+    pub(crate) environment: Environment,
+    /// The files whose pins have changed since the last flush, which limits their number.
     pub(crate) unreported: parking_lot::Mutex<Vec<Key>>,
 }
 
@@ -87,6 +98,15 @@ impl Builder {
     #[must_use]
     pub fn parity(self, parity: impl Into<Parity>) -> Self {
         self.with_setting(parity.into())
+    }
+
+    /// How long the removal of a pin can be [undone](super::pins::Pins::restore), from the moment when
+    /// this node learns of it. Default 7 days. The chunks count towards
+    /// [`max_storage`](Self::max_storage) until then. A changed period also applies to earlier
+    /// removals.
+    #[must_use]
+    pub fn undo_period(self, period: Duration) -> Self {
+        self.with_setting(UndoPeriod(period))
     }
 }
 
@@ -125,9 +145,17 @@ impl State {
             changed_pins: broadcast::Sender::new(MAX_CHANGES),
             naming: Mutex::new(()),
             parity: builder.setting().copied().unwrap_or(of_network),
-            is_member: join_file.is_some(),
+            undo_period: builder
+                .setting()
+                .map_or(DEFAULT_UNDO_PERIOD, |UndoPeriod(period)| *period),
+            author: join_file.map(Author::of_member),
+            environment: builder.environment().clone(),
             unreported: parking_lot::Mutex::default(),
         })
+    }
+
+    pub(crate) const fn is_member(&self) -> bool {
+        self.author.is_some()
     }
 
     pub(crate) fn on_pin_changed(&self, key: Key) {

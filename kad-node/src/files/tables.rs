@@ -1,36 +1,41 @@
 //! The tables in which the store lists its pins. They change in the same commits as the records.
 //!
 //! ```text
-//!   name ──► pins ──► file ──► lease ──► records
-//!        1:n      n:1      1:1       n:m
+//!   additions ──► pins ──► file ──► lease ──► records
+//!             n:1      n:1      1:1       n:m
 //! ```
 //!
-//! A *pin* is one reason to keep a file: a label, or a version of a name. A *lease* is a set of
-//! records that stay pinned, as in containerd. An upload takes a lease before the key of its file
-//! is known, and adds each record before it stores the record. A lease without a file is *released*
-//! once no task uses it, also after a crash: that unpins the records which no other lease has. So
-//! the cost of an operation depends on its own file, and no body is read.
+//! A *pin* is one owner's reason to keep a file: a label, or a version of a name. The pins of files
+//! are derived from their additions (`additions.rs`), on each node and in each kind of network.
 //!
-//! Among members, the pins of files are derived from the shared set (`additions.rs`). A lease then
-//! lists all records of its file, and the store *retains* those that it holds or gets later.
+//! A *lease* is a set of records that stay pinned, as in containerd. An upload takes a lease before
+//! the key of its file is known, and adds each record before it stores the record. A lease without a
+//! file is *released* once no task uses it, also after a crash: that unpins the records which no
+//! other lease has. So the cost of an operation depends on its own file, and no body is read.
+//!
+//! A file that loses its last pin keeps its lease while a removal can be undone (`removals.rs`). That
+//! lease is *set aside*: its records end, but their bytes are protected.
+//!
+//! Among members, a lease lists all records of its file, and the store *retains* those that it holds
+//! or gets later.
 
 pub(crate) mod additions;
 pub(crate) mod leases;
 pub(crate) mod names;
+pub(crate) mod removals;
 
-use kad_core::raw::Slot;
+use kad_core::raw::{Content, Slot};
 use kad_core::{Key, Kind, NodeId, Record, RecordTypeId, Subkey, UnixTime};
 use kad_store::{Meta, Store, StoreError};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use self::leases::LeaseId;
-use self::names::NAMES;
+use self::leases::{Ending, LeaseId};
 use crate::as_text;
 use crate::files::name::Name;
+use crate::members::NameOrId;
 use crate::table::Table;
 
-/// The pins by [tag](Reason::tag) and key.
+/// The pins by [tag](PinRow::tag) and key.
 pub(crate) const PINS: Table<2, PinRow> = Table::new("pin/");
 
 /// An index of the pins of signed records by key and tag.
@@ -45,31 +50,56 @@ pub(crate) const FILES: Table<1, FileRow> = Table::new("file/");
 /// The pinned files of which this node lacks records.
 pub(crate) const INCOMPLETE: Table<1, Attempts> = Table::new("incomplete/");
 
-/// The pins of files that are not in the shared set, by tag and key. A member adds them to that
-/// set.
-pub(crate) const UNSHARED: Table<2> = Table::new("unshared/");
+/// The files without a pin whose leases are set aside.
+pub(crate) const ASIDE: Table<1, FileRow> = Table::new("aside/");
 
-/// The files of the network's pins whose records may not be retained yet. A member deletes nothing
-/// while it has any.
+/// The pinned files whose stored records may have expired, because the node has not retained or
+/// extended them yet. A member deletes nothing while it has any.
 pub(crate) const UNRETAINED: Table<1> = Table::new("unretained/");
 
-/// The files of the network's pins whose leases are empty, because this member stored nothing when
-/// they were pinned.
-pub(crate) const SKIPPED: Table<1> = Table::new("skipped/");
+/// Outside a network of members, the names that this node publishes or follows, by the key of their
+/// record.
+pub(crate) const NAMES: Table<1, NameRow> = Table::new("name/");
 
 /// Rows that one read or one commit handles.
 pub(crate) const PAGE_SIZE: usize = 1024;
 
-/// The bytes of a label by which pins are sorted. A hash of 96 bits follows them in a tag.
-const SORTED_BYTES: usize = 20;
+/// The bytes of a label by which pins are sorted. In a tag, 8 bytes of a hash of the reason follow
+/// them, and then 8 bytes of a hash of the owner.
+const SORTED_BYTES: usize = 16;
+const REASON_BYTES: usize = SORTED_BYTES + 8;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PinRow {
     pub(crate) reason: Reason,
+    /// The member that owns the pin of a file. Outside a network of members, a version has the id of
+    /// the node that publishes its name. All other pins have none, and belong to this node.
+    #[serde(with = "as_text::option")]
+    pub(crate) owner: Option<NameOrId>,
+    /// The id of the key that has signed the addition in a network of members.
+    #[serde(with = "as_text::option")]
+    pub(crate) author: Option<NodeId>,
     /// Unix time in seconds.
     pub(crate) since: u64,
     /// The sequence number of a version of a name, of a mutable record or of a key-value pair.
     pub(crate) seq: Option<u64>,
+    /// How often a followed name had begun again at a lower number before this version.
+    pub(crate) restarts: u32,
+}
+
+/// The state of a name that has a signed record.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct NameRow {
+    /// The name with its owner.
+    #[serde(with = "as_text")]
+    pub(crate) name: Name,
+    /// The number of versions that stay pinned of another node's name; `None` keeps all.
+    pub(crate) follower_keep: Option<u16>,
+    /// When the record of the newest version of another node's name expires, as Unix time in seconds.
+    /// No earlier version is valid after that.
+    pub(crate) expires: u64,
+    /// Whether this node has yet to publish the newest version of its own name.
+    pub(crate) is_unpublished: bool,
 }
 
 /// Why a key is pinned.
@@ -78,8 +108,7 @@ pub(crate) struct PinRow {
 pub(crate) enum Reason {
     /// A file has this label, which may be empty.
     Label(String),
-    /// A file is a version of this name, which includes its owner unless it belongs to a network of
-    /// members.
+    /// A file is a version of this name, which is written without its owner.
     Name(#[serde(with = "as_text")] Name),
     /// A mutable record with this salt is renewed.
     Record(String),
@@ -117,18 +146,60 @@ pub(crate) struct Attempts {
 
 impl PinRow {
     /// A pin that is added `now`.
-    pub(crate) fn new(reason: Reason, seq: Option<u64>, now: UnixTime) -> Self {
+    pub(crate) fn new(reason: Reason, owner: Option<NameOrId>, now: UnixTime) -> Self {
         Self {
             reason,
+            owner,
+            author: None,
             since: now.as_secs(),
-            seq,
+            seq: None,
+            restarts: 0,
+        }
+    }
+
+    /// A version of a name, which includes its owner.
+    pub(crate) fn version(name: &Name, seq: u64, now: UnixTime) -> Self {
+        Self {
+            seq: Some(seq),
+            ..Self::new(Reason::Name(name.bare()), name.owner().cloned(), now)
+        }
+    }
+
+    /// An id of the reason and the owner.
+    pub(crate) fn tag(&self) -> Key {
+        self.reason.tag(self.owner.as_ref())
+    }
+
+    /// The name with its owner, if the pin is a version.
+    pub(crate) fn name(&self) -> Option<Name> {
+        match (&self.reason, &self.owner) {
+            (Reason::Name(name), Some(owner)) => Some(name.with_owner(owner.clone())),
+            _ => None,
+        }
+    }
+}
+
+impl NameRow {
+    pub(crate) const fn new(name: Name) -> Self {
+        Self {
+            name,
+            follower_keep: None,
+            expires: 0,
+            is_unpublished: false,
         }
     }
 }
 
 impl Reason {
-    /// An id of the reason that sorts like its text.
-    pub(crate) fn tag(&self) -> Key {
+    /// An id of the reason and an owner, which sorts like the text of the reason.
+    pub(crate) fn tag(&self, owner: Option<&NameOrId>) -> Key {
+        let mut tag = owner_key(owner).to_bytes();
+        tag[..REASON_BYTES].copy_from_slice(&self.prefix());
+        Key::from_bytes(tag)
+    }
+
+    /// The bytes with which the tags of all owners begin.
+    pub(crate) fn prefix(&self) -> [u8; REASON_BYTES] {
         let (kind, text) = match self {
             Self::Label(label) => (0, label.clone()),
             Self::Name(name) => (1, name.to_string()),
@@ -137,10 +208,12 @@ impl Reason {
             Self::Pair(name) => (4, name.clone()),
             Self::Typed { name, id, subkey } => (id.to_u8(), format!("{name}\0{subkey}")),
         };
-        let mut tag = *blake3::keyed_hash(&[kind; 32], text.as_bytes()).as_bytes();
+        let hash = blake3::keyed_hash(&[kind; 32], text.as_bytes());
+        let mut prefix = [0; REASON_BYTES];
+        prefix.copy_from_slice(&hash.as_bytes()[..REASON_BYTES]);
         let mut sorted = text.bytes();
-        tag[..SORTED_BYTES].fill_with(|| sorted.next().unwrap_or(0));
-        Key::from_bytes(tag)
+        prefix[..SORTED_BYTES].fill_with(|| sorted.next().unwrap_or(0));
+        prefix
     }
 
     /// The slot of the signed record that is pinned for this reason; `None` for a file.
@@ -167,119 +240,98 @@ impl Reason {
     }
 }
 
-/// All rows with the tag of a label or a name, each with the key of its file.
-fn rows_of_reason<V: Serialize + DeserializeOwned>(
-    table: &Table<2, V>,
-    meta: &Meta<'_>,
-    reason: &Reason,
-) -> Result<Vec<(Key, V)>, StoreError> {
-    let tag = reason.tag();
-    let mut rows: Vec<(Key, V)> = Vec::new();
-    loop {
-        let after = rows.last().map(|(file, _)| [tag, *file]);
-        let page = table.list(meta, &[tag], after, PAGE_SIZE)?;
-        let is_last = page.len() < PAGE_SIZE;
-        rows.extend(page.into_iter().map(|([_, file], row)| (file, row)));
-        if is_last {
-            return Ok(rows);
-        }
-    }
+/// An owner as a part of the key of a row.
+fn owner_key(owner: Option<&NameOrId>) -> Key {
+    let text = owner.map(NameOrId::to_string).unwrap_or_default();
+    Key::from_bytes(blake3::hash(text.as_bytes()).into())
 }
 
-/// Adds a pin, and returns whether it is new. A file that had no pin is incomplete.
-pub(crate) fn add(
-    meta: &mut Meta<'_>,
-    key: Key,
-    reason: Reason,
-    seq: Option<u64>,
-) -> Result<bool, StoreError> {
-    if reason.signed_slot(key).is_none() && FILES.get(meta, [key])?.is_none() {
-        let lease = leases::new_id(meta, key)?;
-        attach(meta, key, lease, None)?;
-    }
-    let tag = reason.tag();
-    let old = PINS.get(meta, [tag, key])?;
-    let same = old.as_ref().filter(|old| old.seq == seq);
-    let since = same.map_or_else(|| meta.now().as_secs(), |old| old.since);
-    if reason.signed_slot(key).is_none() {
-        UNSHARED.insert(meta, [tag, key], &());
-    }
-    insert(meta, key, &PinRow { reason, since, seq });
-    Ok(old.is_none())
-}
-
+/// Adds or replaces the row of a pin.
 fn insert(meta: &mut Meta<'_>, key: Key, pin: &PinRow) {
-    pin.reason
-        .index()
-        .insert(meta, [key, pin.reason.tag()], &());
-    PINS.insert(meta, [pin.reason.tag(), key], pin);
+    pin.reason.index().insert(meta, [key, pin.tag()], &());
+    PINS.insert(meta, [pin.tag(), key], pin);
 }
 
-/// Removes a pin. Returns the lease of a file that has lost its last pin.
-pub(crate) fn remove(
-    meta: &mut Meta<'_>,
-    key: Key,
-    reason: &Reason,
-) -> Result<Option<LeaseId>, StoreError> {
-    PINS.remove(meta, [reason.tag(), key]);
-    UNSHARED.remove(meta, [reason.tag(), key]);
-    reason.index().remove(meta, [key, reason.tag()]);
-    if PINS_BY_KEY.has_any(meta, key)? {
-        return Ok(None);
-    }
-    detach(meta, key)
+fn remove(meta: &mut Meta<'_>, key: Key, pin: &PinRow) {
+    pin.reason.index().remove(meta, [key, pin.tag()]);
+    PINS.remove(meta, [pin.tag(), key]);
+}
+
+/// Removes the row of a signed record, which this node has pinned for this reason.
+pub(crate) fn unlist_signed(meta: &mut Meta<'_>, key: Key, reason: Reason) {
+    remove(meta, key, &PinRow::new(reason, None, meta.now()));
 }
 
 /// Stops the renewal of a signed record, which stays until it expires.
-pub(crate) fn remove_signed(
-    store: &mut Store,
-    key: Key,
-    reason: &Reason,
-) -> Result<(), StoreError> {
+pub(crate) fn remove_signed(store: &mut Store, key: Key, reason: Reason) -> Result<(), StoreError> {
     if let Some(slot) = reason.signed_slot(key) {
         store.unpin(&slot, true)?;
-        store.update_meta(|meta| remove(meta, key, reason))?;
+        store.update_meta(|meta| {
+            unlist_signed(meta, key, reason);
+            Ok(())
+        })?;
     }
     Ok(())
 }
 
 /// Gives a file a lease in place of its old one. `bytes` is its size if the lease has all records.
-/// The same update must leave the file with a pin.
+/// The same commit must leave the file with a pin.
 pub(crate) fn attach(
     meta: &mut Meta<'_>,
     key: Key,
     lease: LeaseId,
     bytes: Option<u64>,
 ) -> Result<(), StoreError> {
-    detach(meta, key)?;
-    FILES.insert(
-        meta,
-        [key],
-        &FileRow {
-            lease,
-            bytes,
-            is_partial: false,
-        },
-    );
-    leases::OWNERS.insert(meta, [lease, key], &());
-    leases::UNOWNED.remove(meta, [lease]);
+    if let Some(old) = detach(meta, key)? {
+        leases::abandon(meta, old.lease, Ending::Removed);
+    }
+    end_undo(meta, key, Ending::Removed)?;
+    let file = FileRow {
+        lease,
+        bytes,
+        is_partial: false,
+    };
+    FILES.insert(meta, [key], &file);
+    leases::assign(meta, lease, key);
     if bytes.is_none() {
         INCOMPLETE.insert(meta, [key], &Attempts::default());
     }
     Ok(())
 }
 
-fn detach(meta: &mut Meta<'_>, key: Key) -> Result<Option<LeaseId>, StoreError> {
-    let Some(FileRow { lease, .. }) = FILES.get(meta, [key])? else {
+/// Removes the rows of a pinned file. The caller decides about its lease.
+fn detach(meta: &mut Meta<'_>, key: Key) -> Result<Option<FileRow>, StoreError> {
+    let Some(file) = FILES.get(meta, [key])? else {
         return Ok(None);
     };
     FILES.remove(meta, [key]);
     INCOMPLETE.remove(meta, [key]);
     UNRETAINED.remove(meta, [key]);
-    SKIPPED.remove(meta, [key]);
-    leases::OWNERS.remove(meta, [lease, key]);
-    leases::UNOWNED.insert(meta, [lease], &());
-    Ok(Some(lease))
+    leases::OWNERS.remove(meta, [file.lease, key]);
+    Ok(Some(file))
+}
+
+/// Lets the node release the lease of a file that is set aside.
+fn end_undo(meta: &mut Meta<'_>, key: Key, ending: Ending) -> Result<(), StoreError> {
+    if let Some(file) = ASIDE.get(meta, [key])? {
+        ASIDE.remove(meta, [key]);
+        leases::abandon(meta, file.lease, ending);
+    }
+    Ok(())
+}
+
+/// Sets whether this node has only its share of a pinned file, and lets the node check the file.
+pub(crate) fn set_partial(
+    meta: &mut Meta<'_>,
+    key: Key,
+    is_partial: bool,
+) -> Result<(), StoreError> {
+    if let Some(file) = FILES.get(meta, [key])? {
+        FILES.insert(meta, [key], &FileRow { is_partial, ..file });
+        UNRETAINED.insert(meta, [key], &());
+        INCOMPLETE.insert(meta, [key], &Attempts::default());
+    }
+    Ok(())
 }
 
 /// Records the result of a download: the size of the file, or the error. Does nothing if the file
@@ -288,7 +340,7 @@ pub(crate) fn end_attempt(
     meta: &mut Meta<'_>,
     key: Key,
     lease: LeaseId,
-    result: Result<Option<u64>, String>,
+    result: Result<u64, String>,
 ) -> Result<(), StoreError> {
     let Some(file) = FILES.get(meta, [key])?.filter(|file| file.lease == lease) else {
         return Ok(());
@@ -299,7 +351,7 @@ pub(crate) fn end_attempt(
                 meta,
                 [key],
                 &FileRow {
-                    bytes: file.bytes.or(bytes),
+                    bytes: file.bytes.or(Some(bytes)),
                     ..file
                 },
             );
@@ -326,7 +378,7 @@ pub(crate) fn end_attempt(
 
 /// Marks a file as incomplete if it is pinned, so that the node checks its records.
 pub(crate) fn request_check(meta: &mut Meta<'_>, key: Key) -> Result<(), StoreError> {
-    if FILES.has_any(meta, key)? {
+    if FILES.has_any(meta, key)? && !INCOMPLETE.has_any(meta, key)? {
         INCOMPLETE.insert(meta, [key], &Attempts::default());
     }
     Ok(())
@@ -345,47 +397,14 @@ pub(crate) fn mark_incomplete(
     Ok(page.last().map(|(file, _)| *file))
 }
 
-/// Lets a storing member retain a page of the [`SKIPPED`] files. Returns whether none are left.
-pub(crate) fn resume_skipped(meta: &mut Meta<'_>) -> Result<bool, StoreError> {
-    let page = SKIPPED.list(meta, &[], None, PAGE_SIZE)?;
-    for &(file, ()) in &page {
-        SKIPPED.remove(meta, file);
-        UNRETAINED.insert(meta, file, &());
-        INCOMPLETE.insert(meta, file, &Attempts::default());
-    }
-    Ok(page.len() < PAGE_SIZE)
-}
-
-/// The number of incomplete files, and the error of one of them.
-pub(crate) fn count_incomplete(meta: &Meta<'_>) -> Result<(u64, Option<String>), StoreError> {
-    let mut count = 0;
-    let mut error = None;
-    let mut after = None;
-    loop {
-        let page = INCOMPLETE.list(meta, &[], after, PAGE_SIZE)?;
-        let Some(&(last, _)) = page.last() else {
-            return Ok((count, error));
-        };
-        count += page.len() as u64;
-        after = Some(last);
-        error = error.or_else(|| page.into_iter().find_map(|(_, attempts)| attempts.error));
-    }
-}
-
-/// Lists a record that the store has just pinned, unless it belongs to a file or a name. So each
-/// pinned record can be found and removed, however it was written.
-pub(crate) fn on_pinned(meta: &mut Meta<'_>, record: &Record) -> Result<(), StoreError> {
+/// Lists a signed record that the store has just pinned, unless it belongs to a name. So each pinned
+/// record can be found and removed, however it was written.
+pub(crate) fn on_signed_pinned(meta: &mut Meta<'_>, record: &Record) -> Result<(), StoreError> {
     let key = record.key();
     let name = || String::from_utf8_lossy(record.name()).into_owned();
     let subkey = record.subkey();
     let (reason, seq) = match record.kind() {
-        Kind::Immutable if leases::BY_RECORD.has_any(meta, key)? => return Ok(()),
-        Kind::Immutable => {
-            let lease = leases::new_id(meta, key)?;
-            leases::add(meta, lease, key)?;
-            attach(meta, key, lease, Some(record.value().len() as u64))?;
-            (Reason::Label(String::new()), None)
-        }
+        Kind::Immutable => return Ok(()),
         // The node maintains its peer record by itself.
         Kind::Mutable if record.salt().is_empty() || NAMES.has_any(meta, key)? => return Ok(()),
         Kind::Mutable => (Reason::Record(name()), Some(record.seq())),
@@ -403,11 +422,39 @@ pub(crate) fn on_pinned(meta: &mut Meta<'_>, record: &Record) -> Result<(), Stor
             None,
         ),
     };
+    let pin = PinRow {
+        seq,
+        ..PinRow::new(reason, None, meta.now())
+    };
     if record.is_tombstone() {
-        remove(meta, key, &reason).map(drop)
-    } else {
-        add(meta, key, reason, seq).map(drop)
+        remove(meta, key, &pin);
+    } else if PINS
+        .get(meta, [pin.tag(), key])?
+        .is_none_or(|old| old.seq != seq)
+    {
+        insert(meta, key, &pin);
     }
+    Ok(())
+}
+
+/// Whether an immutable value is pinned on its own, and not by the transfer of a file.
+pub(crate) fn is_pinned_alone(meta: &Meta<'_>, record: &Record) -> Result<bool, StoreError> {
+    if record.content() != Content::PLAIN {
+        // The writer answers this from its cache, unlike a list.
+        return Ok(!leases::BY_RECORD.has_any(meta, record.key())?);
+    }
+    for ([_, lease], ()) in leases::BY_RECORD.list(meta, &[record.key()], None, PAGE_SIZE)? {
+        // An upload has no file yet, and the file of a download is incomplete.
+        if leases::UNOWNED.get(meta, [lease])?.is_some() {
+            return Ok(false);
+        }
+        for ([_, file], ()) in leases::OWNERS.list(meta, &[lease], None, 1)? {
+            if INCOMPLETE.get(meta, [file])?.is_some() {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }
 
 /// The store has dropped a damaged or denied record. Its files become incomplete, and a signed
@@ -429,41 +476,6 @@ pub(crate) fn on_lost(meta: &mut Meta<'_>, slot: &Slot) -> Result<(), StoreError
     Ok(())
 }
 
-/// Removes the pin that [`on_pinned`] has added for a record. Returns whether no file or name needs
-/// the record. The pin of a member's value belongs to its network, and stays.
-pub(crate) fn on_unpin(
-    meta: &mut Meta<'_>,
-    slot: &Slot,
-    is_member: bool,
-) -> Result<bool, StoreError> {
-    let key = slot.key;
-    if slot.kind != Kind::Immutable {
-        if slot.kind == Kind::Mutable && NAMES.has_any(meta, key)? {
-            return Ok(false);
-        }
-        remove_pins_of_signed(meta, slot)?;
-        return Ok(true);
-    }
-    let leases = leases::BY_RECORD.list(meta, &[key], None, 2)?;
-    let [([_, lease], ())] = leases[..] else {
-        return Ok(leases.is_empty());
-    };
-    let unlabelled = Reason::Label(String::new());
-    let is_single_value = FILES
-        .get(meta, [key])?
-        .is_some_and(|file| file.lease == lease)
-        && leases::RECORDS.list(meta, &[lease], None, 2)?.len() == 1
-        && PINS_BY_KEY.list(meta, &[key], None, 2)? == [([key, unlabelled.tag()], ())];
-    if is_member || !is_single_value {
-        return Ok(false);
-    }
-    remove(meta, key, &unlabelled)?;
-    // Without these rows, a later pin of the value is listed again.
-    leases::RECORDS.remove(meta, [lease, key]);
-    leases::BY_RECORD.remove(meta, [key, lease]);
-    Ok(true)
-}
-
 /// Removes the rows of a signed record, and returns whether it had a pin.
 pub(crate) fn remove_pins_of_signed(meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
     let mut was_pinned = false;
@@ -471,7 +483,7 @@ pub(crate) fn remove_pins_of_signed(meta: &mut Meta<'_>, slot: &Slot) -> Result<
         if let Some(pin) = PINS.get(meta, [tag, key])?
             && pin.reason.signed_slot(key) == Some(*slot)
         {
-            remove(meta, key, &pin.reason)?;
+            remove(meta, key, &pin);
             was_pinned = true;
         }
     }

@@ -1,18 +1,20 @@
 //! Takes the store of a node into a network of members.
 //!
 //! Chunks, typed records and pins are valid in any network. Signatures cover the network, so the node's pinned
-//! records are signed again, and all other signed records are removed. The new identity is recorded
+//! records are signed again, and all other signed records are removed. The shared set of another
+//! network is removed too, and the member becomes the owner of all pins. The new identity is recorded
 //! last: a start after a crash continues the work.
 
 use std::time::Duration;
 
-use kad_core::raw::Slot;
+use kad_core::raw::{ReplicaClass, Slot};
 use kad_core::record::{RawRecord, sign_again};
 use kad_core::{Kind, NodeId, Record, Rules};
 use kad_store::{Backend, Identity, Put, Scan, Store, StoreError, Table};
 
 use super::join_file::JoinFile;
 use super::pin_list::PinList;
+use super::shared_set::rows;
 use crate::SpawnError;
 use crate::dht::environment::Environment;
 
@@ -88,8 +90,16 @@ impl Adoption<'_> {
         let id = file.certificate().id();
         let old_id = reader.read_meta(Identity::recorded_node)?;
         let recorded = reader.read_meta(|meta| meta.get(MEMBER_ROW.as_bytes()))?;
-        if old_id == Some(id) && recorded.is_some_and(|recorded| recorded == member_row(file)) {
+        if old_id == Some(id)
+            && recorded
+                .as_ref()
+                .is_some_and(|row| *row == member_row(file))
+        {
             return Ok(());
+        }
+        let network = file.network_id().to_string();
+        if recorded.is_some_and(|row| !row.ends_with(network.as_bytes())) {
+            remove_shared_set(store)?;
         }
         let mut scan = Some(Scan::all(PAGE_SIZE));
         while let Some(page) = scan {
@@ -101,13 +111,11 @@ impl Adoption<'_> {
             store.flush()?;
             scan = next.map(|next| page.after(next));
         }
+        if let Some(pins) = self.pins {
+            pins.adopt(store, old_id)?;
+        }
         store.update_meta(|meta| {
             meta.insert(MEMBER_ROW, member_row(file));
-            if let Some(pins) = self.pins
-                && let Some(old_id) = old_id
-            {
-                pins.add_former_id(meta, old_id);
-            }
             Identity {
                 node: Some(id),
                 network: Some(self.rules.network),
@@ -180,4 +188,21 @@ impl Adoption<'_> {
         )
         .ok()
     }
+}
+
+/// Removes the entries of another network, which the members of this network would refuse. Blocks.
+fn remove_shared_set(store: &mut Store) -> Result<(), StoreError> {
+    let reader = store.reader();
+    let mut scan = Some(Scan::all(PAGE_SIZE));
+    while let Some(page) = scan {
+        let (entries, next) = reader.entries(&page)?;
+        for (slot, entry) in entries {
+            if entry.replicas == ReplicaClass::Shared {
+                store.remove(&slot)?;
+            }
+        }
+        store.flush()?;
+        scan = next.map(|next| page.after(next));
+    }
+    rows::remove_all(store)
 }

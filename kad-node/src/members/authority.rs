@@ -14,8 +14,8 @@ use super::pin_list::PinList;
 use super::reference::{NameOrId, ResolveError};
 use super::{Members, upkeep};
 use crate::identity::{self, KeyFileError};
-use crate::members::shared_set::Collection;
-use crate::{NodeError, Peer, QuicAddress};
+use crate::members::shared_set::entry::revocation_entry;
+use crate::{ApplicationProblem, NodeError, Peer, QuicAddress};
 
 /// The addresses in a join file. The first member that answers supplies the other members.
 const MAX_BOOTSTRAP: usize = 16;
@@ -29,6 +29,9 @@ pub struct MemberOptions {
     /// The address at which the other members dial the member while it is absent. Default none: the
     /// member dials them.
     pub address: Option<Peer>,
+    /// Whether the member may take over the pins and names of a revoked member with its name.
+    /// Default false.
+    pub inherits: bool,
 }
 
 impl Default for MemberOptions {
@@ -36,6 +39,7 @@ impl Default for MemberOptions {
         Self {
             stores: true,
             address: None,
+            inherits: false,
         }
     }
 }
@@ -45,6 +49,12 @@ impl MemberOptions {
     #[must_use]
     pub fn stores(self, stores: bool) -> Self {
         Self { stores, ..self }
+    }
+
+    /// Sets `inherits`.
+    #[must_use]
+    pub fn inherits(self, inherits: bool) -> Self {
+        Self { inherits, ..self }
     }
 
     /// Sets `address`.
@@ -91,12 +101,23 @@ pub enum MemberError {
     /// A member that is not revoked has the name.
     #[error("a member is already named {0}")]
     NameTaken(MemberName),
+    /// A revoked member with this name still owns pins, and [`MemberOptions::inherits`] is not set.
+    #[error("the revoked member {0} still has pins, which a new member with its name would own")]
+    HasPins(MemberName),
     /// The network has had [`MAX_MEMBERS`] members.
     #[error("member limit reached ({MAX_MEMBERS}, including revoked members)")]
     TooMany,
     /// A revoked node could not spread its own revocation.
     #[error("a member cannot revoke itself")]
     OwnRevocation,
+    /// The member may hold the last good copy of this data.
+    #[error("without the member {member}, {loss}")]
+    LastCopy {
+        /// The member that was to be revoked.
+        member: MemberName,
+        /// What the other members that answer do not have.
+        loss: ApplicationProblem,
+    },
     /// This node knows no certificate for the id.
     #[error("no member has the id {0}")]
     UnknownId(NodeId),
@@ -179,6 +200,9 @@ impl<A: WireAddress> Members<'_, A> {
         {
             return Err(MemberError::NameTaken(name));
         }
+        if !options.inherits && self.has_pins(&name).await? {
+            return Err(MemberError::HasPins(name));
+        }
         if entries.certified.len() >= MAX_MEMBERS {
             return Err(MemberError::TooMany);
         }
@@ -201,9 +225,8 @@ impl<A: WireAddress> Members<'_, A> {
             }
         }
         file.bootstrap.truncate(MAX_BOOTSTRAP);
-        node.shared()
-            .insert(Collection::Certificates, &certificate_entry(&file))
-            .await?;
+        let entry = certificate_entry(&file, node.now()).map_err(NodeError::from)?;
+        node.shared().insert(entry).await?;
         membership.insert(file.certificate().clone());
         Ok(file)
     }
@@ -212,9 +235,11 @@ impl<A: WireAddress> Members<'_, A> {
     /// that member, and no longer counts its copies. Its pins and names remain. Revoking an id
     /// again is not an error.
     ///
+    /// If the member holds copies for others, the other members first read their copies of all pinned
+    /// files. A stolen member needs [`revoke_now`](Self::revoke_now), which does not wait for that.
+    ///
     /// # Errors
-    /// [`MemberError::WrongAuthority`], [`MemberError::OwnRevocation`], and the other
-    /// [`MemberError`]s.
+    /// [`MemberError::LastCopy`], and as for [`revoke_now`](Self::revoke_now).
     ///
     /// # Cancel safety
     /// The member may have been revoked; the revocation then spreads in the background.
@@ -227,20 +252,73 @@ impl<A: WireAddress> Members<'_, A> {
         let (membership, _) = self.authorize(authority)?;
         node.shared().synchronize().await?;
         upkeep::load(node, membership).await?;
+        let certificate = self.certificate_of(member)?;
+        let id = certificate.id();
+        let may_hold_copies = certificate.stores() && id != node.id() && !self.is_revoked(id);
+        if may_hold_copies && let Some(loss) = node.check_loss_of(id).await? {
+            let member = certificate.name().clone();
+            return Err(MemberError::LastCopy { member, loss });
+        }
+        self.revoke_now(authority, &id.into()).await
+    }
+
+    /// Like [`revoke`](Self::revoke), but takes effect on this node before any peer is asked, even if the
+    /// member holds the last copy of a chunk. If the store of this node fails, the acknowledgement of
+    /// another member is enough.
+    ///
+    /// # Errors
+    /// [`MemberError::WrongAuthority`], [`MemberError::OwnRevocation`], and the other
+    /// [`MemberError`]s.
+    ///
+    /// # Cancel safety
+    /// The member may have been revoked; the revocation then spreads in the background.
+    pub async fn revoke_now(
+        &self,
+        authority: &Keypair,
+        member: &NameOrId,
+    ) -> Result<Revoked, MemberError> {
+        let node = self.node;
+        let (membership, _) = self.authorize(authority)?;
+        if self.certificate_of(member).is_err() {
+            // Another member may have just added it.
+            node.shared().synchronize().await?;
+            upkeep::load(node, membership).await?;
+        }
         let id = self.certificate_of(member)?.id();
         if id == node.id() {
             return Err(MemberError::OwnRevocation);
         }
         let revocation = Revocation::new(authority, id);
         membership.revoke(revocation);
-        let holders = node
-            .shared()
-            .insert(Collection::Revocations, &revocation.to_bytes())
-            .await?;
-        Ok(Revoked {
-            id,
-            notified: holders.saturating_sub(1),
-        })
+        let entry = revocation_entry(revocation, node.rules(), node.now());
+        let entry = entry.map_err(NodeError::from)?;
+        let saved = node.storage().insert(entry.clone()).await;
+        let notified = node.shared().offer(entry).await?.saturating_sub(1);
+        // The task of the member saves the revocation once the store works again.
+        if notified == 0 {
+            saved?;
+        }
+        Ok(Revoked { id, notified })
+    }
+
+    /// Whether a revoked member with this name owns any pin.
+    async fn has_pins(&self, name: &MemberName) -> Result<bool, NodeError> {
+        if self.resolve(&name.clone().into()) != Err(ResolveError::Revoked(name.clone())) {
+            return Ok(false);
+        }
+        let node = self.node.clone();
+        let name = name.clone();
+        let read = self.node.read_meta(move |meta| {
+            let pins = node.members_state().rows.pins();
+            pins.map_or(Ok(false), |pins| pins.has_pins_of(meta, &name))
+        });
+        read.await
+    }
+
+    /// Checks that a key is the authority of this node's network, and that this node is not revoked.
+    #[cfg(feature = "files")]
+    pub(crate) fn check_authority(&self, authority: &Keypair) -> Result<(), MemberError> {
+        self.authorize(authority).map(drop)
     }
 
     fn authorize(&self, authority: &Keypair) -> Result<(&Membership, &JoinFile), MemberError> {

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kad_core::NodeId;
+use kad_core::{NodeId, Record, RecordError, UnixTime};
 use kad_store::{Meta, StoreError};
 
 use super::join_file::JoinFile;
-use super::membership::{Certificate, Membership, Revocation};
+use super::membership::{Membership, Revocation};
 use crate::Peer;
-use crate::members::shared_set::rows::{self as shared, Collection};
+use crate::members::shared_set::entry::{Author, Collection, SignedEntry, revocation_in};
+use crate::members::shared_set::rows as shared;
 
 /// The valid entries of a store.
 #[derive(Default)]
@@ -24,19 +25,19 @@ impl Entries {
         let mut entries = Self::default();
         for entry in shared::list(meta, Collection::Revocations)? {
             let revocation =
-                Revocation::parse(&entry).filter(|revocation| membership.revoke(*revocation));
+                revocation_in(&entry).filter(|revocation| membership.revoke(*revocation));
             entries
                 .revoked
                 .extend(revocation.as_ref().map(Revocation::id));
         }
         for entry in shared::list(meta, Collection::Certificates)? {
-            if let Some((certificate, address)) = Certificate::parse(&entry)
-                && membership.insert(certificate.clone())
+            if let Some(entry) = SignedEntry::parse(&entry)
+                && membership.insert(entry.certificate.clone())
             {
-                let known = entries.certified.entry(certificate.id()).or_default();
+                let known = entries.certified.entry(entry.author()).or_default();
                 *known = known
                     .take()
-                    .or_else(|| str::from_utf8(address).ok()?.parse().ok());
+                    .or_else(|| str::from_utf8(entry.payload).ok()?.parse().ok());
             }
         }
         Ok(entries)
@@ -52,13 +53,9 @@ impl Entries {
     }
 }
 
-/// A certificate, followed by the member's address if it has one. The address is only a hint, and
-/// is not signed.
-pub(super) fn certificate_entry(file: &JoinFile) -> Vec<u8> {
-    let address = file
-        .address
-        .as_ref()
-        .map(Peer::to_string)
-        .unwrap_or_default();
-    [file.certificate().to_bytes(), address.into_bytes()].concat()
+/// The entry with the certificate of a member. Its payload is the member's address, if it has one.
+pub(super) fn certificate_entry(file: &JoinFile, now: UnixTime) -> Result<Record, RecordError> {
+    let address = file.address.as_ref().map(Peer::to_string);
+    let address = address.unwrap_or_default();
+    Author::of_member(file).sign(Collection::Certificates, address.as_bytes(), now)
 }

@@ -6,17 +6,18 @@ use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
 use kad_core::raw::Content;
-use kad_core::{QueryError, Record, Rules};
+use kad_core::{QueryError, Record, RecordError, Rules, Verdict};
 use kad_net::WireAddress;
-use kad_store::{Backend, Meta, Store, StoreError};
+use kad_store::{Backend, Meta, Put, Store, StoreError};
 use tokio::sync::Mutex;
 
 use super::entries::Entries;
 use super::join_file::JoinFile;
 use super::membership::Membership;
 use super::pin_list::PinList;
+use super::shared_set::entry::revocation_in;
 use super::shared_set::gossip;
-use super::shared_set::rows::{SharedRows, revocation_of};
+use super::shared_set::rows::SharedRows;
 use super::{adoption, upkeep};
 use crate::dht::ClosedNetwork;
 use crate::dht::environment::Environment;
@@ -106,7 +107,7 @@ impl StoreHooks for State {
         let Some(Member { file, membership }) = &self.member else {
             return Ok(());
         };
-        store.suspend_deletion(true);
+        store.set_time(self.environment.now());
         let adoption = adoption::Adoption {
             file,
             rules,
@@ -130,7 +131,8 @@ impl StoreHooks for State {
     /// its services.
     fn on_received(&self, record: &Record) {
         if let Some(member) = &self.member
-            && let Some(revocation) = revocation_of(record)
+            && record.content() == Content::SHARED
+            && let Some(revocation) = revocation_in(&record.value())
         {
             member.membership.revoke(revocation);
         }
@@ -138,11 +140,15 @@ impl StoreHooks for State {
 
     /// The rows come first, as a full batch may be flushed in between, and repair fetches only a
     /// missing entry.
-    fn before_put(&self, store: &mut Store, record: &Record) -> Result<(), StoreError> {
-        if self.member.is_some() && record.content() == Content::SHARED {
-            self.rows.apply(store, record)?;
+    fn before_put(&self, store: &mut Store, put: Put<'_>) -> Result<Option<Verdict>, StoreError> {
+        let Some(Member { file, membership }) = &self.member else {
+            return Ok(None);
+        };
+        if put.record.content() != Content::SHARED {
+            return Ok(None);
         }
-        Ok(())
+        let is_admitted = self.rows.admit(store, put.record, membership, file)?;
+        Ok((!is_admitted).then_some(Verdict::Refused(RecordError::Denied)))
     }
 
     fn on_flushed(&self) {
@@ -192,8 +198,7 @@ impl<A: WireAddress> Application<A> for State {
             if node.members().is_revoked(node.id()) {
                 return Ok(Some(MemberProblem::Revoked.into()));
             }
-            // A list of pins checks the set itself, once it has added its entries.
-            if !node.is_member() || self.rows.pins().is_some() {
+            if !node.is_member() {
                 return Ok(None);
             }
             let is_shared =

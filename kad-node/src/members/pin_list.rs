@@ -4,11 +4,25 @@ use kad_core::raw::Slot;
 use kad_core::{Key, NodeId, Record};
 use kad_store::{Meta, Store, StoreError};
 
-/// The pins of a node. The methods with a store or its rows are called by the store's writer.
+use super::membership::MemberName;
+use super::shared_set::entry::SignedEntry;
+
+/// The pins of a node. The methods that change a store or its rows are called by the store's writer.
 pub(crate) trait PinList: Send + Sync {
-    /// Applies the entry `id` of the collection of pins. Idempotent. Returns false, and writes
-    /// nothing, if this release cannot read the payload.
-    fn apply(&self, meta: &mut Meta<'_>, id: Key, payload: &[u8]) -> Result<bool, StoreError>;
+    /// Applies the verified addition or removal with the key `id`. Idempotent. Returns false, and
+    /// writes nothing, if this release cannot read the payload.
+    fn apply(
+        &self,
+        meta: &mut Meta<'_>,
+        id: Key,
+        entry: &SignedEntry<'_>,
+    ) -> Result<bool, StoreError>;
+
+    /// Whether a removal names an existing pin of its owner.
+    fn removes_a_pin(&self, meta: &Meta<'_>, entry: &SignedEntry<'_>) -> Result<bool, StoreError>;
+
+    /// Whether a member owns any pin. Reads all pins if it does not.
+    fn has_pins_of(&self, meta: &Meta<'_>, member: &MemberName) -> Result<bool, StoreError>;
 
     /// Whether the mutable record with this key publishes a name.
     fn is_name(&self, meta: &Meta<'_>, key: Key) -> Result<bool, StoreError>;
@@ -19,8 +33,9 @@ pub(crate) trait PinList: Send + Sync {
     /// Ends the pin of a signed record that is invalid in the network of a new member.
     fn remove_signed(&self, store: &mut Store, slot: &Slot) -> Result<(), StoreError>;
 
-    /// Records an id with which the node has published names before it became a member.
-    fn add_former_id(&self, meta: &mut Meta<'_>, id: NodeId);
+    /// Makes a new member the owner of all pins that are not in the shared set. The store had the
+    /// id `former`. Blocks, and continues after a crash.
+    fn adopt(&self, store: &mut Store, former: Option<NodeId>) -> Result<(), StoreError>;
 
     /// The parity of this node's new files, for the join files of new members.
     fn parity(&self) -> String;

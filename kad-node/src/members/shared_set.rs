@@ -1,10 +1,13 @@
 //! The shared set: the certificates, revocations, services and pins of a network of members.
 //!
 //! It is a grow-only set (Shapiro et al. 2011, section 3.3.1) of immutable entries that never
-//! expire, and each member has all of them. A write goes to the storing members like any value.
+//! expire, and each member has all of them. Each entry is signed (`entry.rs`), and each key has a
+//! limited number of entries (`quota.rs`). A write goes to the storing members like any value.
 //! Anti-entropy takes it to the remaining members (`gossip.rs`).
 
+pub(crate) mod entry;
 pub(super) mod gossip;
+pub(crate) mod quota;
 pub(super) mod rows;
 
 use std::sync::atomic::Ordering;
@@ -14,14 +17,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use kad_core::outcome::Synchronized;
-use kad_core::raw::{Content, ReplicaClass};
+use kad_core::raw::ReplicaClass;
 use kad_core::{Contact, QueryError, Record};
 use kad_net::WireAddress;
-use kad_store::RETAINED_LIFETIME;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-pub(crate) use self::rows::Collection;
+pub(crate) use self::entry::Collection;
 use crate::{JoinState, Node, NodeError, PutOptions};
 
 /// The longest wait for a member if this node has compared the set before, so that a failed member
@@ -53,13 +55,9 @@ impl<A: WireAddress> Node<A> {
 impl<A: WireAddress> SharedSet<'_, A> {
     /// Adds an entry, also while no other member answers. Returns the number of members that are
     /// known to have it, with this node.
-    pub(crate) async fn insert(
-        self,
-        collection: Collection,
-        payload: &[u8],
-    ) -> Result<usize, NodeError> {
-        self.offer(self.insert_locally(collection, payload).await?)
-            .await
+    pub(crate) async fn insert(self, entry: Record) -> Result<usize, NodeError> {
+        self.node.storage().insert(entry.clone()).await?;
+        self.offer(entry).await
     }
 
     /// Like [`send`](Self::send), but needs no acknowledgement, and counts this node.
@@ -76,26 +74,6 @@ impl<A: WireAddress> SharedSet<'_, A> {
         }
     }
 
-    /// Adds an entry, and returns once it is durable on this node. The other members fetch it in
-    /// the background.
-    pub(crate) async fn insert_locally(
-        self,
-        collection: Collection,
-        payload: &[u8],
-    ) -> Result<Record, NodeError> {
-        let now = self.node.now();
-        let value = collection.entry(payload);
-        let entry = Record::with_content(
-            Content::SHARED,
-            &value,
-            now + self.lifetime(),
-            self.node.rules(),
-            now,
-        )?;
-        self.node.storage().insert(entry.clone()).await?;
-        Ok(entry)
-    }
-
     /// Sends an entry to the storing members, and returns the number of other members that have
     /// acknowledged it. It succeeds by the same rule as the write of a chunk.
     pub(crate) async fn send(
@@ -110,14 +88,7 @@ impl<A: WireAddress> SharedSet<'_, A> {
         Ok(self.node.store(entry, options).await?.holders.len())
     }
 
-    /// The lifetime with which retained values are sent, and which they get when their retention
-    /// ends.
-    pub(crate) fn lifetime(self) -> Duration {
-        RETAINED_LIFETIME.min(self.node.rules().max_lifetime)
-    }
-
-    /// The payloads of a collection other than [`Collection::Pins`]. Any member may have written
-    /// them.
+    /// The verified values of a collection other than those of pins.
     #[cfg(feature = "services")]
     pub(crate) async fn list(self, collection: Collection) -> Result<Vec<Bytes>, NodeError> {
         self.node
@@ -128,6 +99,12 @@ impl<A: WireAddress> SharedSet<'_, A> {
     /// Changes when the collection has a new entry.
     pub(crate) fn changes(self, collection: Collection) -> watch::Receiver<()> {
         self.node.members_state().rows.changes[collection as usize].subscribe()
+    }
+
+    /// Lets the other members fetch entries that this node has written to its store directly.
+    #[cfg(feature = "files")]
+    pub(crate) fn on_appended(self, collection: Collection) {
+        self.node.members_state().rows.changes[collection as usize].send_replace(());
     }
 
     /// Whether the node has compared the set with another member since it last had no contact, or

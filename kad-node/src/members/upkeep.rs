@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::entries::{Entries, certificate_entry};
 use super::join_file::JoinFile;
 use super::membership::Membership;
-use crate::members::shared_set::Collection;
+use crate::members::shared_set::entry::{Collection, revocation_entry};
 use crate::{Node, NodeError, Peer};
 
 /// The pause between two rounds of dials, and after a failure of the store.
@@ -89,15 +89,13 @@ async fn reconcile<A: WireAddress>(
     let entries = load(node, membership).await?;
     for revocation in membership.revocations() {
         if !entries.revoked.contains(&revocation.id()) {
-            node.shared()
-                .insert_locally(Collection::Revocations, &revocation.to_bytes())
-                .await?;
+            let entry = revocation_entry(revocation, node.rules(), node.now())?;
+            node.storage().insert(entry).await?;
         }
     }
     if !entries.certified.contains_key(&node.id()) {
-        node.shared()
-            .insert_locally(Collection::Certificates, &certificate_entry(file))
-            .await?;
+        let entry = certificate_entry(file, node.now())?;
+        node.storage().insert(entry).await?;
     }
     Ok(entries)
 }

@@ -1,17 +1,14 @@
-//! Announces a service as a topic while its target accepts connections. Tunnels do not depend on
-//! announcements, which any node can make.
+//! Announces a service as a topic. Tunnels do not depend on announcements, which any node can make.
+//!
+//! The announcement does not say whether the target accepts connections. Servers such as sshd log and
+//! penalise test connections, so the target is checked only on request.
 
 use std::time::Duration;
 
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::address::ServiceName;
-use super::definition::Service;
 use crate::{Node, PutOptions};
-
-/// How often the target is checked.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long an announcement outlasts its node. It is renewed after half of this time.
 const LIFETIME: Duration = Duration::from_secs(600);
@@ -23,36 +20,18 @@ const RETRY_DELAY: Duration = Duration::from_secs(15);
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Never returns.
-pub(super) async fn while_up(node: Node, mut service: watch::Receiver<Service>) {
+pub(super) async fn repeatedly(node: Node, name: ServiceName) {
     let lifetime = LIFETIME.min(node.rules().max_lifetime);
-    // An earlier process may have announced the service.
-    let mut was_up = true;
-    let mut due = Instant::now();
+    let options = PutOptions::default().ttl(lifetime);
     loop {
-        let Service { name, target, .. } = service.borrow_and_update().clone();
-        let is_up = target.is_up().await;
-        if is_up && (!was_up || Instant::now() >= due) {
-            let announcing = node.provide(
-                node.keypair(),
-                name.key(),
-                &[],
-                PutOptions::default().ttl(lifetime),
-            );
-            due = Instant::now()
-                + match announcing.await {
-                    Ok(_) => lifetime / 2,
-                    Err(error) => {
-                        tracing::debug!(service = %name, %error, "a service could not be announced");
-                        RETRY_DELAY
-                    }
-                };
-        } else if was_up && !is_up {
-            tracing::warn!(service = %name, %target, "the target of a service accepts no connections");
-            withdraw(&node, &name).await;
-        }
-        was_up = is_up;
-        // A new target is checked at once.
-        let _ = timeout(CHECK_INTERVAL, service.changed()).await;
+        let pause = match node.provide(node.keypair(), name.key(), &[], options).await {
+            Ok(_) => lifetime / 2,
+            Err(error) => {
+                tracing::debug!(service = %name, %error, "a service could not be announced");
+                RETRY_DELAY
+            }
+        };
+        sleep(pause).await;
     }
 }
 

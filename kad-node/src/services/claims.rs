@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::{Keypair, NetworkId, NodeId, PublicKey};
+use kad_core::NodeId;
 use tokio::sync::{Mutex, watch};
 
 use super::Services;
@@ -17,10 +17,7 @@ use super::address::ServiceName;
 use super::definition::Naming;
 use super::error::ServiceError;
 use crate::NodeError;
-
-use crate::members::shared_set::Collection;
-
-const SIGNATURE_CONTEXT: &str = "nautilus-kad 2026-12 service claim";
+use crate::members::shared_set::entry::{Collection, SignedEntry};
 
 /// A verified statement of a member about a name. The order of the fields decides which claim is
 /// the latest.
@@ -36,30 +33,23 @@ pub(super) struct Claim {
 type Latest = Arc<BTreeMap<(ServiceName, NodeId), Claim>>;
 
 /// The latest claims, until the shared set changes. So a tunnel costs neither a read of the store
-/// nor a signature.
+/// nor any parsing.
 #[derive(Default)]
 pub(super) struct ClaimCache(Mutex<Option<(watch::Receiver<()>, Latest)>>);
 
 impl Claim {
-    fn sign(
-        keypair: &Keypair,
-        network: NetworkId,
-        name: &ServiceName,
-        version: u64,
-        naming: Option<Naming>,
-    ) -> Vec<u8> {
-        let mut entry = keypair.public().as_bytes().to_vec();
-        entry.extend(version.to_be_bytes());
-        entry.push(naming.map_or(0, |naming| naming as u8));
-        entry.extend(name.to_string().bytes());
-        entry.extend(keypair.sign(&digest(network, &entry)));
-        entry
+    /// The payload of the entry with a claim.
+    fn payload(name: &ServiceName, version: u64, naming: Option<Naming>) -> Vec<u8> {
+        let mut payload = version.to_be_bytes().to_vec();
+        payload.push(naming.map_or(0, |naming| naming as u8));
+        payload.extend(name.to_string().bytes());
+        payload
     }
 
-    fn verify(network: NetworkId, entry: &[u8]) -> Option<Self> {
-        let (signed, signature) = entry.split_last_chunk()?;
-        let (key, rest) = signed.split_first_chunk()?;
-        let (version, rest) = rest.split_first_chunk()?;
+    /// Parses the value of a verified entry.
+    fn parse(value: &[u8]) -> Option<Self> {
+        let entry = SignedEntry::parse(value)?;
+        let (version, rest) = entry.payload.split_first_chunk()?;
         let (&naming, name) = rest.split_first()?;
         let namings = [
             None,
@@ -67,20 +57,13 @@ impl Claim {
             Some(Naming::Shared),
             Some(Naming::Qualified),
         ];
-        let key = PublicKey::from_bytes(*key);
-        let claim = Self {
+        Some(Self {
             name: str::from_utf8(name).ok()?.parse().ok()?,
-            owner: NodeId::from_public_key(&key),
+            owner: entry.author(),
             version: u64::from_be_bytes(*version),
             naming: *namings.get(usize::from(naming))?,
-        };
-        key.verifies(&digest(network, signed), signature)
-            .then_some(claim)
+        })
     }
-}
-
-fn digest(network: NetworkId, signed: &[u8]) -> [u8; 32] {
-    blake3::derive_key(SIGNATURE_CONTEXT, &[network.as_bytes(), signed].concat())
 }
 
 /// Whether two members cannot both have these claims to one name.
@@ -134,12 +117,15 @@ impl Services<'_> {
         naming: Option<Naming>,
     ) -> Result<(), ServiceError> {
         let node = self.node;
+        let Some(author) = node.members().author() else {
+            return Ok(());
+        };
         let own = self
             .latest_claims()
             .await?
             .get(&(name.clone(), node.id()))
             .cloned();
-        if !node.is_member() || own.as_ref().and_then(|own| own.naming) == naming {
+        if own.as_ref().and_then(|own| own.naming) == naming {
             return Ok(());
         }
         let claims = self.claims_of(name).await?;
@@ -153,8 +139,11 @@ impl Services<'_> {
             });
         }
         let version = own.map_or(0, |own| own.version.saturating_add(1));
-        let entry = Claim::sign(node.keypair(), node.network(), name, version, naming);
-        node.shared().insert(Collection::Services, &entry).await?;
+        let payload = Claim::payload(name, version, naming);
+        let entry = author.sign(Collection::Services, &payload, node.now());
+        node.shared()
+            .insert(entry.map_err(NodeError::from)?)
+            .await?;
         Ok(())
     }
 
@@ -170,49 +159,12 @@ impl Services<'_> {
         }
         let changes = self.node.shared().changes(Collection::Services);
         let entries = self.node.shared().list(Collection::Services).await?;
-        let network = self.node.network();
-        let verify = move || {
-            entries
-                .iter()
-                .filter_map(|entry| Claim::verify(network, entry))
-                .collect()
-        };
-        let mut claims: Vec<_> = self.node.environment().blocking(verify).await?;
+        let mut claims = Vec::from_iter(entries.iter().filter_map(|entry| Claim::parse(entry)));
         claims.sort();
         let mut latest = BTreeMap::new();
         for claim in claims {
             latest.insert((claim.name.clone(), claim.owner), claim);
         }
         Ok(cache.insert((changes, Arc::new(latest))).1.clone())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use kad_core::Parameters;
-
-    use super::*;
-
-    #[test]
-    fn a_claim_that_is_changed_shortened_or_from_another_network_is_void() {
-        let [network, other] =
-            ["one", "other"].map(|name| NetworkId::new(name, &Parameters::default()));
-        let keypair = Keypair::from_secret(&[1; 32]);
-        let name = "web".parse().unwrap();
-        let entry = Claim::sign(&keypair, network, &name, 7, Some(Naming::Shared));
-        let expected = Claim {
-            name,
-            owner: keypair.node_id(),
-            version: 7,
-            naming: Some(Naming::Shared),
-        };
-        assert_eq!(Claim::verify(network, &entry), Some(expected));
-        assert_eq!(Claim::verify(other, &entry), None);
-        for index in 0..entry.len() {
-            let mut changed = entry.clone();
-            changed[index] ^= 1;
-            assert_eq!(Claim::verify(network, &changed), None);
-            assert_eq!(Claim::verify(network, &entry[..index]), None);
-        }
     }
 }

@@ -76,6 +76,7 @@ impl RunningService {
     pub(super) fn start(node: &Node, service: Service) -> Result<Self, ServiceError> {
         log_definition(node, &service);
         let protocol = service.name.protocol();
+        let announcing = announce::repeatedly(node.for_background(), service.name.clone());
         let server = Arc::new(Server {
             node: node.for_background(),
             shares: Mutex::new(FairSemaphore::new(service.max_connections.into())),
@@ -90,7 +91,6 @@ impl RunningService {
             admission(node, &current.borrow().allow, peer)
         })?;
         let mut tasks = JoinSet::new();
-        let announcing = announce::while_up(node.for_background(), server.service.subscribe());
         tasks.spawn(
             node.tasks()
                 .lasting("announcement of a service", announcing),

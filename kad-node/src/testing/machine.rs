@@ -16,10 +16,31 @@ use crate::dht::environment::Host;
 /// The time at which each network begins: 1 January 2030.
 pub(super) const START: UnixTime = UnixTime::from_secs(1_893_456_000);
 
-/// A machine without threads, whose clock follows tokio's clock.
-pub(super) struct Machine {
+/// The correct wall clock of a network, which follows tokio's clock.
+pub(super) struct WallClock {
     /// When the network began.
-    started: Instant,
+    pub(super) started: Instant,
+    /// The time for which all machines were suspended.
+    pub(super) suspended: Mutex<Duration>,
+}
+
+impl WallClock {
+    pub(super) fn new() -> Self {
+        Self {
+            started: Instant::now(),
+            suspended: Mutex::default(),
+        }
+    }
+
+    /// The time since [`START`].
+    pub(super) fn elapsed(&self) -> Duration {
+        self.started.elapsed() + *self.suspended.lock()
+    }
+}
+
+/// A machine without threads.
+pub(super) struct Machine {
+    clock: Arc<WallClock>,
     /// The seconds by which the wall clock is ahead.
     clock_offset: AtomicI64,
     /// A stream that continues across restarts.
@@ -28,12 +49,12 @@ pub(super) struct Machine {
 
 impl Machine {
     /// The machine with this number in the network with this seed.
-    pub(super) fn new(seed: u64, number: usize, started: Instant) -> Self {
+    pub(super) fn new(seed: u64, number: usize, clock: Arc<WallClock>) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("nautilus-kad 2026-12 virtual machine");
         hasher.update(&seed.to_le_bytes());
         hasher.update(&(number as u64).to_le_bytes());
         Self {
-            started,
+            clock,
             clock_offset: AtomicI64::new(0),
             random: Mutex::new(hasher.finalize_xof()),
         }
@@ -48,7 +69,7 @@ impl Host for Machine {
     fn wall_clock(&self) -> Duration {
         let offset = self.clock_offset.load(Ordering::Relaxed);
         let start = Duration::from_secs(START.as_secs().saturating_add_signed(offset));
-        start.saturating_add(self.started.elapsed())
+        start.saturating_add(self.clock.elapsed())
     }
 
     fn fill(&self, bytes: &mut [u8]) {

@@ -53,13 +53,14 @@ impl Store {
         self.admit_growth(Kind::Immutable, source, bytes, bytes)
     }
 
-    /// Decides about a record that replaces `old`, the unexpired record of its slot.
+    /// Decides about a record that replaces `before`, the record of its slot, which may have expired.
     pub(super) fn admit(
         &mut self,
         slot: &Slot,
-        old: Option<Entry>,
+        before: Option<Entry>,
         new: &Entry,
     ) -> Result<Result<Obsolete, Full>, StoreError> {
+        let old = before.filter(|before| !before.has_expired(self.totals.now()));
         // A removal is never refused: a tombstone counts as no more than the record that it
         // replaces.
         if new.is_tombstone && old.is_some_and(|old| !old.is_tombstone) {
@@ -69,17 +70,17 @@ impl Store {
         if new.replicas == ReplicaClass::Shared {
             return Ok(Ok(Vec::new()));
         }
-        self.totals.replace(old, None);
+        self.totals.replace(before, None);
         let growth = new
             .counted_bytes()
-            .saturating_sub(old.map_or(0, |old| old.counted_bytes()));
-        let admitted = match old {
-            Some(old) if growth == 0 => {
+            .saturating_sub(before.map_or(0, |before| before.counted_bytes()));
+        let admitted = match before {
+            Some(before) if growth == 0 => {
                 let source = self.share_of(new.source);
                 let bytes = new.counted_bytes();
                 let is_admitted = self.totals.shares().admits_renewal(
                     source,
-                    old.source,
+                    before.source,
                     bytes,
                     self.limits.max_bytes,
                 );
@@ -91,7 +92,7 @@ impl Store {
             }
             _ => self.admit_growth(slot.kind, new.source, new.counted_bytes(), growth),
         };
-        self.totals.replace(None, old);
+        self.totals.replace(None, before);
         match admitted {
             Ok(()) if slot.subkey != Subkey::NONE && new.own.is_none() => {
                 self.admit_subkey(slot, old, new)

@@ -54,43 +54,53 @@ impl Store {
         Ok(self.entry_of(slot)?.is_some_and(|entry| entry.is_pinned()))
     }
 
-    /// Ends the pin of a record, and returns the counted bytes that this has freed.
+    /// Ends the pin of a record.
     ///
     /// The record stays until its expiry if `keep` is set, or if it
-    /// [was also stored without a pin](Entry::is_held). Otherwise it is removed. A record that is
-    /// not pinned does not change.
+    /// [was also stored without a pin](Entry::is_held). Otherwise it is removed, or expires at once
+    /// if it is [protected](Self::protect). A record that is not pinned does not change.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
-    pub fn unpin(&mut self, slot: &Slot, keep: bool) -> Result<u64, StoreError> {
+    pub fn unpin(&mut self, slot: &Slot, keep: bool) -> Result<(), StoreError> {
         let Some(old) = self.entry_of(slot)?.filter(|old| old.own.is_some()) else {
-            return Ok(0);
+            return Ok(());
         };
         self.check_batch([slot], 0)?;
-        let new = (keep || old.is_held).then_some(Entry {
+        let unpinned = Entry {
             own: None,
             due: UnixTime::default(),
-            is_held: true,
+            is_held: keep || old.is_held,
             ..old
-        });
-        self.change(*slot, Some(old), new, None);
-        Ok(if new.is_some() {
-            0
+        };
+        let new = if unpinned.is_held {
+            Some(unpinned)
+        } else if old.is_protected {
+            Some(Entry {
+                expiry: old.expiry.min(self.totals.now()),
+                ..unpinned
+            })
         } else {
-            old.counted_bytes()
-        })
+            None
+        };
+        self.change(*slot, Some(old), new, None);
+        Ok(())
     }
 
     /// Records that a write without a pin was acknowledged, because the store had the record
     /// already.
     pub(super) fn hold(&mut self, slot: Slot) -> Result<(), StoreError> {
-        if let Some(old) = self.entry_of(&slot)?.filter(|old| !old.is_held) {
+        if let Some(old) = self
+            .entry_of(&slot)?
+            .filter(|old| !old.is_held || old.is_unlisted)
+        {
             self.check_batch([&slot], 0)?;
             self.change(
                 slot,
                 Some(old),
                 Some(Entry {
                     is_held: true,
+                    is_unlisted: false,
                     ..old
                 }),
                 None,

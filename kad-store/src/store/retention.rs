@@ -1,5 +1,5 @@
-//! Values that a member of a network keeps without renewals: the shared set, and the chunks of the
-//! network's pins.
+//! Values that a node keeps without renewals: the shared set, the chunks of the pins of a network of
+//! members, and the chunks of removed pins.
 
 use kad_core::raw::{ReplicaClass, Slot};
 use kad_core::{Key, Kind, UnixTime};
@@ -10,7 +10,7 @@ use crate::{Entry, StoreError};
 impl Store {
     /// Lets the store accept entries of the [shared set](ReplicaClass::Shared), which it refuses by
     /// default. They are [retained](Self::retain) for good, and accepted beyond the
-    /// [`Limits`](crate::Limits), so all peers must be trusted.
+    /// [`Limits`](crate::Limits), so the caller must verify and limit them.
     #[must_use]
     pub fn with_shared_set(mut self) -> Self {
         self.has_shared_set = true;
@@ -33,35 +33,79 @@ impl Store {
         self.update_value(key, |old| Entry {
             is_retained: true,
             is_held: true,
+            is_protected: false,
+            is_unlisted: false,
             ..old
         })
     }
 
-    /// Lets a retained value expire, but not before `earliest`. Other values and entries of the
-    /// shared set do not change.
+    /// Lets a retained value end at its expiry, which may be in the past. Other values and entries of
+    /// the shared set do not change.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
-    pub fn end_retention(&mut self, key: Key, earliest: UnixTime) -> Result<(), StoreError> {
-        let end = |old: Entry| {
-            if old.is_retained && old.replicas != ReplicaClass::Shared {
-                Entry {
-                    is_retained: false,
-                    expiry: old.expiry.max(earliest),
-                    ..old
-                }
-            } else {
-                old
-            }
+    pub fn end_retention(&mut self, key: Key) -> Result<(), StoreError> {
+        let end = |old: Entry| Entry {
+            is_retained: old.is_retained && old.replicas == ReplicaClass::Shared,
+            ..old
         };
         self.update_value(key, end).map(drop)
     }
 
-    /// While deletion is suspended, expired values count as absent, but neither
-    /// [`expire`](Self::expire) nor a put deletes their bytes, so that they can still be
-    /// [retained](Self::retain). Only the disk budget limits these bytes.
-    pub const fn suspend_deletion(&mut self, is_suspended: bool) {
-        self.is_deletion_suspended = is_suspended;
+    /// Sets whether the bytes of an immutable value outlast its expiry. An expired value is absent
+    /// for readers and peers in any case, but a protected value can still be
+    /// [retained](Self::retain) or [extended](Self::extend). Pinning or retaining a value ends its
+    /// protection.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn protect(&mut self, key: Key, is_protected: bool) -> Result<(), StoreError> {
+        let protect = |old: Entry| Entry {
+            is_protected,
+            ..old
+        };
+        self.update_value(key, protect).map(drop)
+    }
+
+    /// Leaves an immutable value that expires by `latest` out of fingerprints and lists, unless it is
+    /// pinned or retained. So repair does not spread it, although readers get it until its expiry. The next
+    /// put, renewal or retention lists it again.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn unlist(&mut self, key: Key, latest: UnixTime) -> Result<(), StoreError> {
+        let unlist = |old: Entry| Entry {
+            is_unlisted: !old.is_permanent() && old.expiry <= latest,
+            ..old
+        };
+        self.update_value(key, unlist).map(drop)
+    }
+
+    /// Lets an immutable value last at least until `expiry`. An expired value whose bytes are not
+    /// deleted yet returns.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn extend(&mut self, key: Key, expiry: UnixTime) -> Result<(), StoreError> {
+        let extend = |old: Entry| Entry {
+            expiry: old.expiry.max(expiry),
+            ..old
+        };
+        self.update_value(key, extend).map(drop)
+    }
+
+    /// Removes an immutable value that expires by `latest`, unless it is pinned, retained or
+    /// protected.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn remove_early(&mut self, key: Key, latest: UnixTime) -> Result<(), StoreError> {
+        let slot = Slot::new(key, Kind::Immutable);
+        let entry = self.entry_of(&slot)?;
+        if entry.is_some_and(|entry| entry.is_deletable() && entry.expiry <= latest) {
+            self.remove(&slot)?;
+        }
+        Ok(())
     }
 
     /// Returns whether the store has the value.

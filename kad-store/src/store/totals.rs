@@ -1,27 +1,22 @@
-//! Counts the unexpired records of a store, in total and for each address group.
+//! Counts the unexpired records of a store, and the stored bytes of each address group.
 
 use std::collections::BTreeMap;
 
-use kad_core::raw::{ReplicaClass, Shares, Source};
+use kad_core::raw::{ReplicaClass, Shares};
 use kad_core::{Duration, UnixTime};
 
 use crate::{Entry, Usage};
 
-/// The totals of a store at a time. They take about 80 bytes for each second in which records of an
-/// address group expire.
+/// The totals of a store at a time. They take about 70 bytes for each second in which records expire.
 #[derive(Debug, Default)]
 pub(super) struct Totals {
     now: UnixTime,
-    current: Current,
-    /// The records that expire or have expired.
-    by_expiry: BTreeMap<(UnixTime, Source), Usage>,
-    /// The counted bytes of all records, including expired records that wait for their deletion.
-    stored_bytes: u64,
-}
-
-#[derive(Debug, Default)]
-struct Current {
+    /// The records that have not expired.
     usage: Usage,
+    /// The records that expire or have expired.
+    by_expiry: BTreeMap<UnixTime, Usage>,
+    /// The counted bytes of all records. An expired record stays in the share of its address group,
+    /// or one group could fill the store with records that wait for their deletion.
     shares: Shares,
 }
 
@@ -46,16 +41,7 @@ impl Sign {
         self.apply(&mut sum.bytes, amount.bytes);
         self.apply(&mut sum.counted_bytes, amount.counted_bytes);
         self.apply(&mut sum.pinned_bytes, amount.pinned_bytes);
-    }
-}
-
-impl Current {
-    fn change(&mut self, sign: Sign, source: Source, amount: Usage) {
-        sign.apply_to_usage(&mut self.usage, amount);
-        match sign {
-            Sign::Plus => self.shares.add(source, amount.counted_bytes),
-            Sign::Minus => self.shares.subtract(source, amount.counted_bytes),
-        }
+        self.apply(&mut sum.unlisted_bytes, amount.unlisted_bytes);
     }
 }
 
@@ -73,25 +59,23 @@ impl Totals {
         } else {
             Sign::Plus
         };
-        let first = (previous.min(now) + Duration::from_secs(1), Source::UNKNOWN);
+        let first = previous.min(now) + Duration::from_secs(1);
         let later = self.by_expiry.range(first..);
-        for (&(_, source), &amount) in
-            later.take_while(|((expiry, _), _)| *expiry <= previous.max(now))
-        {
-            self.current.change(sign, source, amount);
+        for (_, &amount) in later.take_while(|(expiry, _)| **expiry <= previous.max(now)) {
+            sign.apply_to_usage(&mut self.usage, amount);
         }
     }
 
     /// The earliest expiry of a record, including the records that wait for their deletion.
     pub(super) fn first_expiry(&self) -> Option<UnixTime> {
-        let ((expiry, _), _) = self.by_expiry.first_key_value()?;
+        let (expiry, _) = self.by_expiry.first_key_value()?;
         Some(*expiry)
     }
 
     /// The next time at which a record expires.
     pub(super) fn next_expiry(&self) -> Option<UnixTime> {
-        let first = (self.now + Duration::from_secs(1), Source::UNKNOWN);
-        let ((expiry, _), _) = self.by_expiry.range(first..).next()?;
+        let first = self.now + Duration::from_secs(1);
+        let (expiry, _) = self.by_expiry.range(first..).next()?;
         Some(*expiry)
     }
 
@@ -106,16 +90,12 @@ impl Totals {
     }
 
     pub(super) const fn usage(&self) -> Usage {
-        self.current.usage
+        self.usage
     }
 
     /// The counted bytes of each address group.
     pub(super) const fn shares(&self) -> &Shares {
-        &self.current.shares
-    }
-
-    pub(super) const fn stored_bytes(&self) -> u64 {
-        self.stored_bytes
+        &self.shares
     }
 
     fn change(&mut self, sign: Sign, entry: &Entry) {
@@ -128,17 +108,20 @@ impl Totals {
             } else {
                 0
             },
+            unlisted_bytes: u64::from(entry.is_unlisted) * entry.counted_bytes(),
         };
-        sign.apply(&mut self.stored_bytes, amount.counted_bytes);
+        match sign {
+            Sign::Plus => self.shares.add(entry.source, amount.counted_bytes),
+            Sign::Minus => self.shares.subtract(entry.source, amount.counted_bytes),
+        }
         if !entry.has_expired(self.now) {
-            self.current.change(sign, entry.source, amount);
+            sign.apply_to_usage(&mut self.usage, amount);
         }
         if !entry.is_permanent() {
-            let key = (entry.expiry, entry.source);
-            let sum = self.by_expiry.entry(key).or_default();
+            let sum = self.by_expiry.entry(entry.expiry).or_default();
             sign.apply_to_usage(sum, amount);
             if sum.records == 0 {
-                self.by_expiry.remove(&key);
+                self.by_expiry.remove(&entry.expiry);
             }
         }
     }

@@ -31,6 +31,8 @@ pub(crate) struct State {
     pub(crate) is_exclusive: bool,
     /// The table of each read, and `None` for each commit.
     pub(crate) calls: Vec<Option<Table>>,
+    /// The time that the next commit with a body takes.
+    pub(crate) slow_commit: Option<Duration>,
     fault: Option<Fault>,
     delayed: Vec<(u64, u64, Vec<Change>)>,
 }
@@ -125,6 +127,14 @@ impl Backend for Remote {
 
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
         self.state().calls.push(None);
+        if commit
+            .changes
+            .iter()
+            .any(|change| change.table == Table::Bodies)
+        {
+            let delay = self.state().slow_commit.take();
+            std::thread::sleep(delay.unwrap_or_default());
+        }
         let mut state = self.reach()?;
         if state.fault == Some(Fault::DelaysCommits) {
             state

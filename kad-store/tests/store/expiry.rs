@@ -158,25 +158,31 @@ pub(super) fn absent(samples: &Samples, open: Open<'_>) {
             view.sends(mark),
             view.served_expiry(&value).is_some(),
             store.usage().records == 1,
-            store.0.space(Source::UNKNOWN) == 0,
         ];
         same(
             &seen,
-            &[is_held; 6],
+            &[is_held; 5],
             "all decisions agree on what has expired",
         );
     }
-    let renewed = store.0.renew(value.key(), END + DAY * 2, Source::new(1));
+    let renew = |store: &mut Tested| {
+        let verdict = store.0.renew(value.key(), END + DAY * 2, Source::new(1));
+        verdict.ok()
+    };
     same(
-        &renewed.ok(),
-        &Some(Verdict::Wanted),
-        "an expired value is not renewed",
+        &renew(&mut store),
+        &Some(Verdict::Full),
+        "an expired value is not renewed, and takes space",
     );
-    store.keep(&samples.immutable(b"other", END + DAY * 2));
     same(
         &store.expire(END, 9),
         &1,
         "the bytes wait for their deletion",
+    );
+    same(
+        &renew(&mut store),
+        &Some(Verdict::Wanted),
+        "the deletion frees the space",
     );
 }
 
@@ -294,12 +300,45 @@ pub(super) fn bounded(samples: &Samples, open: Open<'_>) {
         max_bytes,
         ..unlimited()
     }));
+    let value = |second: u64| samples.immutable(&second.to_be_bytes(), at(second + 1));
     for second in 0..100u64 {
         store.0.set_time(at(second));
-        store.keep(&samples.immutable(&second.to_be_bytes(), at(second + 1)));
+        store.put_with(Put::new(&value(second)));
         rule(
-            store.0.stored_bytes() <= 2 * max_bytes + 2048,
-            "expired records do not fill the disk",
+            store.0.stored_bytes() <= max_bytes,
+            "expired records count towards the limit",
         );
     }
+    store.keep(&samples.immutable(&0_u64.to_be_bytes(), at(200)));
+    same(&store.expire(at(99), 99), &8, "no put has evicted a record");
+    store.keep(&value(99));
+}
+
+pub(super) fn protected(samples: &Samples, open: Open<'_>) {
+    let mut store = Tested(open(unlimited()));
+    let value = samples.immutable(b"value", END);
+    let key = value.key();
+    store.put_with(Put::pinned(&value, NOW));
+    store.0.protect(key, true).unwrap();
+    store.0.unpin(&value.slot(), false).unwrap();
+    store.flush();
+    drop(store);
+    let mut store = Tested(open(unlimited()));
+    let later = END + DAY;
+    same(&store.expire(later, 9), &0, "a protected value stays");
+    let seen = view(&store, samples, NOW);
+    rule(
+        seen.served_expiry(&value).is_none() && seen.listed(false).is_empty(),
+        "the value has ended with its pin",
+    );
+    store.0.extend(key, END).unwrap();
+    store.flush();
+    same(
+        &view(&store, samples, NOW).served_expiry(&value),
+        &Some(END),
+        "an extended value returns",
+    );
+    store.0.protect(key, false).unwrap();
+    store.flush();
+    same(&store.expire(later, 9), &1, "its protection has ended");
 }

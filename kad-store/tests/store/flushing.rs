@@ -81,6 +81,7 @@ pub(super) fn usage(samples: &Samples, open: Open<'_>) {
     let large = samples.mutable(b"counted", 2, Some(&[0; 1000]));
     let other = samples.provider(1, key(1), 0, Some(b"here"));
     let of = |records: &[&kad_core::Record]| Usage {
+        unlisted_bytes: 0,
         records: records.len() as u64,
         bytes: records
             .iter()

@@ -399,15 +399,19 @@ fn the_gateway_allows_other_origins_only_for_urls_that_they_cannot_guess() {
     let root = root.path();
     Daemon::first_member(root, "member").stop(Signal::SIGTERM);
     // A node without peers cannot know whether another node has the name.
-    for (directory, has_owners, unknown_owner) in [("member", false, "404"), ("alone", true, "503")]
-    {
+    for (directory, unknown_owner) in [("member", "404"), ("alone", "503")] {
         let daemon = Daemon::start_in(&root.join(directory), &["--gateway=127.0.0.1:0"]);
         let key = text(&daemon.put(b"private", &["--name=docs"])["key"]);
         let gateway = text(&daemon.started["gateway"]);
         for (url, status, has_cors) in [
             (format!("/files/{key}"), "200", true),
             ("/names/docs".to_owned(), "200", false),
-            (format!("/names/docs@{}", daemon.id), "200", has_owners),
+            (format!("/names/docs@{}", daemon.id), "200", true),
+            (
+                "/names/docs@member".to_owned(),
+                if directory == "member" { "200" } else { "404" },
+                false,
+            ),
             (
                 format!("/names/docs@{}", "0".repeat(64)),
                 unknown_owner,
@@ -420,4 +424,36 @@ fn the_gateway_allows_other_origins_only_for_urls_that_they_cannot_guess() {
             assert_eq!(allows_origins, has_cors, "{directory} {url}");
         }
     }
+}
+
+#[test]
+fn a_restricted_gateway_serves_no_pin_of_another_member() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    Daemon::first_member(root, "server").stop(Signal::SIGTERM);
+    let options = [
+        "--gateway=127.0.0.1:0",
+        "--gateway-content=pinned",
+        "--metrics=127.0.0.1:0",
+    ];
+    let mut server = Daemon::start_in(&root.join("server"), &options);
+    let home = server.add_member(root, "home", &[]);
+    let private = text(&home.put(b"private", &["--name=diary"])["key"]);
+    server.put(b"public", &["--name=site"]);
+    assert_eq!(server.pins().len(), 2);
+
+    let status = |listener: &str, url: &str, host: &str| {
+        let address = text(&server.started[listener]);
+        http(&address, &format!("GET {url}"), &format!("Host: {host}"))[9..12].to_owned()
+    };
+    assert_eq!(status("gateway", "/names/site", "localhost"), "200");
+    for url in [
+        "/names/diary",
+        "/names/diary@home",
+        &format!("/files/{private}"),
+    ] {
+        assert_eq!(status("gateway", url, "localhost"), "403", "{url}");
+    }
+    assert_eq!(status("metrics", "/metrics", "localhost"), "200");
+    assert_eq!(status("metrics", "/metrics", "rebound.example"), "403");
 }

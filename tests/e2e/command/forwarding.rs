@@ -169,10 +169,21 @@ fn an_upgrade_reaches_a_unix_socket_and_a_token_reaches_only_this_machine() {
             "403",
         ),
         ("PUT /v1/services/db?allow=anyone&target=127.0.0.1:1", "200"),
+        (
+            "PUT /v1/services/db?allow=anyone&target=/run/docker.sock",
+            "403",
+        ),
         ("POST /v1/services/db/forward?listen=0.0.0.0:0", "403"),
         ("POST /v1/services/db/tunnel", "400"),
     ] {
         assert_eq!(&http(&api, request, &headers)[9..12], status, "{request}");
+    }
+    for encoding in [
+        "Content-Type: multipart/form-data; boundary=x",
+        "Content-Encoding: gzip",
+    ] {
+        let response = http(&api, "POST /v1/files", &format!("{headers}\r\n{encoding}"));
+        assert_eq!(&response[9..12], "415", "{encoding}");
     }
 }
 

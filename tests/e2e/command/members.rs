@@ -131,7 +131,7 @@ fn a_revocation_reaches_a_member_that_was_off_after_the_authority_has_left() {
     thief.wait_for_log("this member was revoked");
     assert!(thief.logged("contact added").is_empty());
 
-    let again = off.add_member(root, "stolen", &[&authority]);
+    let again = off.add_member(root, "stolen", &[&authority, "--inherit"]);
     assert_ne!(again.id, stolen.id);
     assert_eq!(again.run(&["get", &key]).text(), "remains");
 }

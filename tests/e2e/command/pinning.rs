@@ -159,19 +159,16 @@ fn pinned_files_are_listed_with_their_copies_and_can_be_unpinned() {
         .skip(1)
         .flat_map(str::split_whitespace)
         .collect();
-    assert_eq!(
-        row,
-        [&removed, "file", "662.14", "kB", "pinned", "3", "large"]
-    );
+    assert_eq!(row[..6], [&removed, "file", "662.14", "kB", "pinned", "3"]);
+    assert_eq!(row[8..], ["UTC", "large"]);
 
     let report = laptop
         .run(&["pin", "rm", "--json", "large", &removed, &reference])
         .json();
-    assert!(
-        report["pins"] == 2
-            && (400_000..500_000).contains(&report["freed_bytes"].as_u64().unwrap()),
-        "{report}"
-    );
+    assert_eq!(report["pins"], 2);
+    let collected = laptop.run(&["gc", "--json"]).json();
+    let freed = collected["freed_bytes"].as_u64().unwrap();
+    assert!((400_000..500_000).contains(&freed), "{collected}");
     assert_eq!(
         laptop.run(&["pin", "rm", "--json", &removed]).problem(1),
         "not_pinned"

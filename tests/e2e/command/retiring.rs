@@ -64,7 +64,10 @@ fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
     let renewed = machines.all[0].run(&put("7d")).json_with_warning();
     machines.boot(1);
     machines.wait_until_healthy();
-    machines.all[0].run(&["leave", "--json"]).json();
+    let left = machines.all[0]
+        .run(&["leave", "--json"])
+        .json_with_warning();
+    assert!(text(&left["warning"]).contains("only one storing node"));
 
     machines.all[0].daemon = None;
     let key: Key = text(&renewed["key"]).parse().unwrap();

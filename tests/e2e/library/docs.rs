@@ -47,6 +47,8 @@ fn every_default_has_the_value_that_the_table_says() {
     for setting in ["Builder.membership", "Builder.parity"] {
         settings.insert(setting.to_owned(), "none".to_owned());
     }
+    let undo_period = format!("{:?}", kad_node::files::DEFAULT_UNDO_PERIOD);
+    settings.insert("Builder.undo_period".to_owned(), undo_period);
     flatten(&mut settings, &PutOptions::default(), &[]);
     flatten(&mut settings, &MutableOptions::default(), &["put"]);
     flatten(&mut settings, &KvOptions::default(), &[]);

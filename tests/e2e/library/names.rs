@@ -15,11 +15,14 @@ use super::support::{CHUNK, client, eventually, noise, pins, read, server};
 async fn publish(node: &TestNode, keep: Option<u16>, seed: u8) -> Result<Version, PinError> {
     let name = "docs".parse().unwrap();
     let bytes = noise(seed, 3 * CHUNK);
-    Ok(node
+    let put = node
         .names()
-        .put(&name, keep, &bytes[..], PutFileOptions::default(), |_| ())
-        .await?
-        .1)
+        .put(&name, &bytes[..], PutFileOptions::default(), |_| ());
+    let (_, version) = put.await?;
+    if let Some(keep) = keep {
+        node.names().prune(&name, version.key, keep).await?;
+    }
+    Ok(version)
 }
 
 async fn versions(node: &TestNode) -> Vec<u64> {
@@ -29,7 +32,7 @@ async fn versions(node: &TestNode) -> Vec<u64> {
 }
 
 #[test]
-fn all_versions_stay_pinned_unless_this_put_keeps_fewer() {
+fn all_versions_stay_pinned_until_they_are_pruned() {
     testing::run(1, async |network| {
         let node = network.start(server()).await.unwrap();
         for seed in [1, 2, 3, 4, 4] {
@@ -64,10 +67,10 @@ fn a_name_has_no_secret_and_changes_only_after_the_file_has_its_copies() {
         let options = PutFileOptions::default().encrypt(true);
         let (stored, _) = node
             .names()
-            .put(&name, None, &b"one"[..], options.clone(), |_| ())
+            .put(&name, &b"one"[..], options.clone(), |_| ())
             .await
             .unwrap();
-        let put = |options| node.names().put(&name, None, &b"two"[..], options, |_| ());
+        let put = |options| node.names().put(&name, &b"two"[..], options, |_| ());
         assert!(matches!(
             put(options.clone()).await,
             Err(PinError::OtherSecret(_))

@@ -10,13 +10,13 @@ use futures::StreamExt as _;
 use kad_core::Key;
 use kad_core::raw::Content;
 use kad_node::files::pins::{PinError, PinFilter, PinKind, PinProblem, PinState};
-use kad_node::files::{GetFileError, PutFileOptions};
+use kad_node::files::{DEFAULT_UNDO_PERIOD, GetFileError, PutFileOptions};
 use kad_node::testing::{self, TestNode};
 use kad_node::{MutableOptions, PutOptions};
 use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
 use tokio::io::AsyncWriteExt as _;
 
-use super::support::{CHUNK, client, eventually, noise, pins, read, server};
+use super::support::{CHUNK, HOUR, client, eventually, noise, pins, read, server};
 
 pub(super) async fn put_expiring(node: &TestNode, bytes: &[u8]) -> Key {
     node.files()
@@ -168,10 +168,12 @@ fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_restar
         for (label, key, _) in expected {
             node.pins().remove(key, Some(label)).await.unwrap();
         }
+        network.suspend(DEFAULT_UNDO_PERIOD);
+        network.sleep(2 * HOUR).await;
         let rows = || backend.range(Table::Meta, &b"a"[..]..b"z", 99).unwrap();
         eventually("no row is left", async || {
             let is_of_node = |key: &Bytes| {
-                ["scrub", "identity/", "state/"]
+                ["scrub", "identity/", "state/", "lease-count"]
                     .iter()
                     .any(|name| key.starts_with(name.as_bytes()))
             };
@@ -202,7 +204,15 @@ fn removing_a_pin_does_not_delete_what_was_acknowledged_with_a_lifetime() {
             }
             let key = put_expiring(writer, &bytes).await;
             node.pins().add(key, None, |_| ()).await.unwrap();
-            assert_eq!(node.pins().remove(key, None).await.unwrap().freed_bytes, 0);
+            node.pins().remove(key, None).await.unwrap();
+            assert_eq!(
+                node.pins()
+                    .collect_garbage(false)
+                    .await
+                    .unwrap()
+                    .freed_bytes,
+                0
+            );
             assert!(read(&node, key).await.unwrap() == bytes);
         }
         assert_eq!(pinned_bytes(&node).await, 0);
@@ -281,8 +291,13 @@ fn a_pin_that_cannot_be_completed_fails_or_in_the_background_degrades_the_health
             matches!(pins(&node).await[0].state, PinState::Failed(_))
         })
         .await;
+        node.pins().remove(large, None).await.unwrap();
         assert_eq!(
-            node.pins().remove(large, None).await.unwrap().freed_bytes,
+            node.pins()
+                .collect_garbage(false)
+                .await
+                .unwrap()
+                .freed_bytes,
             0,
             "it has taken no space"
         );
@@ -300,9 +315,9 @@ fn a_pin_that_cannot_be_completed_fails_or_in_the_background_degrades_the_health
             matches!(
                 problem.downcast_ref(),
                 Some(PinProblem::Incomplete {
-                    files: 1,
+                    files,
                     error: Some(_)
-                })
+                }) if files.count == 1 && files.first[0].key == absent
             ),
             "{problem:?}"
         );
@@ -405,7 +420,7 @@ fn adding_listing_and_removing_cost_the_same_among_5000_pins_as_among_100_and_re
                 .count()
                 .await;
             disk.rows.store(0, Relaxed);
-            let key = put_pinned(node, "one more", b"content").await;
+            let key = put_pinned(node, "one more", &[costs.len() as u8]).await;
             node.pins().list(PinFilter::All, None, 50).await.unwrap();
             node.pins().remove(key, None).await.unwrap();
             costs.push(disk.rows.load(Relaxed));

@@ -172,6 +172,23 @@ async fn a_slow_disk_fails_no_put_and_does_not_hide_the_only_copy() {
 }
 
 #[tokio::test]
+async fn one_commit_beyond_its_time_limit_delays_a_put_with_or_without_a_peer() {
+    let databases = [Remote::default(), Remote::default()];
+    let sole = on(&databases[0]).spawn().await.unwrap();
+    let (paired, _peer) = pair(&databases[1]).await;
+    let bytes = noise(0, 30 * CHUNK);
+    let put = async |node: &Node, database: &Remote| {
+        database.state().slow_commit = Some(14 * SECOND);
+        let put = node
+            .pins()
+            .put("", &bytes[..], PutFileOptions::default(), drop);
+        let key = put.await.unwrap().key;
+        assert!(read(node, key).await.unwrap() == bytes);
+    };
+    tokio::join!(put(&sole, &databases[0]), put(&paired, &databases[1]));
+}
+
+#[tokio::test]
 async fn a_second_node_is_refused_and_a_node_that_has_lost_its_store_stops() {
     let database = Remote::default();
     let node = on(&database).spawn().await.unwrap();

@@ -247,14 +247,25 @@ async fn a_half_closed_tunnel_ends_at_both_nodes() {
 }
 
 #[tokio::test]
-async fn a_service_is_announced_while_its_port_accepts_connections() {
+async fn a_service_is_announced_until_its_removal_and_its_port_is_not_probed() {
     let [home, laptop] = network(["home", "laptop"]).await;
     let (web, listener) = web().await;
+    let name = web.name.clone();
     let announced = async || laptop.providers(topic_key("web"), 10).await.unwrap().len();
     home.services().add(web).await.unwrap();
     until(async || announced().await == 1).await;
+    let mut connections = 0;
+    let counting = async {
+        while listener.accept().await.is_ok() {
+            connections += 1;
+        }
+    };
+    let _ = tokio::time::timeout(Duration::from_secs(6), counting).await;
+    assert!(connections <= 1, "only the addition checks the port");
+
     drop(listener);
     assert!(matches!(refusal(&laptop, "web").await, TunnelError::Down));
+    home.services().remove(&name).await.unwrap();
     until(async || announced().await == 0).await;
 }
 

@@ -96,12 +96,19 @@ async fn put(node: &Node, label: &str, bytes: &[u8]) -> Key {
 }
 
 async fn put_version(node: &Node, keep: Option<u16>, seed: u8) -> Key {
-    node.names()
-        .put(&docs(), keep, &content(seed)[..], options(), |_| ())
-        .await
-        .unwrap()
-        .0
-        .key
+    let name = docs();
+    let bytes = content(seed);
+    let put = node.names().put(&name, &bytes[..], options(), |_| ());
+    let key = put.await.unwrap().0.key;
+    if let Some(keep) = keep {
+        node.names().prune(&name, key, keep).await.unwrap();
+    }
+    key
+}
+
+/// The name `docs` of a member.
+fn docs_of(member: &str) -> Name {
+    format!("docs@{member}").parse().unwrap()
 }
 
 async fn read(node: &Node, key: Key) -> Option<Vec<u8>> {
@@ -192,7 +199,7 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn separated_members_end_with_the_same_pins_and_an_addition_wins() {
+async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
     let machines = Machines::new(LIFETIME);
     let [a, b] = machines.start(["a", "b"], &[]).await;
     let removed = put(&a, "removed", &content(0)).await;
@@ -219,14 +226,17 @@ async fn separated_members_end_with_the_same_pins_and_an_addition_wins() {
     let [b, c] = machines.start(["b", "c"], std::slice::from_ref(&a)).await;
     let nodes = [a, b, c];
     wait_until_healthy(&nodes).await;
-    let winner = nodes[0].names().resolve(&docs()).await.unwrap();
-    assert_eq!(winner.seq, 2);
     for node in &nodes {
         assert_eq!(
             pinned(node).await,
             [contested, of_b, version_of_a, version_of_b].into()
         );
-        assert_eq!(node.names().resolve(&docs()).await.unwrap(), winner);
+        for (owner, version) in [("a", version_of_a), ("b", version_of_b)] {
+            assert_eq!(
+                node.names().resolve(&docs_of(owner)).await.unwrap().key,
+                version
+            );
+        }
     }
     let [a, b, c] = nodes;
     stop([b, c]).await;
@@ -241,22 +251,21 @@ async fn separated_members_end_with_the_same_pins_and_an_addition_wins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_member_watches_changes_removes_and_restores_a_name() {
+async fn any_member_watches_a_name_that_its_owner_changes_removes_and_restores() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
     let [a, b, laptop] = machines.start(["a", "b", "laptop"], &[]).await;
-    let mut changes = laptop
-        .names()
-        .watch(&docs())
-        .map(|change| change.unwrap().map(|version| (version.seq, version.key)));
+    let changes = laptop.names().watch(&docs()).unwrap();
+    let mut changes =
+        changes.map(|change| change.unwrap().map(|version| (version.seq, version.key)));
     let mut versions = Vec::new();
-    for (seq, node, keep) in [(1, &a, None), (2, &laptop, None), (3, &b, Some(2))] {
-        versions.push(put_version(node, keep, seq).await);
+    for (seq, keep) in [(1, None), (2, None), (3, Some(2))] {
+        versions.push(put_version(&a, keep, seq).await);
         assert_eq!(
             changes.next().await.unwrap(),
             versions.last().map(|key| (seq.into(), *key))
         );
     }
-    assert_eq!(pinned(&a).await, [versions[1], versions[2]].into());
+    assert_eq!(pinned(&b).await, [versions[1], versions[2]].into());
     assert!(matches!(
         a.pins().remove(versions[2], None).await,
         Err(PinError::CurrentVersion(_))
@@ -269,14 +278,26 @@ async fn any_member_watches_changes_removes_and_restores_a_name() {
         Err(PinError::UnknownSharedName(_))
     ));
 
-    assert_eq!(b.pins().restore("docs").await.unwrap().len(), 2);
-    assert_eq!(a.names().resolve(&docs()).await.unwrap().key, versions[2]);
-    assert_eq!(laptop.pins().copies(versions[2]).await.unwrap().fewest, 2);
+    assert_eq!(
+        a.pins()
+            .restore(PinFilter::Name(docs()))
+            .await
+            .unwrap()
+            .len(),
+        3
+    );
+    assert_eq!(b.names().resolve(&docs()).await.unwrap().key, versions[2]);
+    let copies = laptop
+        .pins()
+        .copies(PinFilter::Key(versions[2]))
+        .await
+        .unwrap();
+    assert_eq!(copies[0].copies, 2);
     assert_eq!(a.storing_nodes().await.unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_of_members_keeps_all_versions_unless_this_put_keeps_fewer() {
+async fn a_name_of_members_keeps_all_versions_until_they_are_pruned() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
     let [a] = machines.start(["a"], &[]).await;
     let mut versions = vec![put_version(&a, Some(1), 0).await];
@@ -315,8 +336,17 @@ async fn a_member_that_asks_for_full_copies_reads_them_alone() {
     assert_eq!(pinned(&a).await.len(), 5);
     eventually("the file with one copy is reported", async || {
         let problems = laptop.health().await.unwrap().problems;
-        let problems = problems.iter().map(|problem| problem.downcast_ref());
-        problems.eq([Some(&PinProblem::FileAtRisk(other))])
+        let [problem] = &problems[..] else {
+            return false;
+        };
+        let Some(PinProblem::UnderReplicated(files)) = problem.downcast_ref() else {
+            return false;
+        };
+        files
+            .first
+            .iter()
+            .map(|pin| pin.key)
+            .any(|key| key == other)
     })
     .await;
 
@@ -348,12 +378,9 @@ async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() 
 
     let is_lost = |problem: &Problem<_>| {
         matches!(
-            problem.downcast_ref(),
-            Some(PinProblem::Incomplete {
-                files: 1,
-                error: Some(_)
-            })
-        )
+                    problem.downcast_ref(),
+        Some(PinProblem::Unreadable(files)) if files.first[0].key == file
+                )
     };
     eventually("the loss is reported", async || {
         a.health().await.unwrap().problems.iter().any(is_lost)
@@ -429,14 +456,7 @@ async fn a_joining_node_brings_its_pins_and_replaces_no_name_of_the_network() {
     stop([b]).await;
 
     assert_eq!(a.names().resolve(&docs()).await.unwrap().key, of_network);
-    assert_eq!(
-        a.names()
-            .resolve(&"docs.2".parse().unwrap())
-            .await
-            .unwrap()
-            .key,
-        newer
-    );
+    assert_eq!(a.names().resolve(&docs_of("b")).await.unwrap().key, newer);
     assert_eq!(read(&a, newer).await, Some(content(2)));
 }
 
@@ -480,31 +500,14 @@ async fn a_member_that_begins_to_store_retains_the_pins_from_before() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn undoing_a_removal_pins_no_file_that_has_expired() {
-    let machines = Machines::new(LIFETIME);
-    let [a] = machines.start(["a"], &[]).await;
-    let expired = put_version(&a, None, 0).await;
-    let kept = put_version(&a, None, 1).await;
-    a.pins().add(kept, Some("other"), |_| ()).await.unwrap();
-    a.names().remove(&docs()).await.unwrap();
-    eventually("the file expires", async || {
-        !matches!(a.get(expired).await, Ok(Some(_)))
-    })
-    .await;
-    let restored = a.pins().restore("docs").await;
-    assert!(matches!(restored, Err(PinError::Get(_))), "{restored:?}");
-    assert_eq!(pinned(&a).await, [kept].into());
-    assert_eq!(a.names().resolve(&docs()).await.unwrap().key, kept);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn full_copies_of_a_name_end_with_the_name() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
     let [a, laptop] = machines.start(["a", "laptop"], &[]).await;
     put_version(&a, None, 0).await;
     let names = laptop.names().local(true);
     names.follow(&docs(), None, |_| ()).await.unwrap();
-    names.remove(&docs()).await.unwrap();
+    a.names().remove(&docs()).await.unwrap();
+    assert!(pinned(&laptop).await.is_empty());
     let next = put_version(&a, None, 1).await;
     laptop.names().follow(&docs(), None, |_| ()).await.unwrap();
     stop([a]).await;
@@ -526,11 +529,11 @@ async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows()
         let name: Name = format!("name{number}").parse().unwrap();
         for (node, bytes) in [(&other, &b"followed"[..]), (&before, b"own")] {
             node.names()
-                .put(&name, None, bytes, options(), |_| ())
+                .put(&name, bytes, options(), |_| ())
                 .await
                 .unwrap();
         }
-        let followed = name.qualified(other.id());
+        let followed = name.with_owner(other.id());
         before
             .names()
             .follow(&followed, None, |_| ())
@@ -538,15 +541,16 @@ async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows()
             .unwrap();
         own.push(name);
     }
+    let publisher = other.id();
     stop([before, other]).await;
 
     let [a] = machines.start(["a"], &[]).await;
     for name in own {
-        let renamed = format!("{name}.2").parse().unwrap();
-        for (name, bytes) in [(name, &b"own"[..]), (renamed, b"followed")] {
-            let version = a.names().resolve(&name).await.unwrap();
-            assert_eq!(read(&a, version.key).await.unwrap(), bytes, "{name}");
-        }
+        let version = a.names().resolve(&name).await.unwrap();
+        assert_eq!(read(&a, version.key).await.unwrap(), b"own", "{name}");
+        let label = PinFilter::Label(format!("{name}@{publisher}"));
+        let followed = a.pins().list(label, None, 1).await.unwrap().pins;
+        assert_eq!(read(&a, followed[0].key).await.unwrap(), b"followed");
     }
 }
 
@@ -617,5 +621,6 @@ async fn a_member_counts_the_copies_of_a_pin_that_it_has_not_fetched_yet() {
     let a = machines.start(["a"], &[]).await;
     let file = put(&a[0], "new", &content(0)).await;
     let laptop = machines.builder("laptop", &a).spawn().await.unwrap();
-    assert_eq!(laptop.pins().copies(file).await.unwrap().fewest, 1);
+    let copies = laptop.pins().copies(PinFilter::Key(file)).await.unwrap();
+    assert_eq!(copies[0].copies, 1);
 }

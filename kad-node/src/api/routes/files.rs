@@ -25,6 +25,7 @@ use crate::api::types::{
     self, Code, Listing, ListingQuery, Problem, PutFileQuery, StoredFile, Timestamp, WriteQuery,
 };
 use crate::files::directory::{Directory, Entry, EntryKind};
+use crate::files::pins::MAX_KEEP;
 use crate::files::{DEFAULT_PARALLEL, Name, PutFileOptions};
 use crate::{DEFAULT_LIFETIME, secrets};
 
@@ -55,6 +56,7 @@ pub(super) async fn put(
         .map(|secret| parse("Kad-Secret", secret.to_str().unwrap_or_default()))
         .transpose()?;
     check_combination(&query)?;
+    extract::count("keep", query.keep, MAX_KEEP.into())?;
     let write = WriteQuery {
         ttl: query.ttl,
         renew: query.local || name.is_some() || query.label.is_some(),
@@ -97,7 +99,8 @@ pub(super) async fn put(
             let (stored, version) = node
                 .names()
                 .local(query.local)
-                .put(&name, query.keep, reader, options, |_| ())
+                .allow_empty(query.allow_empty)
+                .put(&name, reader, options, |_| ())
                 .await?;
             (stored, Some(version))
         }
@@ -112,6 +115,14 @@ pub(super) async fn put(
     };
 
     let reference = stored.reference().reveal();
+    let mut dropped = Vec::new();
+    if let (Some(version), Some(keep), true) = (&version, query.keep, stored.copies.is_complete()) {
+        let pruned = node.names().prune(&version.name, version.key, keep).await;
+        dropped = pruned.map_err(|error| Problem {
+            reference: Some(reference.as_str().into()),
+            ..error.into()
+        })?;
+    }
     let file = StoredFile {
         key: stored.key.to_string(),
         secret: reference
@@ -128,6 +139,7 @@ pub(super) async fn put(
         expires: (!put.pin).then_some(Timestamp(stored.expires)),
         name: version.as_ref().map(|version| version.name.to_string()),
         version: version.map(|version| version.seq),
+        dropped: dropped.into_iter().map(Into::into).collect(),
     };
     Ok((
         StatusCode::CREATED,
@@ -145,6 +157,7 @@ fn check_combination(query: &PutFileQuery) -> Result<(), Problem> {
         }
         (.., Some(_)) if query.local => "a file with a ttl is not pinned, so it has no full copy",
         (None, ..) if query.keep.is_some() => "keep applies only to a name",
+        (None, ..) if query.allow_empty => "allow_empty applies only to a name",
         _ => return Ok(()),
     };
     Err(Problem::new(Code::Conflict, conflict))

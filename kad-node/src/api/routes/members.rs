@@ -16,10 +16,11 @@ use super::{Reply, millis};
 use crate::api::extract::{Path, Query, header, parse, small_body};
 use crate::api::types::{
     AUTHORITY_HEADER, AddMemberQuery, Code, ISOLATED_HEADER, JoinQuery, Member, MemberState,
-    Members, Membership, NewNetworkQuery, Problem, Revoked,
+    Members, Membership, NewNetworkQuery, Problem, RecoverQuery, Recovered, RevokeQuery, Revoked,
 };
 use crate::api::{Api, MEMBER_FILE};
 use crate::atomic_file::Existing;
+use crate::files::pins::Pins;
 use crate::members::{
     JoinFile, MemberError, MemberName, MemberOptions, MemberStatus, NameOrId, ResolveError,
     join_file,
@@ -126,6 +127,7 @@ pub(super) async fn add(
     let authority = authority(&headers)?;
     let options = MemberOptions::default()
         .stores(!query.no_store)
+        .inherits(query.inherit)
         .address(address(query.address.as_deref())?);
     let file = node.members().add(&authority, name, options).await?;
     if let Some(data) = &shared.options.data {
@@ -155,10 +157,16 @@ async fn record_other_members(path: PathBuf) -> io::Result<()> {
 pub(super) async fn revoke(
     State(Api { node, .. }): State<Api>,
     Path(member): Path<NameOrId>,
+    Query(query): Query<RevokeQuery>,
     headers: HeaderMap,
 ) -> Reply<Revoked> {
     let members = node.members();
-    let revoked = members.revoke(&authority(&headers)?, &member).await?;
+    let authority = authority(&headers)?;
+    let revoked = if query.force {
+        members.revoke_now(&authority, &member).await?
+    } else {
+        members.revoke(&authority, &member).await?
+    };
     let has_others = members
         .certificates()
         .iter()
@@ -172,6 +180,27 @@ pub(super) async fn revoke(
              member is online"
                 .to_owned()
         }),
+    }))
+}
+
+pub(super) async fn recover(
+    State(Api { node, .. }): State<Api>,
+    Path(member): Path<MemberName>,
+    Query(query): Query<RecoverQuery>,
+    headers: HeaderMap,
+) -> Reply<Recovered> {
+    if !node.is_member() {
+        return Err(MemberError::NotAMember.into());
+    }
+    let authority = optional_authority(&headers)?;
+    let pins = with_rights(&node, authority.as_ref())?;
+    let recovered = pins
+        .recover(&member, query.at.0, query.remove_later)
+        .await?;
+    Ok(Json(Recovered {
+        pins: recovered.pins,
+        restored: recovered.restored,
+        later: recovered.later.into_iter().map(Into::into).collect(),
     }))
 }
 
@@ -198,17 +227,31 @@ pub(super) async fn check_contact(
 }
 
 fn authority(headers: &HeaderMap) -> Result<Keypair, Problem> {
-    let missing = || {
+    optional_authority(headers)?.ok_or_else(|| {
         Problem::new(
             Code::Forbidden,
             "this request needs the authority's key in the header Kad-Authority",
         )
+    })
+}
+
+pub(super) fn optional_authority(headers: &HeaderMap) -> Result<Option<Keypair>, Problem> {
+    let Some(text) = header(headers, AUTHORITY_HEADER) else {
+        return Ok(None);
     };
-    let secret: Key = parse(
-        "Kad-Authority",
-        header(headers, AUTHORITY_HEADER).ok_or_else(missing)?,
-    )?;
-    Ok(Keypair::from_secret(&secret.to_bytes()))
+    let secret: Key = parse("Kad-Authority", text)?;
+    Ok(Some(Keypair::from_secret(&secret.to_bytes())))
+}
+
+/// The pins of a node, with the rights of the authority if the request has its key.
+pub(super) fn with_rights<'a>(
+    node: &'a Node,
+    authority: Option<&'a Keypair>,
+) -> Result<Pins<'a>, Problem> {
+    match authority {
+        Some(authority) => Ok(node.pins().authority(authority)?),
+        None => Ok(node.pins()),
+    }
 }
 
 fn address(text: Option<&str>) -> Result<Option<Peer>, Problem> {
@@ -288,6 +331,15 @@ impl From<MemberError> for Problem {
             MemberError::NameTaken(_) => (
                 Code::Conflict,
                 "choose another name, or free this name with 'kad-node member revoke'",
+            ),
+            MemberError::HasPins(_) => (
+                Code::Conflict,
+                "add --inherit for a machine that replaces it, or choose another name",
+            ),
+            MemberError::LastCopy { .. } => (
+                Code::TooFewCopies,
+                "nothing was revoked; run 'kad-node leave' on that member, or start the members \
+                 that do not answer; if it is stolen or gone for good, add --force",
             ),
             MemberError::TooMany => (Code::Conflict, "create a new network"),
             MemberError::UnknownId(_) => (

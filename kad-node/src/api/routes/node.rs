@@ -197,18 +197,30 @@ pub(super) async fn leave(
             .await?
             .pins
             .is_empty();
-    let leaving = node.leave(|done| {
-        shared.leaving.send_replace(Leaving {
-            sent: done.sent,
-            total: done.total,
+    let mut sent = 0;
+    let mut warnings = Vec::new();
+    if query.force {
+        node.leave_now().await?;
+        let warning = "no chunk was handed over, so keep the data directory until the other nodes are healthy";
+        warnings.push(warning.to_owned());
+    } else {
+        let leaving = node.leave(|done| {
+            shared.leaving.send_replace(Leaving {
+                verified: done.verified,
+                sent: done.sent,
+                total: done.total,
+            });
         });
-    });
-    let copies = leaving.await?;
+        let copies = leaving.await?;
+        sent = copies.sent;
+        warnings.extend(short_of_space_warning(copies.short_of_space));
+        warnings.extend(last_holder_warning(&node).await?);
+    }
     shared.has_left.send_replace(true);
 
     let unpinned = "this node no longer renews its pins; run 'kad-node pin add KEY' on another \
         node within 12 hours";
-    let warnings = short_of_space_warning(copies.short_of_space)
+    let warnings = warnings
         .into_iter()
         .chain(has_pins.then(|| unpinned.to_owned()))
         .chain(node.members().name_of(node.id()).map(|name| {
@@ -218,10 +230,23 @@ pub(super) async fn leave(
             )
         }));
     Ok(Json(Left {
-        sent: copies.sent,
+        sent,
         keeps_pins: node.is_member(),
         warning: warnings.reduce(|first, second| format!("{first}; {second}")),
     }))
+}
+
+/// The warning for a network in which only one storing node answers.
+async fn last_holder_warning(node: &Node) -> Result<Option<String>, NodeError> {
+    let peers = node.peers().await?;
+    let mut storing = node.storing_nodes().await?;
+    storing.retain(|other| {
+        let mut answering = peers.iter().filter(|peer| peer.failures == 0);
+        answering.any(|peer| peer.contact.id == other.contact.id)
+    });
+    let warning = "only one storing node answers, so its copies are the last; start or add another \
+        node before you delete the data directory";
+    Ok((storing.len() == 1).then(|| warning.to_owned()))
 }
 
 impl From<LeaveError> for Problem {

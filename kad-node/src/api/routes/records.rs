@@ -25,6 +25,7 @@ use crate::api::types::{
 };
 use crate::files::Name;
 use crate::files::pins::{PinError, Version};
+use crate::members::NameOrId;
 use crate::{Change, DEFAULT_LIFETIME, MutableOptions, NodeError, WatchOptions};
 
 pub(super) async fn get(
@@ -93,7 +94,7 @@ pub(super) async fn watch(
     });
     let records = match &target {
         Target::Name(name) if api.node.is_member() => {
-            stream::select(changes, versions(&api, name, key, after)).boxed()
+            stream::select(changes, versions(&api, name, key, after)?).boxed()
         }
         _ => changes.boxed(),
     };
@@ -158,9 +159,9 @@ fn versions(
     name: &Name,
     key: Key,
     after: u64,
-) -> BoxStream<'static, Result<Record, NodeError>> {
+) -> Result<BoxStream<'static, Result<Record, NodeError>>, PinError> {
     let mut seq = 0_u64;
-    let records = api.node.names().watch(name).map_ok(move |version| {
+    let records = api.node.names().watch(name)?.map_ok(move |version| {
         seq = version
             .as_ref()
             .map_or_else(|| seq.saturating_add(1), |version| version.seq);
@@ -171,9 +172,8 @@ fn versions(
         }
     });
     let mut known = Some(after);
-    records
-        .try_filter(move |record| ready(known.take() != Some(record.version)))
-        .boxed()
+    let is_new = move |record: &Record| ready(known.take() != Some(record.version));
+    Ok(records.try_filter(is_new).boxed())
 }
 
 pub(super) async fn put(
@@ -204,11 +204,11 @@ async fn write(
 ) -> Result<Response, Problem> {
     let node = &api.node;
     let signer = api.signer();
-    let name = name.qualified(signer.node_id());
     let expected = expected_version(headers)?;
-    if !name.belongs_to(signer.node_id()) {
-        return Err(PinError::NotOwner(name).into());
+    if owner_of(api, name) != signer.node_id() {
+        return Err(PinError::NotOwner(name.clone()).into());
     }
+    let name = name.with_owner(signer.node_id());
     if node.names().is_pinned(&name).await? {
         let problem = Problem::new(
             Code::WrongKind,
@@ -273,7 +273,15 @@ pub(super) async fn put_signed(State(api): State<Api>, body: Body) -> Reply<Writ
 fn key_of(api: &Api, target: &Target) -> Key {
     match target {
         Target::Key(key) => *key,
-        Target::Name(name) => name.key(api.signer().node_id()),
+        Target::Name(name) => name.key(owner_of(api, name)),
+    }
+}
+
+/// The owner of a name from a [`RecordPath`], which has replaced the name of a member with its id.
+fn owner_of(api: &Api, name: &Name) -> NodeId {
+    match name.owner() {
+        Some(NameOrId::Id(owner)) => *owner,
+        _ => api.signer().node_id(),
     }
 }
 

@@ -24,7 +24,7 @@ use crate::api::types::{
 use crate::members::NameOrId;
 use crate::services::{
     self, Allowed, DEFAULT_HALF_CLOSE_TIMEOUT, Invitation, Naming, Service, ServiceAddress,
-    ServiceError, ServiceName, TunnelError,
+    ServiceError, ServiceName, Target, TunnelError,
 };
 use crate::{ConnectError, DialError};
 
@@ -66,7 +66,9 @@ pub(super) async fn add(
 ) -> Reply<ChangedService> {
     let name = api.own_service(&address)?;
     let mut service = Service::new(name.clone(), parse("target", &query.target)?);
-    check_local(&connection, service.target.is_local())?;
+    // A Unix socket may control this node or its machine, like the socket in the data directory.
+    let is_loopback = service.target.is_local() && !matches!(service.target, Target::Unix(_));
+    check_local(&connection, is_loopback)?;
     service.allow = allowed(query.allow.as_deref())?;
     service.max_connections = query.max_connections.unwrap_or(service.max_connections);
     service.half_close_timeout = query
@@ -232,7 +234,7 @@ fn check_local(connection: &Connection, is_local: bool) -> Result<(), Problem> {
     } else {
         Err(Problem::new(
             Code::Forbidden,
-            "over TCP, the API accepts only loopback addresses and Unix sockets",
+            "over TCP, the API accepts only loopback addresses",
         )
         .with_hint("use the command, or the socket in the data directory"))
     }

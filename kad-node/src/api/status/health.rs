@@ -19,6 +19,10 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 /// The limit in an open network, where a comparison takes many lookups.
 const MAX_AGE_IN_OPEN_NETWORK: Duration = Duration::from_secs(600);
 
+/// A check that has found the node healthy is reused for this many times its duration, up to the limit
+/// in an open network. A check of many pins takes seconds, and megabytes of traffic.
+const REUSE_FACTOR: u32 = 100;
+
 /// How long metrics and events wait for a new health check before they use the last one.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -33,16 +37,25 @@ pub(crate) struct HealthCache {
 impl Api {
     /// Compares the records of the node with those of its peers now.
     pub(crate) async fn check_health(&self) -> Result<Health, NodeError> {
+        let began = Instant::now();
+        let mut health = self.node.health().await?;
+        let max_age = match self.node.network_kind() {
+            NetworkKind::Open => MAX_AGE_IN_OPEN_NETWORK,
+            _ if health.problems.is_empty() => {
+                (began.elapsed() * REUSE_FACTOR).clamp(MAX_AGE, MAX_AGE_IN_OPEN_NETWORK)
+            }
+            NetworkKind::Own | NetworkKind::Private => MAX_AGE,
+        };
         // A node changes quickly after its start.
-        let max_age = self
-            .shared
-            .started
-            .elapsed()
-            .min(match self.node.network_kind() {
-                NetworkKind::Own | NetworkKind::Private => MAX_AGE,
-                NetworkKind::Open => MAX_AGE_IN_OPEN_NETWORK,
-            });
-        let health = self.node.health().await?;
+        let max_age = max_age.min(self.shared.started.elapsed());
+        if health.state() == crate::HealthState::Degraded {
+            let is_unreadable = |problem: &Problem<_>| {
+                matches!(problem.downcast_ref(), Some(PinProblem::Unreadable(_)))
+            };
+            health
+                .problems
+                .sort_by_key(|problem| !is_unreadable(problem));
+        }
         let unreachable = health.problems.iter().filter_map(|problem| match problem {
             Problem::Unreachable(node) => Some(node.contact.id.to_string()),
             _ => None,
@@ -64,13 +77,15 @@ impl Api {
                 self.remedy(problem, is_alone, !unreachable.is_empty())
             )
         };
-        let incomplete_pins = health
-            .problems
-            .iter()
-            .map(|problem| match problem.downcast_ref() {
-                Some(PinProblem::Incomplete { files, .. }) => *files,
-                _ => 0,
-            });
+        let mut unreadable_pins = 0;
+        let mut incomplete_pins = 0;
+        for problem in &health.problems {
+            match problem.downcast_ref() {
+                Some(PinProblem::Unreadable(files)) => unreadable_pins += files.count,
+                Some(PinProblem::Incomplete { files, .. }) => incomplete_pins += files.count,
+                _ => {}
+            }
+        }
         let health = Health {
             health: match health.state() {
                 crate::HealthState::Healthy => HealthState::Healthy,
@@ -82,7 +97,8 @@ impl Api {
             only_here: health.copies.only_here,
             short_of_space: health.copies.short_of_space,
             left_to_fetch: health.left_to_fetch,
-            incomplete_pins: incomplete_pins.sum(),
+            unreadable_pins,
+            incomplete_pins,
             unreachable,
         };
         self.shared
@@ -130,7 +146,7 @@ impl Api {
             Problem::Leaving => "wait for 'kad-node leave' to end, or interrupt it",
 
             Problem::Application(_) if problem.downcast_ref() == Some(&MemberProblem::Revoked) => {
-                "to join again, run 'kad-node member add' with this name on a member, and \
+                "to join again, run 'kad-node member add --inherit' with this name on a member, and \
                  'kad-node network join FILE' here"
             }
             Problem::Alone => self.second_node_hint(),
@@ -180,9 +196,13 @@ impl Api {
                 "the node keeps trying; 'kad-node pin ls' lists the errors; start the nodes that \
                  hold the file, raise --max-storage if space is short, or run 'kad-node pin rm KEY'"
             }
-            PinProblem::FileAtRisk(_) => {
-                "start or add members that hold copies, or raise their --max-storage; 'kad-node \
-                 status' there has the details"
+            PinProblem::Unreadable(_) => {
+                "start the nodes that do not answer; if they are gone for good, store the files \
+                 again, or remove their pins with 'kad-node pin rm KEY|NAME'"
+            }
+            PinProblem::UnderReplicated(_) => {
+                "start or add nodes that hold copies, or raise their --max-storage; 'kad-node pin \
+                 ls' shows the copies of each file"
             }
         }
     }

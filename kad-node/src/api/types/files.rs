@@ -15,13 +15,17 @@ pub struct PutFileQuery {
     /// A name of this node that points to the file once the file has its copies.
     #[cfg_attr(
         test,
-        param(pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$")
+        param(
+            pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64}|@[a-z0-9][a-z0-9_-]{0,62})?$"
+        )
     )]
     pub name: Option<String>,
-    /// Unpins all but this number of the name's last versions, 1 to 1000. It applies only to this
-    /// request. Default: all versions stay.
+    /// Unpins all but this number of the name's last versions, 1 to 1000, if the file gets all its
+    /// copies. It applies only to this request. Default: all versions stay.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
     pub keep: Option<u16>,
+    /// Whether an empty body may replace a version with content. Default false.
+    pub allow_empty: bool,
     /// Whether to encrypt the file with a new secret. Default false.
     pub encrypt: bool,
     /// `DATA+PARITY` chunks, or `none`. Other parity gives the file another key. Default: the
@@ -74,6 +78,8 @@ pub struct StoredFile {
     pub name: Option<String>,
     /// The version of that name.
     pub version: Option<u64>,
+    /// The versions that `keep` has unpinned, the newest first.
+    pub dropped: Vec<NameVersion>,
 }
 
 /// The parameters for listing a directory.
@@ -144,9 +150,13 @@ pub struct PinsQuery {
     /// Only the versions of this name.
     #[cfg_attr(
         test,
-        param(pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64})?$")
+        param(
+            pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64}|@[a-z0-9][a-z0-9_-]{0,62})?$"
+        )
     )]
     pub name: Option<String>,
+    /// Whether to list the removed pins that can be restored, instead of the present pins. Default false.
+    pub removed: bool,
     /// `next` of the previous page.
     #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{128}$"))]
     pub after: Option<String>,
@@ -175,19 +185,38 @@ pub struct AddPinQuery {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub struct RemovePinQuery {
-    /// Removes only the pin with this label. Default: all pins of the key.
+    /// Removes only the pin with this label. Default: all of this node's pins of the key.
     #[cfg_attr(test, param(max_length = 255))]
     pub label: Option<String>,
 }
 
-/// The parameters for restoring removed pins.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+/// Selects pinned files by at most one of `key`, `label` and `name`. Default: all files.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-#[serde(deny_unknown_fields)]
-pub struct RestoreQuery {
-    /// The label or the name of the pins.
-    #[cfg_attr(test, param(max_length = 255))]
-    pub label: String,
+#[serde(default, deny_unknown_fields)]
+pub struct SelectionQuery {
+    /// The file with this key.
+    #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
+    pub key: Option<String>,
+    /// The files with this label.
+    pub label: Option<String>,
+    /// The versions of this name.
+    #[cfg_attr(
+        test,
+        param(
+            pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64}|@[a-z0-9][a-z0-9_-]{0,62})?$"
+        )
+    )]
+    pub name: Option<String>,
+}
+
+/// The parameters for collecting garbage.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct CollectQuery {
+    /// Whether to delete although this member may not know all pins. Default false.
+    pub force: bool,
 }
 
 /// The parameters for following a name.
@@ -214,17 +243,34 @@ pub struct PublishQuery {
     /// The key of the file.
     #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
     pub key: String,
-    /// Unpins all but this number of the name's last versions, 1 to 1000. It applies only to this
-    /// request. Default: all versions stay.
+}
+
+/// The parameters for unpinning old versions.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+pub struct PruneQuery {
+    /// The key of a version that the caller knows to be complete, with all its copies.
+    #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
+    pub key: String,
+    /// The versions that stay, 1 to 1000, counted back from that version. Newer versions stay too.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
-    pub keep: Option<u16>,
+    pub keep: u16,
+}
+
+/// The versions that were unpinned.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Pruned {
+    /// The versions, the newest first.
+    pub dropped: Vec<NameVersion>,
 }
 
 /// A page of pins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Pins {
-    /// The pins, sorted by the first 20 bytes of their labels.
+    /// The pins, sorted by the first 16 bytes of their labels. Removed pins are sorted by key.
     pub pins: Vec<Pin>,
     /// The position of the next page; null after the last page.
     pub next: Option<String>,
@@ -241,6 +287,11 @@ pub struct Pin {
     pub kind: PinKind,
     /// The label of a file, or the name of a version or of a record. May be empty.
     pub label: String,
+    /// The member that owns the pin of a file. Outside a network of members, a version has the id of the
+    /// node that publishes its name.
+    pub owner: Option<String>,
+    /// Whether the pin has no owner, or this node is its owner.
+    pub own: bool,
     /// The version of a name or record.
     pub version: Option<u64>,
     /// When the pin was added.
@@ -253,6 +304,10 @@ pub struct Pin {
     pub pinned_bytes: Option<u64>,
     /// Why the last download failed.
     pub error: Option<String>,
+    /// When this node learned of the removal of a removed pin.
+    pub removed: Option<Timestamp>,
+    /// Until when this node can restore a removed pin.
+    pub restorable_until: Option<Timestamp>,
 }
 
 /// What a pin keeps.
@@ -287,37 +342,74 @@ pub enum PinState {
     Pinned,
     /// The last download has failed, and the node will retry.
     Failed,
+    /// The pin was removed, and can be restored.
+    Removed,
 }
 
-/// The copies of a pinned file, by a sample of its chunks.
+/// The copies of pinned files.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PinCopies {
-    /// The fewest copies of a sampled chunk, with the copy on this node.
+    /// The files by key, except for files of which the node has not listed any chunk yet.
+    pub files: Vec<FileCopies>,
+}
+
+/// The copies of all chunks of a pinned file, on the nodes that answer and on this node.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct FileCopies {
+    /// The key of the file.
+    pub key: String,
+    /// The copies of the chunk with the fewest, up to `wanted`.
     pub copies: usize,
-    /// The number of sampled chunks, at most 8.
-    pub sampled: usize,
+    /// The copies that this chunk should have.
+    pub wanted: usize,
+    /// The chunks without a copy. With any, the file is unreadable unless its parity restores them.
+    pub missing_chunks: u64,
+    /// Whether a chunk has fewer than two copies, or fewer than it should.
+    pub under_replicated: bool,
+}
+
+/// The progress or the result of a verification.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Verified {
+    /// The chunks whose copies were read.
+    pub chunks: u64,
+    /// The copies that were damaged.
+    pub damaged: u64,
+    /// The copies that were made in place of damaged and missing copies.
+    pub restored: u64,
+    /// The good copies of each file after the repair. Empty in a report of progress.
+    pub files: Vec<FileCopies>,
 }
 
 /// The result of removing pins.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Unpinned {
     /// The number of removed pins.
     pub pins: u64,
-    /// The space that this node has freed at once. Copies that nodes hold for the network stay
-    /// until they expire.
+    /// Until when this node can restore the pins of files. The space of chunks without another pin
+    /// returns then.
+    pub restorable_until: Option<Timestamp>,
+}
+
+/// The result of collecting garbage.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Collected {
+    /// The bytes that no longer count towards the limit of the store.
     pub freed_bytes: u64,
-    /// In a network of members, when the space of chunks without another pin returns. Until then
-    /// the pins can be restored.
-    pub expires: Option<Timestamp>,
+    /// The removed pins that this node can no longer restore.
+    pub pins: Vec<Pin>,
 }
 
 /// A version of a name.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NameVersion {
-    /// The name with its owner: `docs@OWNER_ID`.
+    /// The name with its owner: `docs@MEMBER` or `docs@OWNER_ID`.
     pub name: String,
     /// The version, from 1.
     pub version: u64,

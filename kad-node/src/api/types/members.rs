@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{Pin, Timestamp};
+
 /// The members that a node knows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -94,8 +96,43 @@ pub struct NewNetworkQuery {
 pub struct AddMemberQuery {
     /// The member holds no copies for others.
     pub no_store: bool,
+    /// The member takes over the pins and names of the revoked member with its name.
+    pub inherit: bool,
     /// `HOST:PORT`, at which the other members dial the new member.
     pub address: Option<String>,
+}
+
+/// The parameters for revoking a member.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct RevokeQuery {
+    /// Revokes at once, without checking that the other members have all pinned chunks.
+    pub force: bool,
+}
+
+/// The parameters for restoring the pins of a revoked member.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+pub struct RecoverQuery {
+    /// A time before the theft.
+    pub at: Timestamp,
+    /// Also removes the pins that the revoked key has added since. Default false.
+    #[serde(default)]
+    pub remove_later: bool,
+}
+
+/// The pins of a revoked member after their restoration.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Recovered {
+    /// The number of pins that the member had at the given time. All of them exist now.
+    pub pins: u64,
+    /// Of these, the pins that had been removed.
+    pub restored: u64,
+    /// The pins that the revoked key has added since.
+    pub later: Vec<Pin>,
 }
 
 /// A member that was revoked.

@@ -76,7 +76,9 @@ pub struct Health {
     pub short_of_space: u64,
     /// Chunks that this node has yet to fetch.
     pub left_to_fetch: u64,
-    /// Pinned files of which this node lacks chunks.
+    /// Pinned files with chunks that no node which answers has.
+    pub unreadable_pins: u64,
+    /// Other pinned files of which this node lacks chunks.
     pub incomplete_pins: u64,
     /// The ids of storing nodes that do not answer.
     pub unreachable: Vec<String>,
@@ -157,6 +159,8 @@ pub struct Storage {
     pub storage_free_bytes: u64,
     /// The used bytes that are pinned.
     pub storage_pinned_bytes: u64,
+    /// The used bytes that wait for deletion: expired records, and the chunks of removed pins.
+    pub storage_waiting_bytes: u64,
     /// The size of the store on its disk.
     pub storage_disk_bytes: u64,
 }
@@ -261,12 +265,16 @@ pub struct Forgotten {
 pub struct LeaveQuery {
     /// The id of this node, so that a request to a wrong address retires no machine.
     pub confirm: String,
+    /// Leaves at once, and hands nothing over. Default false.
+    pub force: bool,
 }
 
 /// The progress of leaving.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Leaving {
+    /// Chunks whose copies the other holders have read.
+    pub verified: u64,
     /// Copies that were sent.
     pub sent: u64,
     /// Chunks that lacked a copy at the start.

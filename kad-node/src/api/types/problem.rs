@@ -38,7 +38,7 @@ pub enum Code {
     Unauthorized,
     /// 403: the host, the origin or the token does not allow this request.
     Forbidden,
-    /// 403: the record, name or service belongs to another node.
+    /// 403: the record, pin, name or service belongs to another node.
     NotOwner,
     /// 403: the service or the listener of a peer does not admit this node.
     NotAdmitted,
@@ -79,6 +79,8 @@ pub enum Code {
     PreconditionFailed,
     /// 413: the body is too large.
     TooLarge,
+    /// 415: the body is a form or is compressed, so it would not be stored as the client expects.
+    UnsupportedEncoding,
     /// 416: the range begins after the end of the file.
     RangeNotSatisfiable,
     /// 429: the record is rewritten too often. Nothing was written.
@@ -136,6 +138,7 @@ impl Code {
             Self::Deleted => 410,
             Self::PreconditionFailed => 412,
             Self::TooLarge => 413,
+            Self::UnsupportedEncoding => 415,
             Self::RangeNotSatisfiable => 416,
             Self::RateLimited => 429,
             Self::Denied => 451,

@@ -86,6 +86,11 @@ pub(crate) struct Settings {
     )]
     pub(crate) max_storage: Option<u64>,
     #[serde(
+        serialize_with = "values::optional_duration_text",
+        deserialize_with = "values::optional_duration"
+    )]
+    pub(crate) undo_period: Option<Duration>,
+    #[serde(
         serialize_with = "values::rate_text",
         deserialize_with = "values::rate"
     )]
@@ -143,6 +148,7 @@ impl Default for Settings {
             membership: None,
             standalone_key: None,
             max_storage: None,
+            undo_period: None,
             max_upload: None,
             max_download: None,
             mode: ModeSetting::Auto,

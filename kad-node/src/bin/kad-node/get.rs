@@ -15,6 +15,7 @@ use crate::client::file::RemoteFile;
 use crate::format;
 use crate::output::{CommandResult, Output};
 use crate::parse::parse_bytes;
+use crate::problems::Problems;
 use crate::progress::Progress;
 use crate::resolve::LocationArgs;
 use crate::untrusted::Untrusted;
@@ -31,6 +32,8 @@ Examples:
 Every byte is verified. With -o, an existing file is replaced only once the new file is complete. Until then, the data \
 is in FILE.KEY.part, where the same command continues after an interruption. Without --extract, a directory is fetched \
 as a ZIP file.
+
+--extract restores modes within the umask. It leaves out the entries whose chunks are lost, names them, and exits with 1.
 
 Other users of this machine can see its command lines. Pass keys with a secret on standard input, with -.")]
 pub(crate) struct Args {
@@ -67,6 +70,7 @@ enum Details {
         files: u64,
         directories: u64,
         links: u64,
+        problems: Problems,
     },
 }
 
@@ -129,22 +133,33 @@ async fn extract(file: &RemoteFile, target: &Path) -> CommandResult {
     let progress = Progress::bytes("extracting", None);
     let archive = file.archive().await?;
     let directory = Directory::read(&archive).await?;
-    let totals = directory
+    let extracted = directory
         .extract(&archive, &file.path, target, |done, total| {
             progress.set_bytes(done, Some(total));
         })
         .await?;
-    let summary = format!(
+    drop(progress);
+    let totals = extracted.totals;
+    let problems = Problems::report(&extracted.problems);
+    let status = problems.exit_status();
+    let mut summary = format!(
         "extracted {} ({})",
         format::contents(totals),
         DecimalBytes(totals.bytes)
     );
+    if problems.count() > 0 {
+        summary = format!(
+            "left out {}, and {summary}",
+            format::counted(problems.count(), "entry")
+        );
+    }
     let details = Details::Directory {
         files: totals.files,
         directories: totals.directories,
         links: totals.links,
+        problems,
     };
-    Ok(report(file, target, totals.bytes, details, &summary))
+    Ok(report(file, target, totals.bytes, details, &summary).with_status(status))
 }
 
 fn report(file: &RemoteFile, path: &Path, bytes: u64, details: Details, summary: &str) -> Output {

@@ -4,8 +4,11 @@ use std::fs::Metadata;
 use std::io;
 use std::path::Path;
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use glob::{MatchOptions, Pattern};
 use kad_node::api::types::Code;
-use kad_node::files::directory::{Archive, PackError, PackOptions, Totals};
+use kad_node::files::directory::{Archive, PackError, PackOptions, Report, Totals};
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
@@ -23,8 +26,10 @@ pub(crate) struct Origin {
     name: String,
     /// The expected bytes. A file may grow or shrink while it is read.
     pub(crate) size: Option<u64>,
-    /// The entries of a directory.
+    /// The entries that the scan of a directory has found.
     pub(crate) totals: Option<Totals>,
+    /// The report on a directory, once it is packed.
+    report: Option<BoxFuture<'static, Option<Report>>>,
     /// A second handle of a regular file, and its metadata.
     file: Option<(File, Metadata)>,
 }
@@ -64,10 +69,16 @@ impl Input {
     }
 
     /// Scans a directory, and warns of the entries that an archive cannot hold.
-    pub(crate) async fn pack(path: &Path, options: PackOptions) -> Result<Self, Failure> {
+    pub(crate) async fn pack(
+        path: &Path,
+        options: PackOptions,
+        excluded: Vec<Pattern>,
+    ) -> Result<Self, Failure> {
         let name = path.display().to_string();
         let root = path.to_owned();
-        let scanned = tokio::task::spawn_blocking(move || Archive::scan(&root, options)).await;
+        let is_excluded = move |path: &Path| excluded.iter().any(|pattern| matches(pattern, path));
+        let scan = move || Archive::scan_except(&root, options, is_excluded);
+        let scanned = tokio::task::spawn_blocking(scan).await;
         let archive = scanned.map_err(|error| Failure::new(Code::Internal, error))??;
         for path in archive.skipped() {
             let what = if path.is_dir() {
@@ -79,14 +90,18 @@ impl Input {
             };
             warn(&format!("{} is skipped: it is {what}", path.display()));
         }
+        let size = archive.size();
+        let totals = archive.totals();
+        let (reader, report) = archive.into_reader();
         let origin = Origin {
             name,
-            size: Some(archive.size()),
-            totals: Some(archive.totals()),
+            size: Some(size),
+            totals: Some(totals),
+            report: Some(report.boxed()),
             file: None,
         };
         Ok(Self {
-            reader: Box::new(archive.into_reader()),
+            reader: Box::new(reader),
             origin,
         })
     }
@@ -122,18 +137,81 @@ impl Origin {
         )
     }
 
+    /// The report on a directory that was read to its end.
+    pub(crate) async fn report(&mut self) -> Option<Report> {
+        self.report.take()?.await
+    }
+
     /// Warns if a file changed while it was read, so that a mixture of its old and new content may
-    /// have been stored.
-    pub(crate) async fn warn_if_changed(&self, bytes: u64) {
-        if let Some((file, before)) = &self.file
-            && let Ok(now) = file.metadata().await
-            && (before.len(), before.modified().ok()) != (now.len(), now.modified().ok())
-        {
+    /// have been stored. Returns whether it did.
+    pub(crate) async fn warn_if_changed(&mut self, bytes: u64) -> bool {
+        let Some((file, before)) = &self.file else {
+            return false;
+        };
+        let version = |metadata: &Metadata| (metadata.len(), metadata.modified().ok());
+        let now = file.metadata().await;
+        let has_changed = now.is_ok_and(|now| version(&now) != version(before));
+        if has_changed {
             let name = &self.name;
             warn(&format!(
                 "{name} changed while it was read: {bytes} bytes were stored; store it again once \
                  it is complete"
             ));
         }
+        has_changed
+    }
+}
+
+/// A value of `--exclude`. A slash at its end has no effect.
+pub(crate) fn parse_exclusion(text: &str) -> Result<Pattern, String> {
+    let text = text.trim_end_matches('/');
+    // As in a `.gitignore`, only a pattern with a slash begins at the root.
+    let pattern = match text.strip_prefix("./").or_else(|| text.strip_prefix('/')) {
+        Some(from_root) => from_root.to_owned(),
+        None if text.contains('/') => text.to_owned(),
+        None => format!("**/{text}"),
+    };
+    Pattern::new(&pattern).map_err(|error| error.msg.to_owned())
+}
+
+fn matches(pattern: &Pattern, path: &Path) -> bool {
+    let options = MatchOptions {
+        require_literal_separator: true,
+        ..MatchOptions::new()
+    };
+    pattern.matches_with(&path.to_string_lossy(), options)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_with_a_slash_begins_at_the_root_and_any_other_matches_names() {
+        let paths = [
+            "a.log",
+            "var/a.log",
+            "var/old/a.log",
+            "cache",
+            "var/cache",
+            ".log",
+        ];
+        let selected = |text| {
+            let pattern = parse_exclusion(text).unwrap();
+            Vec::from_iter(
+                paths
+                    .into_iter()
+                    .filter(|path| matches(&pattern, Path::new(path))),
+            )
+        };
+        assert_eq!(
+            selected("*.log"),
+            ["a.log", "var/a.log", "var/old/a.log", ".log"]
+        );
+        assert_eq!(selected("var/*.log"), ["var/a.log"]);
+        assert_eq!(selected("var/**/*.log"), ["var/a.log", "var/old/a.log"]);
+        assert_eq!(selected("cache/"), ["cache", "var/cache"]);
+        assert_eq!(selected("/cache"), ["cache"]);
+        assert!(parse_exclusion("[").is_err());
     }
 }

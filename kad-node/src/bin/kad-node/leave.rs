@@ -13,18 +13,27 @@ use crate::client::events::Events;
 use crate::failure::Failure;
 use crate::format::counted;
 use crate::output::{CommandResult, Output, notice, warn};
-use crate::pin::list::{self, Filter};
+use crate::pin::list::{self, Filter, List};
 use crate::progress::{NOTICE_INTERVAL, Progress, alongside};
 use crate::session::running_node;
 
-pub(crate) const LEAVE_HELP: &str = "Example:\n  kad-node leave\n\n\
-    Exit status 0: other nodes hold all chunks, and the node has stopped; its data directory can be deleted. After a \
-    failure or Ctrl-C, the node continues as before.\n\n\
-    A network of members keeps its pins. Otherwise the command lists the pins, so that you can add them on another node.";
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  kad-node leave\n\n\
+    The other nodes first read their copies of this node's chunks, so that no damaged copy counts.\n\n\
+    Exit status 0 without --force: other nodes hold all chunks, and the node has stopped; its data directory can be \
+    deleted. After a failure or Ctrl-C, the node continues as before.\n\n\
+    A network of members keeps its pins. Otherwise the command lists the pins, so that you can add them on another node.")]
+pub(crate) struct LeaveArgs {
+    /// Leave at once and hand nothing over, even if this node has the last copy of a chunk
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node forget ID\n\n\
-                  Puts and 'kad-node status' count a machine that does not answer for a week. Run this command on one of \
+                  Puts and 'kad-node status' go on counting a machine that does not answer. Run this command on one of \
                   the others if the machine is gone for good. If it returns, it counts again.")]
 pub(crate) struct ForgetArgs {
     /// Name or id of the node, as 'kad-node status' prints it
@@ -43,13 +52,14 @@ struct Retired {
     pins: Vec<Pin>,
 }
 
-pub(crate) async fn leave(args: NodeArgs) -> CommandResult {
-    let data = args.required_directory()?;
+pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult {
+    let data = node.required_directory()?;
     let client = Client::Daemon(data.clone());
     let query = LeaveQuery {
         confirm: node_id(&client).await?,
+        force,
     };
-    let mut pins = list::pins(&client, &Filter::All).await?;
+    let mut pins = list::pins(&client, &Filter::All, List::Present).await?;
     let events = Events::open(&client, "/v1/events").await?;
     let left: Left = alongside(
         client.post("/v1/leave").query(&query).json(),
@@ -62,10 +72,10 @@ pub(crate) async fn leave(args: NodeArgs) -> CommandResult {
     if let Some(warning) = &left.warning {
         warn(warning);
     }
-    let mut text = format!(
-        "left the network and stopped; other nodes hold all chunks ({} sent)",
-        left.sent
-    );
+    let mut text = "left the network and stopped".to_owned();
+    if !force {
+        text += &format!("; other nodes hold all chunks ({} sent)", left.sent);
+    }
     if data.is_system() {
         text +=
             "\nRun 'sudo systemctl disable kad-node', or the node joins again at the next boot.";
@@ -73,7 +83,7 @@ pub(crate) async fn leave(args: NodeArgs) -> CommandResult {
     if !pins.is_empty() {
         text += "\n\nThe node had these pins. To keep a file, run 'kad-node pin add KEY --label \
                  LABEL' on another node.\n";
-        text += &list::table(&pins, &[]);
+        text += &list::table(&pins);
     }
     Ok(Output::new(Retired { left, pins }, text))
 }
@@ -91,7 +101,20 @@ async fn node_id(client: &Client) -> Result<String, Failure> {
 async fn show_progress(mut events: Events) {
     let progress = Progress::items("handing over", 0);
     let mut next_notice = Instant::now();
-    while let Ok(Some(Leaving { sent, total })) = events.next("leaving").await {
+    let mut next_verified = Instant::now() + NOTICE_INTERVAL;
+    while let Ok(Some(Leaving {
+        verified,
+        sent,
+        total,
+    })) = events.next("leaving").await
+    {
+        if total == 0 && Instant::now() >= next_verified {
+            next_verified = Instant::now() + NOTICE_INTERVAL;
+            notice(&format!(
+                "verifying the other copies: {} so far",
+                counted(verified, "chunk")
+            ));
+        }
         progress.set_count(sent as usize, total.max(sent) as usize);
         if progress.is_hidden() && total > 0 && Instant::now() >= next_notice {
             next_notice = Instant::now() + NOTICE_INTERVAL;

@@ -15,6 +15,7 @@ mod external_store;
 mod failure;
 mod format;
 mod forward;
+mod gc;
 mod get;
 mod input;
 mod key;
@@ -34,6 +35,7 @@ mod path_log;
 mod pin;
 mod ping;
 mod pipe;
+mod problems;
 mod progress;
 mod provide;
 mod put;
@@ -88,7 +90,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
     ("Records", &["kv", "record", "provide", "providers"]),
     ("Members", &["network", "member"]),
-    ("Files", &["put", "get", "ls", "pin"]),
+    ("Files", &["put", "get", "ls", "pin", "gc"]),
     ("Connections", &["service", "forward", "connect", "listen"]),
     ("Network", &["ping", "lookup", "crawl", "testnet"]),
     ("Other", &["key", "completions", "help"]),
@@ -107,7 +109,7 @@ Commands use the node that is running in the data directory, or the system servi
 
 Exit status:
   0    success
-  1    not found, too few copies, or no answer; status: degraded
+  1    not found, too few copies, no answer, or entries left out; status: degraded
   2    wrong usage or input: an unreachable bootstrap node, an unreadable file, a port in use
   3    status: unhealthy, or not running
   129, 130, 143  ended by SIGHUP, SIGINT (Ctrl-C) or SIGTERM
@@ -139,12 +141,13 @@ enum Command {
     /// Add, list or revoke the members of that network
     #[command(subcommand)]
     Member(member::Command),
-    /// Add, list or remove pins, which keep files from expiring
+    /// Add, list, remove or verify pins, which keep files from expiring
     #[command(subcommand)]
     Pin(pin::Command),
+    /// Free space now: delete expired records and the chunks of removed pins
+    Gc(gc::Args),
     /// Hand all chunks of a running node over to the other nodes, and stop it for good
-    #[command(after_help = leave::LEAVE_HELP)]
-    Leave(NodeArgs),
+    Leave(leave::LeaveArgs),
     /// Stop counting a machine that is gone for good
     Forget(leave::ForgetArgs),
     /// Copy a store to or from PostgreSQL, or sweep its bucket
@@ -294,6 +297,7 @@ impl Command {
             Self::Get(args) => interruptible(get::execute(args)),
             Self::Ls(args) => interruptible(ls::execute(args)),
             Self::Pin(command) => interruptible(pin::execute(command)),
+            Self::Gc(args) => interruptible(gc::execute(args)),
             Self::Kv(command) => interruptible(key_value::execute(command)),
             Self::Record(command) => interruptible(record::execute(command)),
             Self::Provide(args) => interruptible(provide::provide(args)),

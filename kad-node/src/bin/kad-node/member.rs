@@ -1,4 +1,4 @@
-//! `member add`, `member ls` and `member revoke`.
+//! `member add`, `member ls`, `member revoke` and `member restore`.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
@@ -9,19 +9,24 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use indicatif::DecimalBytes;
 use kad_node::api::types::{
-    AUTHORITY_HEADER, AddMemberQuery, Code, Member, MemberState, Members, Revoked,
+    AUTHORITY_HEADER, AddMemberQuery, Code, Member, MemberState, Members, RecoverQuery, Recovered,
+    RevokeQuery, Revoked, Timestamp,
 };
 use kad_node::members::{JoinFile, MemberName, NameOrId};
 use kad_node::{Key, Peer};
 use serde_json::json;
+use tokio::time::sleep;
 
 use crate::arguments::NodeArgs;
 use crate::client::Client;
 use crate::failure::{EXIT_USAGE, Failure};
-use crate::format::{Columns, counted};
+use crate::format::{Columns, counted, date};
 use crate::key::read_secret;
 use crate::member_files::authority_path;
 use crate::output::{CommandResult, Output, notice, warn};
+use crate::parse::parse_time;
+use crate::pin::list as pin_list;
+use crate::progress::{NOTICE_INTERVAL, alongside};
 use crate::session::running_node;
 
 #[derive(Debug, Subcommand)]
@@ -31,6 +36,7 @@ pub(crate) enum Command {
 Examples:
   kad-node member add home > home.join
   kad-node member add laptop --no-store --out laptop.join
+  kad-node member add home --inherit > home.join
   kad-node member add server2 --address 192.0.2.8:4000 --authority authority.key > server2.join
 
 Copy the file to the new machine, and run 'kad-node network join FILE' there. It contains the member's private key.")]
@@ -39,12 +45,43 @@ Copy the file to the new machine, and run 'kad-node network join FILE' there. It
     #[command(after_help = "Example:\n  kad-node member ls")]
     Ls(NodeArgs),
     /// Remove a member for good, and close its connections
-    #[command(after_help = "Example:\n  kad-node member revoke laptop\n\n\
-        Its pins and names remain, and its name can be given again. To retire a working machine, run 'kad-node leave' on it first.")]
+    #[command(after_help = "\
+Examples:
+  kad-node member revoke office
+  kad-node member revoke laptop --force
+
+Its pins and names remain, and its name can be given again. To retire a working machine, run 'kad-node leave' on it first.
+
+Before a member that holds copies is revoked, the other members read their copies of all pinned files. The command \
+fails if they lack a chunk.")]
     Revoke {
         /// Name or id of the member
         #[arg(value_name = "NAME")]
         member: NameOrId,
+        /// Revoke at once and ask no member first, as for a stolen machine
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        authority: AuthorityArgs,
+    },
+    /// Pin again all that a revoked member had before its theft
+    #[command(after_help = "\
+Examples:
+  kad-node member restore laptop --at '2026-12-24 18:00:00'
+  kad-node member restore laptop --at 2d --remove-later
+
+Revoke the member first. Changes count from their arrival at this node, so run the command on a member that is always \
+online. It undoes the removals of the last 7 days by default, and lists the pins that were added after the given time.")]
+    Restore {
+        /// Name of the member
+        #[arg(value_name = "NAME")]
+        member: MemberName,
+        /// A time before the theft in UTC, or a duration such as 36h for that long ago
+        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        at: Timestamp,
+        /// Also remove the pins that the revoked key has added since
+        #[arg(long)]
+        remove_later: bool,
         #[command(flatten)]
         authority: AuthorityArgs,
     },
@@ -57,6 +94,9 @@ pub(crate) struct AddArgs {
     /// The member holds no copies for others, as for a laptop
     #[arg(long)]
     no_store: bool,
+    /// The member replaces the revoked member with this name, and owns its pins and names
+    #[arg(long)]
+    inherit: bool,
     /// Address at which the members dial the new member; needed if it can reach none of them
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<Peer>,
@@ -84,7 +124,17 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
             None => args.add_to_stdout().await,
         },
         Command::Ls(node) => list(&node).await,
-        Command::Revoke { member, authority } => revoke(&member, &authority).await,
+        Command::Revoke {
+            member,
+            force,
+            authority,
+        } => revoke(&member, force, &authority).await,
+        Command::Restore {
+            member,
+            at,
+            remove_later,
+            authority,
+        } => restore(&member, RecoverQuery { at, remove_later }, &authority).await,
     };
     result.map_err(|failure| match failure.code() {
         Some(Code::Conflict) => failure.with_status(EXIT_USAGE),
@@ -116,6 +166,7 @@ impl AddArgs {
         let (client, authority) = self.authority.open().await?;
         let query = AddMemberQuery {
             no_store: self.no_store,
+            inherit: self.inherit,
             address: self.address.as_ref().map(Peer::to_string),
         };
         let request = client
@@ -188,13 +239,19 @@ async fn list(node: &NodeArgs) -> CommandResult {
     Ok(Output::new(&found, table(&found.members)))
 }
 
-async fn revoke(member: &NameOrId, args: &AuthorityArgs) -> CommandResult {
+async fn revoke(member: &NameOrId, force: bool, args: &AuthorityArgs) -> CommandResult {
     let (client, authority) = args.open().await?;
     let request = client.delete(format!("/v1/members/{member}"));
-    let revoked: Revoked = request
-        .header(AUTHORITY_HEADER, Some(authority))
-        .json()
-        .await?;
+    let request = request
+        .query(&RevokeQuery { force })
+        .header(AUTHORITY_HEADER, Some(authority));
+    let explanation = async {
+        sleep(NOTICE_INTERVAL).await;
+        if !force {
+            notice("the other members are reading their copies first; --force revokes at once");
+        }
+    };
+    let revoked: Revoked = alongside(request.json(), explanation).await?;
     if let Some(warning) = &revoked.warning {
         warn(warning);
     }
@@ -204,6 +261,32 @@ async fn revoke(member: &NameOrId, args: &AuthorityArgs) -> CommandResult {
         counted(revoked.notified as u64, "other storing member")
     );
     Ok(Output::new(revoked, text))
+}
+
+async fn restore(member: &MemberName, query: RecoverQuery, args: &AuthorityArgs) -> CommandResult {
+    let (client, authority) = args.open().await?;
+    let request = client.post(format!("/v1/members/{member}/restorations"));
+    let request = request
+        .query(&query)
+        .header(AUTHORITY_HEADER, Some(authority));
+    let mut recovered: Recovered = request.json().await?;
+    pin_list::sort(&mut recovered.later);
+    let mut text = format!(
+        "{member} had {} at {}; restored {}",
+        counted(recovered.pins, "pin"),
+        date(query.at),
+        counted(recovered.restored, "removed pin")
+    );
+    if !recovered.later.is_empty() {
+        let later = counted(recovered.later.len() as u64, "later pin");
+        if query.remove_later {
+            text += &format!("\nremoved {later}:\n");
+        } else {
+            text += &format!("\nkept {later}, which --remove-later removes:\n");
+        }
+        text += &pin_list::table(&recovered.later);
+    }
+    Ok(Output::new(recovered, text))
 }
 
 /// The table of `member ls`, `peers` and `ping`.

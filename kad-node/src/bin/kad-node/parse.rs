@@ -2,11 +2,13 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
 use kad_core::Key;
+use kad_core::UnixTime;
 use kad_node::Scope;
+use kad_node::api::types::Timestamp;
 use kad_node::files::Parity;
 use kad_node::files::pins::MAX_KEEP;
 
@@ -28,6 +30,22 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
         return Err("the shortest duration is 1s".to_owned());
     }
     Ok(duration)
+}
+
+/// A time in UTC, a date for its beginning, or a duration for that long ago.
+pub(crate) fn parse_time(text: &str) -> Result<Timestamp, String> {
+    if let Ok(duration) = humantime::parse_duration(text) {
+        return Ok(Timestamp(UnixTime::system() - duration));
+    }
+    let text = text.trim_end_matches(" UTC");
+    let completions = ["", ":00", " 00:00:00"].map(|rest| format!("{text}{rest}"));
+    let time = completions
+        .iter()
+        .find_map(|text| humantime::parse_rfc3339_weak(text).ok());
+    let since_epoch = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let since_epoch = since_epoch
+        .ok_or("give a time in UTC such as '2026-12-24 18:00:00', or a duration such as 36h")?;
+    Ok(Timestamp(UnixTime::from_secs(since_epoch.as_secs())))
 }
 
 /// A size with a decimal or binary unit, or a number of bytes.

@@ -7,11 +7,17 @@ use std::time::Duration;
 
 use axum::body::Body;
 use futures::TryStreamExt as _;
+use glob::Pattern;
 use indicatif::DecimalBytes;
-use kad_node::api::types::{Code, Lifetime, PutFileQuery, SECRET_HEADER, SIZE_HEADER, StoredFile};
+use kad_node::api::EMPTY_REMEDY;
+use kad_node::api::types::{
+    Code, Lifetime, NameVersion, PruneQuery, Pruned, PutFileQuery, SECRET_HEADER, SIZE_HEADER,
+    StoredFile,
+};
 use kad_node::files::directory::{PackOptions, Totals};
 use kad_node::files::tree::MAX_CHUNK;
 use kad_node::files::{Name, Secret};
+use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio_util::io::ReaderStream;
 
@@ -19,9 +25,11 @@ use crate::arguments::{CopiesArgs, JoinArgs};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::format::{self, Columns, counted, until};
-use crate::input::Input;
+use crate::input::{Input, Origin, parse_exclusion};
 use crate::output::{CommandResult, Output, notice, stdout, stdout_failure, warn};
 use crate::parse::{parse_duration, parse_keep};
+use crate::pin::list::{Filter, List, pins};
+use crate::problems::Problems;
 use crate::progress::Progress;
 use crate::secret_file;
 use crate::session::Session;
@@ -32,13 +40,14 @@ Examples:
   kad-node put notes.txt
   kad-node put --encrypt photos
   kad-node put photos --name photos --secret-file photos.secret
-  kad-node put site --name docs
+  kad-node put site --name docs --keep 3 --exclude '*.tmp'
   date | kad-node put --bootstrap 192.0.2.7:4000 --ttl 1h -
 
 A running node pins the file until 'kad-node pin rm' removes it. With --ttl, or without a running node, the file expires.
 
 Exit status 0 needs more than half of the wanted copies of every chunk; fewer than all is a warning. A put that fails or \
-is interrupted gives its space back after about an hour.
+is interrupted gives its space back after about an hour. Entries of a directory that are unreadable, or that change \
+while they are read, do not end the put: it names them, and exits with 1.
 
 With --encrypt, the printed key is KEY#SECRET. With --secret-file, one saved secret serves any number of files; all \
 versions of an encrypted name need the same secret. Any user with the secret can read a file; without it, the file is lost. \
@@ -52,12 +61,20 @@ pub(crate) struct Args {
     /// Label of the pin [default: the name of the file]
     #[arg(long, value_name = "TEXT", conflicts_with_all = ["name", "ttl"])]
     label: Option<String>,
-    /// Point this name to the new version; members share it, and other nodes write NAME@OWNER_ID
+    /// Point this name to the new version; other nodes read it as NAME@MEMBER or NAME@OWNER_ID
     #[arg(long, conflicts_with = "ttl")]
     name: Option<Name>,
-    /// Unpin all but the last N versions of the name, in this put only [default: all versions stay]
+    /// Unpin all but the last N versions of the name, if this put reads every entry and gets all its
+    /// copies [default: all versions stay]
     #[arg(long, value_name = "N", requires = "name", conflicts_with_all = ["label", "ttl"], value_parser = parse_keep)]
     keep: Option<u16>,
+    /// Let an empty input, or a directory without files, replace a version with content
+    #[arg(long, requires = "name", conflicts_with_all = ["label", "ttl"])]
+    allow_empty: bool,
+    /// Leave out the entries of a directory whose names match; a pattern with a slash matches paths from
+    /// its root; repeatable
+    #[arg(long, value_name = "GLOB", value_parser = parse_exclusion)]
+    exclude: Vec<Pattern>,
     /// Encrypt the file; the printed key then contains the secret
     #[arg(long)]
     encrypt: bool,
@@ -75,6 +92,14 @@ pub(crate) struct Args {
     copies: CopiesArgs,
     #[command(flatten)]
     join: JoinArgs,
+}
+
+/// The result for `--json`.
+#[derive(Serialize)]
+struct Outcome<'a> {
+    #[serde(flatten)]
+    stored: &'a StoredFile,
+    problems: &'a Problems,
 }
 
 pub(crate) async fn execute(args: Args) -> CommandResult {
@@ -97,27 +122,26 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
                 skip: is_data_directory,
                 skip_secrets: !args.is_encrypted(),
             },
+            args.exclude.clone(),
         )
         .await?
     } else {
         Input::open(&args.path).await?
     };
-    let totals = input.origin.totals;
     let session = Session::open(&args.join).await?;
     session
         .run(async |client| {
-            let mut stored = upload(client, input, &args.query(client), secret.as_ref())
-                .await
-                .map_err(|failure| {
-                    match created.filter(|_| failure.code() == Some(Code::WrongSecret)) {
-                        Some(path) => failure.with_hint(format!(
-                            "the new {} is of no use for this name, so replace it with the saved \
-                             file",
-                            path.display()
-                        )),
-                        None => failure,
-                    }
-                })?;
+            args.check_has_files(client, &input.origin).await?;
+            let uploaded = upload(client, input, &args.query(client), secret.as_ref()).await;
+            let (mut stored, mut origin) = uploaded.map_err(|failure| {
+                match created.filter(|_| failure.code() == Some(Code::WrongSecret)) {
+                    Some(path) => failure.with_hint(format!(
+                        "the new {} is of no use for this name, so replace it with the saved file",
+                        path.display()
+                    )),
+                    None => failure,
+                }
+            })?;
             if let Some(path) = created {
                 notice(&format!(
                     "created {} with a new secret; keep a copy away from this machine",
@@ -132,23 +156,105 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             if let Some(warning) = &stored.copies.warning {
                 warn(warning);
             }
-            match Output::new(
-                &stored,
-                describe(&stored, totals, args.secret_file.as_deref()),
-            )
-            .write()
-            .await
-            {
-                Ok(()) => Ok(Output::default()),
-                Err(error) if args.prints_secret() => Err(discard(client, &stored, error).await),
-                Err(error) => Err(stdout_failure(error)
-                    .with_hint(format!("the file was stored with the key {}", stored.key))),
-            }
+            args.finish(client, &mut stored, &mut origin).await
         })
         .await
 }
 
 impl Args {
+    /// Drops old versions if the new version is whole, and prints the result.
+    async fn finish(
+        &self,
+        client: &Client,
+        stored: &mut StoredFile,
+        origin: &mut Origin,
+    ) -> CommandResult {
+        let report = origin.report().await;
+        let problems = report
+            .as_ref()
+            .map(|report| Problems::report(&report.problems));
+        let problems = problems.unwrap_or_default();
+        let has_changed = origin.warn_if_changed(stored.bytes).await;
+        let is_whole = problems.count() == 0 && !has_changed;
+        stored.dropped = self.prune(client, stored, is_whole).await?;
+
+        let totals = report.map(|report| report.totals);
+        let text = describe(stored, totals, self.secret_file.as_deref());
+        let outcome = Outcome {
+            stored,
+            problems: &problems,
+        };
+        match Output::new(outcome, text).write().await {
+            Ok(()) => Ok(Output::default().with_status(problems.exit_status())),
+            Err(error) if self.prints_secret() => Err(discard(client, stored, error).await),
+            Err(error) => Err(stdout_failure(error)
+                .with_hint(format!("the file was stored with the key {}", stored.key))),
+        }
+    }
+
+    /// Applies `--keep`, and returns the dropped versions. The node cannot do that as part of the upload,
+    /// as only this command knows whether the input `is_whole`.
+    async fn prune(
+        &self,
+        client: &Client,
+        stored: &StoredFile,
+        is_whole: bool,
+    ) -> Result<Vec<NameVersion>, Failure> {
+        let (Some(name), Some(keep)) = (&stored.name, self.keep) else {
+            return Ok(Vec::new());
+        };
+        if !is_whole || stored.copies.missing.is_some() {
+            let lack = if is_whole {
+                "copies"
+            } else {
+                "parts of the input"
+            };
+            warn(&format!(
+                "--keep has dropped no version, as the new version lacks {lack}"
+            ));
+            return Ok(Vec::new());
+        }
+        let key = stored.key.clone();
+        let request = client.delete(format!("/v1/names/{name}/versions"));
+        let pruned = request
+            .query(&PruneQuery { key, keep })
+            .json::<Pruned>()
+            .await;
+        let explain = |failure: Failure| {
+            failure.with_hint(format!(
+                "the new version {} is stored, and only --keep has failed",
+                stored.key
+            ))
+        };
+        Ok(pruned.map_err(explain)?.dropped)
+    }
+
+    /// Refuses a directory without files in place of a version with content. The node sees only a ZIP
+    /// file, which is never empty.
+    async fn check_has_files(&self, client: &Client, origin: &Origin) -> Result<(), Failure> {
+        let has_files = origin
+            .totals
+            .is_none_or(|totals| totals.files + totals.links > 0);
+        let Some(name) = self
+            .name
+            .as_ref()
+            .filter(|_| !has_files && !self.allow_empty)
+        else {
+            return Ok(());
+        };
+        let versions = pins(client, &Filter::Name(name.clone()), List::Present).await?;
+        let current = versions.iter().find(|pin| pin.own);
+        // An equal size means that the current version is this directory.
+        if current.is_none_or(|pin| pin.bytes == origin.size || pin.bytes == Some(0)) {
+            return Ok(());
+        }
+        let message = format!(
+            "{} has no files, and the current version of {name} is not empty",
+            self.path.display()
+        );
+        Err(Failure::new(Code::Conflict, message).with_hint(EMPTY_REMEDY))
+    }
+
     async fn check(&self) -> Result<(), Failure> {
         if let Some(name) = self.name.as_ref().filter(|_| self.prints_secret()) {
             return Err(
@@ -157,6 +263,11 @@ impl Args {
                         "add --secret-file {}.secret, which the first version creates",
                         name.salt()
                     )),
+            );
+        }
+        if !self.exclude.is_empty() && (self.is_stdin() || self.path.is_file()) {
+            return Err(
+                Failure::usage("--exclude applies only to a directory").with_hint("leave it out")
             );
         }
         if self.prints_secret() && is_output_discarded().await.unwrap_or(false) {
@@ -195,7 +306,8 @@ impl Args {
                 .clone()
                 .or_else(|| file_name(&self.path).filter(|_| is_labelled)),
             name: self.name.as_ref().map(Name::to_string),
-            keep: self.keep,
+            keep: None,
+            allow_empty: self.allow_empty,
             local: self.local,
             encrypt: self.is_encrypted(),
             parity: self.join.network.parity.map(|parity| parity.to_string()),
@@ -218,7 +330,7 @@ async fn upload(
     Input { reader, origin }: Input,
     query: &PutFileQuery,
     secret: Option<&Secret>,
-) -> Result<StoredFile, Failure> {
+) -> Result<(StoredFile, Origin), Failure> {
     let progress = Progress::bytes("storing", origin.size);
     let count = progress.counter();
     let (sender, mut read_errors) = mpsc::channel(1);
@@ -244,8 +356,7 @@ async fn upload(
             .try_recv()
             .map_or(failure, |error| origin.failure(error))
     })?;
-    origin.warn_if_changed(stored.bytes).await;
-    Ok(stored)
+    Ok((stored, origin))
 }
 
 fn is_data_directory(path: &Path) -> bool {
@@ -322,6 +433,17 @@ fn describe(stored: &StoredFile, totals: Option<Totals>, secret_file: Option<&Pa
             format!("as \"{label}\", until 'kad-node pin rm' removes it"),
         ),
         (None, None, None) => text.field("pinned", "until 'kad-node pin rm' removes it"),
+    }
+    let dropped = stored.dropped.iter();
+    text.fields(
+        "dropped",
+        dropped.map(|old| format!("version {}: {}", old.version, old.key)),
+    );
+    if !stored.dropped.is_empty() {
+        text.field(
+            "undo",
+            "'kad-node pin add KEY' restores a version of 'kad-node pin ls --removed'",
+        );
     }
     text.to_string()
 }

@@ -36,8 +36,8 @@ Examples:
   timeout 1h kad-node status --wait
 
 Exit status:
-  0  healthy: any one machine may now be lost
-  1  degraded: chunks lack copies or are left to fetch, a pin is incomplete, or a machine does not answer
+  0  healthy: every pin can be read, and any one machine may now be lost
+  1  degraded: chunks lack copies or are left to fetch, a pin is incomplete or unreadable, or a machine does not answer
   3  unhealthy: the node is not running, its store fails, or it cannot join its network")]
 pub(crate) struct Args {
     /// Wait until the node is running and healthy
@@ -112,6 +112,7 @@ fn describe(status: &Status) -> String {
         "health",
         match health.health {
             HealthState::Healthy => "healthy",
+            HealthState::Degraded if health.unreadable_pins > 0 => "degraded: unreadable files",
             HealthState::Degraded if health.only_here > 0 => "degraded: one copy",
             HealthState::Degraded => "degraded",
             HealthState::Unhealthy => "unhealthy",
@@ -196,10 +197,11 @@ fn describe(status: &Status) -> String {
 }
 
 fn describe_storage(storage: &Storage) -> String {
-    let [used, limit, pinned, on_disk] = [
+    let [used, limit, pinned, waiting, on_disk] = [
         storage.storage_used_bytes,
         storage.storage_limit_bytes,
         storage.storage_pinned_bytes,
+        storage.storage_waiting_bytes,
         storage.storage_disk_bytes,
     ]
     .map(DecimalBytes);
@@ -209,6 +211,9 @@ fn describe_storage(storage: &Storage) -> String {
     );
     if pinned.0 > 0 {
         text += &format!(", {pinned} pinned");
+    }
+    if waiting.0 > 0 {
+        text += &format!(", {waiting} waiting for deletion");
     }
     if on_disk.0 > 0 {
         text += &format!(", {on_disk} on disk");

@@ -27,6 +27,7 @@ use crate::dht::engine::claims::Claims;
 use crate::dht::engine::driver::{Driver, DriverParts};
 use crate::dht::engine::handle::{DriverHandle, Startup};
 use crate::dht::engine::handlers::Handlers;
+use crate::dht::engine::holdings::{self, HoldingsServer};
 use crate::dht::engine::join_state::{JoinState, RecentContacts, TableState};
 use crate::dht::engine::postponed::repair_postponed;
 use crate::dht::engine::rpc::Rpc;
@@ -157,8 +158,21 @@ impl Builder {
             .into_iter()
             .chain(self.signers.clone())
             .collect();
-        let handlers = Arc::new(Handlers::new(&self.handlers, gate.clone()));
-        if let Some(quic) = quic.as_ref().filter(|_| !handlers.is_empty()) {
+        let holdings = HoldingsServer {
+            reader: reader.clone(),
+            storage: storage.clone(),
+            environment: environment.clone(),
+            max_lifetime: rules.max_lifetime,
+            stores: config.stores,
+            allows_reads: config.network_kind.is_trusted(),
+        };
+        let mut handlers = self.handlers.clone();
+        handlers.insert(holdings::protocol(), move |call| {
+            holdings.clone().answer(call.payload)
+        });
+        let handlers = Arc::new(Handlers::new(&handlers, gate.clone()));
+        // Holders can be dialled, so only the handlers of the application need a path through NATs.
+        if let Some(quic) = quic.as_ref().filter(|_| !self.handlers.is_empty()) {
             let serving =
                 call_streams::serve(quic, handlers.clone(), codec.clone(), environment.clone());
             tasks.spawn_finite("calls", serving);
@@ -238,6 +252,7 @@ impl Builder {
             storage: storage.clone(),
             codec: codec.clone(),
             network,
+            is_temporary: self.is_temporary || !saved.is_persistent(),
             saved: saved.clone(),
         };
         let running = supervisor.start(driver, supervisor_events, local_network);

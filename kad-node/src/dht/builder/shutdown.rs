@@ -52,6 +52,8 @@ pub(super) struct Supervisor<T: Transport> {
     pub(super) codec: Codec,
     pub(super) network: NetworkId,
     pub(super) saved: Arc<SavedState>,
+    /// Whether the records end with the process, so that a node that stops is gone for good.
+    pub(super) is_temporary: bool,
     pub(super) environment: Environment,
     pub(super) tasks: Tasks,
     pub(super) state: watch::Sender<RunState>,
@@ -164,8 +166,7 @@ impl<T: Transport> Supervisor<T> {
         let mut contacts = Vec::new();
         let mut notified = Vec::new();
         if let Some(machine) = machine {
-            // The records end with the process, so the node is gone for good.
-            if !self.saved.is_persistent() && machine.config().network_kind.is_trusted() {
+            if self.is_temporary && machine.config().network_kind.is_trusted() {
                 farewell = Request::Forget {
                     id: machine.local_id(),
                 };

@@ -48,6 +48,10 @@ type HandlerFn = Arc<dyn Fn(Call) -> BoxFuture<'static, Option<Bytes>> + Send + 
 pub(crate) struct HandlerList(BTreeMap<Protocol, HandlerFn>);
 
 impl HandlerList {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn insert<F>(
         &mut self,
         protocol: Protocol,
@@ -101,10 +105,6 @@ impl Handlers {
             by_protocol: list.0.iter().map(handler).collect(),
             gate,
         }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.by_protocol.is_empty()
     }
 
     /// Takes a permit for a request. Keep the result until the answer is sent.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use futures::future::{BoxFuture, ready};
 use kad_core::outcome::Synchronized;
 use kad_core::raw::{Command, Config};
-use kad_core::{Contact, Parameters};
+use kad_core::{Contact, NodeId, Parameters};
 use kad_net::WireAddress;
 use kad_store::{Meta, Reader, StoreError};
 
@@ -55,12 +55,21 @@ pub(crate) trait Application<A>: StoreHooks + Any {
         Box::pin(ready(Ok(None)))
     }
 
-    /// Adds a problem to a health check. If `is_degraded`, the check has found a problem already,
-    /// and costly checks can be skipped.
+    /// Adds problems to a health check. Unless `is_degraded`, the check has found that all records of
+    /// this node have their copies.
     fn check_health<'a>(
         &'a self,
         node: &'a Node<A>,
         is_degraded: bool,
+    ) -> HookFuture<'a, Vec<ApplicationProblem>> {
+        Box::pin(ready(Ok(Vec::new())))
+    }
+
+    /// The data that would be lost if the peer `id` were gone for good.
+    fn check_loss_of<'a>(
+        &'a self,
+        node: &'a Node<A>,
+        id: NodeId,
     ) -> HookFuture<'a, Option<ApplicationProblem>> {
         Box::pin(ready(Ok(None)))
     }
@@ -133,6 +142,19 @@ impl<A: WireAddress> Node<A> {
         read: impl FnOnce(&Meta<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, NodeError> {
         self.read_store(move |reader| reader.read_meta(read)).await
+    }
+
+    /// Asks the applications which of their data would be lost with a peer.
+    pub(crate) async fn check_loss_of(
+        &self,
+        id: NodeId,
+    ) -> Result<Option<ApplicationProblem>, NodeError> {
+        for application in &self.inner.applications {
+            if let Some(problem) = application.check_loss_of(self, id).await? {
+                return Ok(Some(problem));
+            }
+        }
+        Ok(None)
     }
 
     /// Fetches the entries of the shared set that a peer has and this node lacks.

@@ -97,6 +97,12 @@ impl ApplicationProblem {
             cause: Arc::new(cause),
         }
     }
+
+    /// The problem, if it has the type `T`.
+    #[must_use]
+    pub fn downcast_ref<T: Error + 'static>(&self) -> Option<&T> {
+        self.cause.downcast_ref()
+    }
 }
 
 impl fmt::Display for ApplicationProblem {
@@ -118,7 +124,7 @@ impl<A> Problem<A> {
     #[must_use]
     pub fn downcast_ref<T: Error + 'static>(&self) -> Option<&T> {
         match self {
-            Self::Application(problem) => problem.cause.downcast_ref(),
+            Self::Application(problem) => problem.downcast_ref(),
             _ => None,
         }
     }
@@ -192,11 +198,15 @@ impl<A: WireAddress> Node<A> {
     /// The node is healthy if its records have their wanted replicas on nodes that answer, two at
     /// least, and nothing is left to fetch. A full node is replaced by the next one, and an
     /// unreachable one counts until it is [forgotten](Self::forget). In an open network the verdict
-    /// covers what is left to fetch and the node's pins, in up to 16 regions of the key space. A
-    /// member also checks a sample of the pinned chunks that it does not hold.
+    /// covers what is left to fetch, and the node's pinned records in up to 16 regions of the key space.
     ///
-    /// If nothing is missing, this takes a few round trips, whatever the number of records. While a
-    /// repair transfers records, it returns after about 3 s with the progress.
+    /// With the feature `files`, it covers each chunk of each pinned file, also the chunks that this
+    /// node does not hold. No chunk is read, so damage counts only once a read, the scrub or
+    /// `Pins::verify` has found it.
+    ///
+    /// If nothing is missing, the records of this node take a few round trips, whatever their number.
+    /// Each other pinned chunk adds 8 bytes for each of its holders. While a repair transfers records,
+    /// the check reports its progress after about 3 s.
     ///
     /// # Errors
     /// [`NodeError::Stopped`]; [`NodeError::Query`] if too many queries are running.
@@ -262,7 +272,7 @@ impl<A: WireAddress> Node<A> {
         for application in &self.inner.applications {
             let is_degraded = has_later_problem || !problems.is_empty();
             match application.check_health(self, is_degraded).await {
-                Ok(problem) => problems.extend(problem.map(Problem::Application)),
+                Ok(found) => problems.extend(found.into_iter().map(Problem::Application)),
                 Err(NodeError::Store(error)) => problems.insert(0, store_fails(error)),
                 Err(error) => return Err(error),
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use kad_core::outcome::Copies;
 use kad_core::raw::{Command, Input, ReplicaClass, Space, StoringNode};
 use kad_core::summary::EXPIRING_LIFETIME;
@@ -13,8 +13,10 @@ use kad_core::{Contact, Key, Kind, NodeId, QueryError, UnixTime};
 use kad_net::WireAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
+use super::holders::{HolderCount, HolderCounter};
 use super::{Node, PutOptions};
 use crate::NodeError;
+use crate::dht::engine::holdings::Check;
 
 /// The interval at which the progress of leaving is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -24,6 +26,9 @@ const IDLE_ATTEMPTS: u32 = 3;
 
 /// The delay after such a repair.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Requests to read copies that each other holder gets at a time.
+const PARALLEL_READS: usize = 8;
 
 /// Keys that are in memory while their lifetimes are handed over: 8 MiB.
 const MAX_RENEWED_KEYS: usize = 1 << 18;
@@ -35,6 +40,8 @@ const EXPIRY_STEP_SECS: u64 = 600;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaveProgress {
+    /// Values of this node whose copies the other holders have read so far.
+    pub verified: u64,
     /// Replicas that were sent so far. A record may need more than one.
     pub sent: u64,
     /// Records that lacked a replica at the start.
@@ -103,7 +110,8 @@ impl<A: WireAddress> Node<A> {
     /// [`shutdown`](Self::shutdown) next; until then the node serves reads, takes no records, and
     /// counts as no holder.
     ///
-    /// It succeeds once each record is at all nodes that should hold it and have space, and at one
+    /// Among trusted nodes, the other holders first read their copies of this node's values, and
+    /// remove the damaged copies. It succeeds once each record is at all nodes that should hold it and have space, and at one
     /// at least, with the lifetime that it has here. Pins are handed over as ordinary records,
     /// which expire unless another node pins them; the pins of a network of members stay.
     /// `progress` must not block.
@@ -127,6 +135,10 @@ impl<A: WireAddress> Node<A> {
             .engine
             .feed(Input::SetLeaving { is_leaving: true })
             .await?;
+        let mut verified = 0;
+        if self.network_kind().is_trusted() {
+            verified = self.verify_other_copies(&mut progress).await?;
+        }
         let before = self.copies().await?;
         self.check_space_for(before.only_here).await?;
 
@@ -136,7 +148,11 @@ impl<A: WireAddress> Node<A> {
             let mut repair = pin!(self.repair());
             let repaired = loop {
                 let sent = self.stats().await?.core.records_pushed - pushed_before;
-                progress(LeaveProgress { sent, total });
+                progress(LeaveProgress {
+                    verified,
+                    sent,
+                    total,
+                });
                 if let Ok(repaired) = tokio::time::timeout(PROGRESS_INTERVAL, &mut repair).await {
                     break repaired?;
                 }
@@ -162,6 +178,52 @@ impl<A: WireAddress> Node<A> {
         self.notify_gone(self.id()).await?;
         resume.0 = None;
         Ok(copies)
+    }
+
+    /// Like [`leave`](Self::leave), but checks nothing and hands nothing over. Records that only this
+    /// node holds are lost to the network. Returns the number of nodes that were notified.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`].
+    pub async fn leave_now(&self) -> Result<usize, NodeError> {
+        let leaving = Input::SetLeaving { is_leaving: true };
+        self.inner.engine.feed(leaving).await?;
+        self.notify_gone(self.id()).await
+    }
+
+    /// Lets the other holders read their copies of this node's values, so that the census counts no
+    /// damaged copy. Returns the number of values.
+    async fn verify_other_copies(
+        &self,
+        progress: &mut (impl FnMut(LeaveProgress) + Send),
+    ) -> Result<u64, NodeError> {
+        let counter = HolderCounter::new(self, Check::Read, 1).without(self.id());
+        let mut verified = 0;
+        let mut scan = Some(Scan::all(MAX_PAGE_RECORDS));
+        while let Some(page) = scan {
+            let (entries, next) = self.read_store(move |reader| reader.entries(&page)).await?;
+            let mut keys = Vec::new();
+            for (slot, entry) in entries {
+                if slot.kind == Kind::Immutable && entry.replicas != ReplicaClass::Shared {
+                    keys.push(slot.key);
+                }
+            }
+            let batches = keys.chunks(MAX_PAGE_RECORDS / PARALLEL_READS);
+            let counts = try_join_all(batches.map(|keys| counter.count(keys))).await?;
+            // The census would rely on a copy that its holder has failed to read.
+            let is_unverified = |count: &HolderCount| count.holders == 0 && count.failed > 0;
+            if counts.iter().flatten().any(is_unverified) {
+                return Err(QueryError::Unanswered.into());
+            }
+            verified += keys.len() as u64;
+            progress(LeaveProgress {
+                verified,
+                sent: 0,
+                total: 0,
+            });
+            scan = next.map(|slot| page.after(slot));
+        }
+        Ok(verified)
     }
 
     /// Renews each value at its holders until its expiry here. A holder that has missed a renewal
@@ -257,8 +319,8 @@ impl<A: WireAddress> Node<A> {
     }
 
     /// The other machines that count as storing nodes, whether they answer or not; empty in an open
-    /// network. A machine counts until it has [left](Self::leave) or is [forgotten](Self::forget),
-    /// another node answers at its address, or it has not answered for a week.
+    /// network. A machine counts until it has [left](Self::leave) or is [forgotten](Self::forget), or
+    /// until another node answers at its address.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
@@ -301,7 +363,7 @@ fn values_by_expiry(
     while keys < MAX_RENEWED_KEYS {
         let (entries, next) = reader.entries(&scan)?;
         for (slot, entry) in entries {
-            if slot.kind == Kind::Immutable && entry.expiry > soon {
+            if slot.kind == Kind::Immutable && entry.expiry > soon && !entry.is_unlisted {
                 let expiry = UnixTime::from_secs(
                     entry
                         .expiry

@@ -21,6 +21,24 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(())
     }
 
+    /// The number of storing machines that do not answer, and that no other machine can replace.
+    #[cfg(feature = "files")]
+    pub(crate) async fn count_unreachable(&self) -> Result<usize, NodeError> {
+        let mut reported = 0;
+        // A node that stores nothing may not have met all storing nodes, so it asks them.
+        if self.network_kind() == NetworkKind::Own && !self.is_storing() {
+            let answers = Vec::from_iter(self.survey().await?.into_iter().flatten());
+            let storing = answers.iter().map(|space| usize::from(space.storing_nodes));
+            let storing = storing.max().unwrap_or(0);
+            if storing < self.inner.config.k {
+                reported = storing.saturating_sub(answers.len());
+            }
+        }
+        let engine = &self.inner.engine;
+        let known = engine.inspect(|machine| machine.unreachable_nodes().count());
+        Ok(known.await?.max(reported))
+    }
+
     /// The answers of the k closest contacts.
     pub(super) async fn survey(&self) -> Result<Vec<Result<Space, NodeError>>, NodeError> {
         let mut contacts = self.contacts().await?;

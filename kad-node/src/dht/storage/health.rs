@@ -20,8 +20,12 @@ pub struct StorageStats {
     pub records: u64,
     /// Bytes of these records.
     pub bytes: u64,
-    /// Their bytes as they count towards `max_bytes`: at least 2 KiB for each record.
+    /// The bytes that count towards `max_bytes`: at least 2 KiB for each record, also after its
+    /// expiry.
     pub counted_bytes: u64,
+    /// The part of `counted_bytes` that waits for deletion: expired records, and the chunks of
+    /// removed pins that can still be restored.
+    pub expired_bytes: u64,
     /// The limit, [`Limits::max_bytes`](kad_store::Limits::max_bytes).
     pub max_bytes: u64,
     /// The part of `counted_bytes` that this node has pinned.

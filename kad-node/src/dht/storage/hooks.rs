@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kad_core::raw::Slot;
-use kad_core::{Record, Rules, Verdict};
+use kad_core::{Record, Rules, UnixTime, Verdict};
 use kad_store::{Backend, Meta, Put, Reader, Store, StoreError};
 
 use super::deny::DenyList;
@@ -26,9 +26,10 @@ pub(crate) trait StoreHooks: Send + Sync + 'static {
     /// A valid record has arrived from a peer, also while the store fails.
     fn on_received(&self, record: &Record) {}
 
-    /// The store is about to decide on a record. The call may be repeated.
-    fn before_put(&self, store: &mut Store, record: &Record) -> Result<(), StoreError> {
-        Ok(())
+    /// The store is about to decide on a record. Returns the verdict if the application refuses the
+    /// record. The call may be repeated.
+    fn before_put(&self, store: &mut Store, put: Put<'_>) -> Result<Option<Verdict>, StoreError> {
+        Ok(None)
     }
 
     /// The store has decided on a record. The call may be repeated.
@@ -52,6 +53,12 @@ pub(crate) trait StoreHooks: Send + Sync + 'static {
     /// [`Node::unpin`] is about to end a pin. Returns false if the application needs the record.
     fn on_unpin(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
         Ok(true)
+    }
+
+    /// The store is about to look for expired records. `now` has passed by the clocks of this node
+    /// and of its contacts.
+    fn before_expiry(&self, meta: &mut Meta<'_>, now: UnixTime) -> Result<(), StoreError> {
+        Ok(())
     }
 
     /// Whether the store may delete expired records now.

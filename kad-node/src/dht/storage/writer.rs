@@ -37,8 +37,8 @@ pub(super) enum Write {
     /// A change, with a callback that gets its result after the next flush, and the slots that it
     /// reads.
     Change(Change, Callback, Prefetch),
-    /// A change that only removes records. It has a flush of its own, and is tried even while the
-    /// store fails, because it makes space on a full disk.
+    /// A change that removes records, or that leads to their removal. It has a flush of its own, and
+    /// is tried even while the store fails, because it makes space on a full disk.
     Removal(Change, Callback),
     /// Ask for the space that an address group has. The callback gets it without a flush.
     Space(Source, Callback),
@@ -300,6 +300,11 @@ impl Writer {
         StoreReply::Put(verdicts)
     }
 
+    /// Stores a record of this node that no peer has sent, and that is not pinned.
+    pub(super) fn insert(&mut self, record: &Record) -> Result<Verdict, StoreError> {
+        put_with_hooks(&mut self.store, &self.hooks, Put::new(record))
+    }
+
     pub(super) fn renew(&mut self, values: &[(Key, UnixTime)], source: Source) -> StoreReply {
         self.extend(values, |store, key, expiry| {
             store.renew(key, expiry, source)
@@ -364,13 +369,23 @@ impl Writer {
     }
 
     pub(super) fn expire(&mut self, now: UnixTime, limit: usize) -> Result<StoreReply, StoreError> {
-        let mut may_delete = true;
         for hook in self.hooks.iter() {
-            may_delete = may_delete && self.store.update_meta(|meta| hook.may_delete(meta))?;
+            self.store
+                .update_meta(|meta| hook.before_expiry(meta, now))?;
         }
-        self.store.suspend_deletion(!may_delete);
-        let more = self.store.expire(now, limit)? >= limit;
+        let more = self.may_delete()? && self.store.expire(now, limit)? >= limit;
         Ok(StoreReply::Expired { more })
+    }
+
+    /// Whether all applications allow the deletion of expired records.
+    pub(super) fn may_delete(&mut self) -> Result<bool, StoreError> {
+        for hook in self.hooks.iter() {
+            let may_delete = self.store.update_meta(|meta| hook.may_delete(meta))?;
+            if !may_delete {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     pub(super) fn remove(&mut self, slots: &[Slot]) -> Result<(), StoreError> {
@@ -508,6 +523,7 @@ impl Writer {
         let refusals = self.store.refusals();
         let before = self.health.stats();
         let max_bytes = self.store.limits().max_bytes;
+        let counted_bytes = self.store.stored_bytes();
         let free_bytes = self.store.space(Source::UNKNOWN);
         if refusals.full_store > before.full_store || refusals.full_disk > before.full_disk {
             let remedy = if refusals.full_disk > before.full_disk {
@@ -517,21 +533,15 @@ impl Writer {
             };
             if !std::mem::replace(&mut self.has_warned, true) {
                 tracing::warn!(
-                    used = usage.counted_bytes,
+                    used = counted_bytes,
                     limit = max_bytes,
                     "the store refuses new data: {remedy}"
                 );
             }
-        } else if free_bytes > usage.counted_bytes / 10 + MAX_RECORD as u64 {
+        } else if free_bytes > counted_bytes / 10 + MAX_RECORD as u64 {
             self.has_warned = false;
         }
-        // With a shared set, each expiry also decides whether puts may delete expired records.
-        let expiry_due = if self.store.has_shared_set() {
-            Some(UnixTime::default())
-        } else {
-            self.store.first_expiry()
-        };
-        self.health.set_expiry_due(expiry_due);
+        self.health.set_expiry_due(self.store.first_expiry());
         let disk_bytes = self.store.disk_bytes();
         let rebuilds = self.store.rebuilds();
         if rebuilds > before.rebuilds {
@@ -547,7 +557,9 @@ impl Writer {
             stats.rebuilds = rebuilds;
             stats.records = usage.records;
             stats.bytes = usage.bytes;
-            stats.counted_bytes = usage.counted_bytes;
+            stats.counted_bytes = counted_bytes;
+            stats.expired_bytes =
+                counted_bytes.saturating_sub(usage.counted_bytes) + usage.unlisted_bytes;
             stats.pinned_bytes = usage.pinned_bytes;
             stats.max_bytes = max_bytes;
             stats.free_bytes = free_bytes;
@@ -566,7 +578,9 @@ fn put_with_hooks(
     put: Put<'_>,
 ) -> Result<Verdict, StoreError> {
     for hook in hooks.iter() {
-        hook.before_put(store, put.record)?;
+        if let Some(refusal) = hook.before_put(store, put)? {
+            return Ok(refusal);
+        }
     }
     // This fails if the batch has no space for rows, which belong in the commit of their record.
     store.update_meta(|_| Ok(()))?;

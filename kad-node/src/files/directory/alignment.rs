@@ -64,6 +64,15 @@ pub(super) fn shifts(extents: &[Extent]) -> impl Iterator<Item = u64> {
     })
 }
 
+/// The offset of an entry that was planned at `planned`, if the entries before it end at `end`. They
+/// may have changed since the plan. An anchor stays at a boundary.
+pub(super) fn realign(planned: u64, end: u64) -> u64 {
+    let unit = [STRIPE, CHUNK]
+        .into_iter()
+        .find(|unit| planned.is_multiple_of(*unit));
+    unit.map_or(end, |unit| end.next_multiple_of(unit))
+}
+
 /// The unpadded offsets of anchors that are `distance` bytes apart, and of both ends.
 fn anchors(extents: &[Extent], total: u64, distance: u64) -> BTreeSet<u64> {
     // A long entry cannot contain an anchor, so any shift would change all of it.

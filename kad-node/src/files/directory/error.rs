@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::{MAX_LISTING, MAX_PATH};
 
@@ -84,11 +85,43 @@ impl Defect {
     }
 }
 
+/// An entry that was not packed or restored as it is.
+#[derive(Debug, thiserror::Error)]
+#[error("{path:?} {cause}")]
+#[non_exhaustive]
+pub struct EntryProblem {
+    /// The path in the file system.
+    pub path: PathBuf,
+    /// What has happened to the entry.
+    pub cause: EntryError,
+}
+
+/// The cause of an [`EntryProblem`].
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EntryError {
+    /// The file system has refused to read or to create the entry.
+    #[error("was left out: {0}")]
+    FileSystem(#[from] io::Error),
+    /// The directory could not be listed to its end.
+    #[error("lacks its entries: {0}")]
+    Unlisted(io::Error),
+    /// The content in the archive is unavailable or damaged, or the entry exceeds a limit of archives.
+    #[error("was left out: {0}")]
+    Archive(Arc<DirectoryError>),
+    /// The entry has become shorter or has changed its type during packing.
+    #[error("was left out, as it was truncated or replaced while it was read")]
+    Replaced,
+    /// The file was written to during packing. The archive has it with its earlier length.
+    #[error("changed while it was read, so its stored content may be inconsistent")]
+    Changed,
+}
+
 /// Why a tree could not be packed. Any output is incomplete and must be discarded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PackError {
-    /// A part of the tree is unreadable.
+    /// The root of the tree is unreadable.
     #[error("cannot read {path:?}: {error}")]
     Read {
         /// The path in the file system.
@@ -96,9 +129,6 @@ pub enum PackError {
         /// The reason.
         error: io::Error,
     },
-    /// The size, type or modification time of this file changed after the scan.
-    #[error("{0:?} changed while the directory was being packed")]
-    Changed(PathBuf),
     /// The tree exceeds a limit of readers.
     #[error(transparent)]
     Limit(#[from] DirectoryError),
@@ -114,9 +144,9 @@ pub enum PackError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExtractError {
-    /// The archive could not be read.
+    /// The content of no entry could be read.
     #[error(transparent)]
-    Directory(#[from] DirectoryError),
+    Directory(Arc<DirectoryError>),
     /// The archive has no directory at this path.
     #[error("the archive has no directory {:?}", String::from_utf8_lossy(.0))]
     NotFound(Vec<u8>),
@@ -148,4 +178,10 @@ pub enum ExtractError {
         /// The reason.
         error: io::Error,
     },
+}
+
+impl From<DirectoryError> for ExtractError {
+    fn from(error: DirectoryError) -> Self {
+        Self::Directory(Arc::new(error))
+    }
 }

@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -15,12 +16,15 @@ use futures::stream::{self, BoxStream, StreamExt};
 use rawzip::Crc32;
 use rustix::fs::{Mode, OFlags};
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::alignment::{self, Extent};
 use super::listing::{Listing, Row};
 use super::source::MAX_PIECE;
-use super::{EntryKind, PackError, Totals, headers, spawn_blocking};
+use super::{
+    DirectoryError, EntryError, EntryKind, EntryProblem, PackError, Report, Totals, headers,
+    spawn_blocking,
+};
 use crate::secrets;
 
 /// Pieces that wait for the reader of an archive, 1 MiB in all. Packing pauses while the queue is
@@ -73,12 +77,10 @@ impl PackOptions {
     }
 
     /// Whether an archive omits this entry.
-    fn omits(self, path: &Path, kind: EntryKind) -> Result<bool, PackError> {
+    fn omits(self, path: &Path, kind: EntryKind) -> io::Result<bool> {
         match kind {
             EntryKind::Directory => Ok((self.skip)(path)),
-            EntryKind::File if self.skip_secrets => {
-                secrets::is_secret_file(path).map_err(unreadable(path))
-            }
+            EntryKind::File if self.skip_secrets => secrets::is_secret_file(path),
             EntryKind::File | EntryKind::Link => Ok(false),
         }
     }
@@ -90,22 +92,40 @@ impl PackOptions {
 pub struct Archive {
     root: PathBuf,
     listing: Listing,
+    is_aligned: bool,
     skipped: Vec<PathBuf>,
+    problems: Vec<EntryProblem>,
     size: u64,
 }
 
 impl Archive {
     /// Lists the tree at `path`, and reads the beginning of each file if secrets are skipped. Only
-    /// `path` itself is followed if it is a link. Blocks.
+    /// `path` itself is followed if it is a link. Unreadable entries are left out, and appear in the
+    /// [`Report`] of [`write`](Self::write). Blocks.
     ///
     /// # Errors
-    /// If `path` is not a directory, an entry is unreadable, or the tree exceeds
+    /// If `path` is not a readable directory, or the tree exceeds
     /// [`MAX_LISTING`](super::MAX_LISTING).
     pub fn scan(path: &Path, options: PackOptions) -> Result<Self, PackError> {
+        Self::scan_except(path, options, |_| false)
+    }
+
+    /// Like [`scan`](Self::scan), without the entries that `is_excluded` selects by their paths relative
+    /// to the root. An excluded directory is not entered.
+    ///
+    /// # Errors
+    /// As for [`scan`](Self::scan).
+    pub fn scan_except(
+        path: &Path,
+        options: PackOptions,
+        is_excluded: impl Fn(&Path) -> bool,
+    ) -> Result<Self, PackError> {
         let mut archive = Self {
             root: path.to_owned(),
             listing: Listing::default(),
+            is_aligned: options.align,
             skipped: Vec::new(),
+            problems: Vec::new(),
             size: 0,
         };
         let metadata = fs::metadata(path).map_err(unreadable(path))?;
@@ -118,7 +138,13 @@ impl Archive {
         let mut next = 0;
         while let Some(&row) = archive.listing.rows.get(next) {
             if row.kind == EntryKind::Directory {
-                archive.scan_children(&row, options)?;
+                match archive.scan_children(&row, options, &is_excluded) {
+                    Err(PackError::Read { path, error }) if next > 0 => {
+                        let cause = EntryError::Unlisted(error);
+                        archive.problems.push(EntryProblem { path, cause });
+                    }
+                    scanned => scanned?,
+                }
             }
             next += 1;
         }
@@ -128,28 +154,44 @@ impl Archive {
         Ok(archive)
     }
 
-    fn scan_children(&mut self, directory: &Row, options: PackOptions) -> Result<(), PackError> {
-        let relative = PathBuf::from(OsStr::from_bytes(self.listing.path(directory)));
-        let directory = self.root.join(&relative);
+    fn scan_children(
+        &mut self,
+        directory: &Row,
+        options: PackOptions,
+        is_excluded: &dyn Fn(&Path) -> bool,
+    ) -> Result<(), PackError> {
+        let parent = PathBuf::from(OsStr::from_bytes(self.listing.path(directory)));
+        let directory = self.root.join(&parent);
         for child in fs::read_dir(&directory).map_err(unreadable(&directory))? {
             let child = child.map_err(unreadable(&directory))?;
-            let path = relative.join(child.file_name());
-            match row_of(&child.metadata().map_err(unreadable(&child.path()))?) {
-                Some(row) if !options.omits(&child.path(), row.kind)? => {
-                    self.listing.push(path.as_os_str().as_bytes(), row)?;
-                }
-                _ => self.skipped.push(child.path()),
+            let relative = parent.join(child.file_name());
+            if is_excluded(&relative) {
+                continue;
             }
+            let path = child.path();
+            let cause = match inspect(&child, options) {
+                Ok(None) => {
+                    self.skipped.push(path);
+                    continue;
+                }
+                Ok(Some(row)) => match self.listing.push(relative.as_os_str().as_bytes(), row) {
+                    Ok(()) => continue,
+                    Err(error @ DirectoryError::TooManyEntries) => return Err(error.into()),
+                    Err(error) => EntryError::Archive(Arc::new(error)),
+                },
+                Err(error) => error.into(),
+            };
+            self.problems.push(EntryProblem { path, cause });
         }
         Ok(())
     }
 
-    /// The exact size of the ZIP file in bytes.
+    /// The size of the ZIP file in bytes, unless the tree changes after the scan.
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// What the archive contains.
+    /// What the scan has found.
     pub fn totals(&self) -> Totals {
         Totals::of(&self.listing.rows)
     }
@@ -160,63 +202,81 @@ impl Archive {
         &self.skipped
     }
 
-    /// Writes the ZIP file through a buffer, and flushes the output. Blocks.
+    /// Writes the ZIP file through a buffer, and flushes the output. Each file is stored as it is when
+    /// its turn comes. Blocks.
     ///
     /// # Errors
-    /// If the output fails, or a file is unreadable or has changed since the scan.
-    pub fn write(mut self, output: impl Write) -> Result<(), PackError> {
+    /// [`PackError::Write`] if the output fails.
+    pub fn write(mut self, output: impl Write) -> Result<Report, PackError> {
         let mut output = Output {
             writer: BufWriter::with_capacity(MAX_PIECE as usize, output),
             position: 0,
+            buffer: vec![0; MAX_PIECE as usize],
         };
-        let mut buffer = vec![0; MAX_PIECE as usize];
+        let mut written = 0;
         for index in 0..self.listing.rows.len() {
             let mut row = self.listing.rows[index];
-            let path = self.listing.path(&row);
-            output.pad_to(row.offset)?;
-            output.put(&headers::local(path, &row))?;
-            let path = self.root.join(OsStr::from_bytes(path));
-            row.checksum = match row.kind {
-                EntryKind::Directory => 0,
-                EntryKind::File => output.put_file(&path, &row, &mut buffer)?,
-                EntryKind::Link => output.put_link(&path, &row)?,
+            row.offset = if self.is_aligned {
+                alignment::realign(row.offset, output.position)
+            } else {
+                output.position
             };
-            output.put(&headers::descriptor(&row))?;
-            self.listing.rows[index] = row;
+            let name = self.listing.path(&row);
+            let path = self.root.join(OsStr::from_bytes(name));
+            let cause = output
+                .put_entry(name, &path, &mut row)
+                .map_err(PackError::Write)?;
+            if matches!(cause, None | Some(EntryError::Changed)) {
+                self.listing.rows[written] = row;
+                written += 1;
+            }
+            self.problems
+                .extend(cause.map(|cause| EntryProblem { path, cause }));
         }
-        let start = output.position;
-        for row in &self.listing.rows {
-            output.put(&headers::central(self.listing.path(row), row))?;
-        }
-        output.put(&headers::end(
-            self.listing.rows.len(),
-            start,
-            output.position - start,
-        ))?;
-        output.writer.flush().map_err(PackError::Write)
+        self.listing.rows.truncate(written);
+        output.finish(&self.listing).map_err(PackError::Write)?;
+        Ok(Report::new(self.totals(), self.problems))
     }
 
-    /// The ZIP file as a reader. The first read starts a blocking task of Tokio, which ends when
-    /// the reader is dropped.
-    ///
-    /// # Errors
-    /// If packing fails, a read returns an [`io::Error`] that wraps the [`PackError`].
+    /// The ZIP file as a reader, and its report. The first read starts a blocking task of Tokio, which
+    /// ends when the reader is dropped. The report is ready at the end of the file, and is `None` if the
+    /// reader was dropped before.
     ///
     /// # Cancel safety
     /// Reads are cancel safe.
-    pub fn into_reader(self) -> impl AsyncRead + Unpin + Send {
+    pub fn into_reader(
+        self,
+    ) -> (
+        impl AsyncRead + Unpin + Send,
+        impl Future<Output = Option<Report>> + Send,
+    ) {
+        let (reporter, report) = oneshot::channel();
         let start = async {
             let (sender, mut receiver) = mpsc::channel(QUEUED_PIECES);
             let task = spawn_blocking(|| self.write(PieceWriter(sender)));
-            let end = async { task.await?.map(|()| Bytes::new()).map_err(io::Error::other) };
+            let end = async {
+                let report = task.await?.map_err(io::Error::other)?;
+                // The caller may have dropped the future.
+                let _ = reporter.send(report);
+                Ok(Bytes::new())
+            };
             stream::poll_fn(move |context| receiver.poll_recv(context))
                 .map(Ok)
                 .chain(stream::once(end))
         };
-        PieceReader {
+        let reader = PieceReader {
             pieces: stream::once(start).flatten().fuse().boxed(),
             current: Bytes::new(),
-        }
+        };
+        (reader, async { report.await.ok() })
+    }
+}
+
+/// The row of an entry; `None` if archives omit it.
+fn inspect(entry: &fs::DirEntry, options: PackOptions) -> io::Result<Option<Row>> {
+    match row_of(&entry.metadata()?) {
+        Some(row) if !options.omits(&entry.path(), row.kind)? => Ok(Some(row)),
+        _ => Ok(None),
     }
 }
 
@@ -279,62 +339,112 @@ fn lay_out(listing: &mut Listing, options: PackOptions) -> Result<u64, PackError
     Ok(start + size + headers::end(listing.rows.len(), start, size).len() as u64)
 }
 
-/// The archive that is being written.
+/// Opens a file, and updates its row, as the file may have changed since the scan.
+fn open_file(path: &Path, row: &mut Row) -> Result<File, EntryError> {
+    // A link or a named pipe may have replaced the file.
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = rustix::fs::open(path, flags, Mode::empty()).map_err(io::Error::from)?;
+    let file = File::from(file);
+    let current = row_of(&file.metadata()?).filter(|current| current.kind == EntryKind::File);
+    *row = Row {
+        path_start: row.path_start,
+        path_length: row.path_length,
+        offset: row.offset,
+        ..current.ok_or(EntryError::Replaced)?
+    };
+    Ok(file)
+}
+
+/// Whether an open file still has the size and the modification time of its row.
+fn is_unchanged(file: &File, row: &Row) -> bool {
+    let version = |row: Row| (row.size, row.modified, row.nanoseconds);
+    let current = file.metadata().ok().as_ref().and_then(row_of);
+    current.map(version) == Some(version(*row))
+}
+
+/// The archive that is being written. The errors of its methods are those of the output.
 struct Output<W> {
     writer: W,
     position: u64,
+    buffer: Vec<u8>,
 }
 
 impl<W: Write> Output<W> {
-    fn put(&mut self, bytes: &[u8]) -> Result<(), PackError> {
+    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.position += bytes.len() as u64;
-        self.writer.write_all(bytes).map_err(PackError::Write)
+        self.writer.write_all(bytes)
     }
 
-    fn pad_to(&mut self, offset: u64) -> Result<(), PackError> {
-        let mut zeros = io::repeat(0).take(offset - self.position);
-        self.position += io::copy(&mut zeros, &mut self.writer).map_err(PackError::Write)?;
-        Ok(())
+    /// Writes an entry at the offset of its row, and completes the row. Returns the problem of the entry.
+    fn put_entry(
+        &mut self,
+        name: &[u8],
+        path: &Path,
+        row: &mut Row,
+    ) -> io::Result<Option<EntryError>> {
+        match row.kind {
+            EntryKind::Directory => self.put_content(name, row, io::empty()),
+            EntryKind::Link => match fs::read_link(path) {
+                Ok(target) => {
+                    let target = target.as_os_str().as_bytes();
+                    row.size = target.len() as u64;
+                    self.put_content(name, row, target)
+                }
+                Err(error) => Ok(Some(error.into())),
+            },
+            EntryKind::File => match open_file(path, row) {
+                Ok(file) => {
+                    let failure = self.put_content(name, row, &file)?;
+                    let change = (!is_unchanged(&file, row)).then_some(EntryError::Changed);
+                    Ok(failure.or(change))
+                }
+                Err(error) => Ok(Some(error)),
+            },
+        }
     }
 
-    /// Copies the content of a file, and returns its checksum.
-    fn put_file(&mut self, path: &Path, row: &Row, buffer: &mut [u8]) -> Result<u32, PackError> {
-        // A link or a named pipe may have replaced the file since the scan.
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let mut file =
-            File::from(rustix::fs::open(path, flags, Mode::empty()).map_err(unreadable(path))?);
+    /// Writes the headers of an entry, and as many bytes of content as its row has. The bytes of an entry
+    /// that fails remain, and no header of the central directory refers to them.
+    fn put_content(
+        &mut self,
+        name: &[u8],
+        row: &mut Row,
+        mut content: impl Read,
+    ) -> io::Result<Option<EntryError>> {
+        let mut padding = io::repeat(0).take(row.offset - self.position);
+        self.position += io::copy(&mut padding, &mut self.writer)?;
+        self.put(&headers::local(name, row))?;
         let end = self.position + row.size;
         let mut checksum = Crc32::new();
-        loop {
-            let piece = match file.read(buffer) {
-                Ok(0) => break,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                result => &buffer[..result.map_err(unreadable(path))?],
-            };
-            if piece.len() as u64 > end - self.position {
-                return Err(PackError::Changed(path.to_owned()));
+        while self.position < end {
+            let piece = &mut self.buffer[..(end - self.position).min(MAX_PIECE) as usize];
+            if let Err(error) = content.read_exact(piece) {
+                return Ok(Some(match error.kind() {
+                    io::ErrorKind::UnexpectedEof => EntryError::Replaced,
+                    _ => error.into(),
+                }));
             }
             checksum.update(piece);
-            self.put(piece)?;
+            self.writer.write_all(piece)?;
+            self.position += piece.len() as u64;
         }
-        let version = |row: Row| (row.kind, row.modified, row.nanoseconds);
-        let current = row_of(&file.metadata().map_err(unreadable(path))?);
-        if self.position != end || current.map(version) != Some(version(*row)) {
-            return Err(PackError::Changed(path.to_owned()));
-        }
-        Ok(checksum.checksum())
+        row.checksum = checksum.checksum();
+        self.put(&headers::descriptor(row))?;
+        Ok(None)
     }
 
-    /// Copies the target of a link, and returns its checksum.
-    fn put_link(&mut self, path: &Path, row: &Row) -> Result<u32, PackError> {
-        let target = fs::read_link(path)
-            .map_err(unreadable(path))?
-            .into_os_string();
-        if target.len() as u64 != row.size {
-            return Err(PackError::Changed(path.to_owned()));
+    /// Writes the central directory.
+    fn finish(mut self, listing: &Listing) -> io::Result<()> {
+        let start = self.position;
+        for row in &listing.rows {
+            self.put(&headers::central(listing.path(row), row))?;
         }
-        self.put(target.as_bytes())?;
-        Ok(rawzip::crc32(target.as_bytes()))
+        self.put(&headers::end(
+            listing.rows.len(),
+            start,
+            self.position - start,
+        ))?;
+        self.writer.flush()
     }
 }
 

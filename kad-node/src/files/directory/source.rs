@@ -57,6 +57,12 @@ impl Cursor {
         }
     }
 
+    /// The offset of the next byte.
+    #[cfg(unix)]
+    pub(super) const fn position(&self) -> u64 {
+        self.position
+    }
+
     /// The next bytes before the offset `end`; empty once the cursor has reached `end`.
     pub(super) async fn next_before(&mut self, end: u64) -> io::Result<Bytes> {
         tokio::task::coop::consume_budget().await;

@@ -18,10 +18,11 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT};
 
 use super::listing::Row;
-use super::{EntryKind, ExtractError};
+use super::{EntryError, EntryKind, ExtractError};
 
 /// Permissions and the sticky bit, without the set-id bits.
-const RESTORED_MODE: u16 = 0o1777;
+const RESTORED_MODE: u16 = 0o777 | STICKY_BIT;
+const STICKY_BIT: u16 = 0o1000;
 
 /// All permissions of the owner.
 const OWNER_MODE: u16 = 0o700;
@@ -31,6 +32,8 @@ const OWNER_MODE: u16 = 0o700;
 pub(super) struct Staging {
     directory: File,
     name: PathBuf,
+    /// The bits that restored modes keep.
+    allowed_mode: u16,
     target: Target,
 }
 
@@ -43,7 +46,9 @@ impl Staging {
         let name = staging_name(children);
         let mut target = Target::lock(path)?;
         for child in fs::read_dir(path).map_err(unwritable(path))? {
-            if child.map_err(unwritable(path))?.file_name() != name.as_os_str() {
+            let child = child.map_err(unwritable(path))?.file_name();
+            // The root of a new file system has `lost+found`.
+            if child != name.as_os_str() && child != "lost+found" {
                 return Err(ExtractError::NotEmpty(path.to_owned()));
             }
         }
@@ -53,6 +58,7 @@ impl Staging {
         let directory =
             open(&target.directory, &name, OFlags::DIRECTORY).map_err(unwritable(path))?;
         Ok(Self {
+            allowed_mode: allowed_mode(&directory).map_err(unwritable(path))?,
             directory,
             name,
             target,
@@ -63,21 +69,25 @@ impl Staging {
         Ok(rustix::fs::mkdirat(&self.directory, path, Mode::RWXU)?)
     }
 
-    /// Creates a file or the placeholder of a link.
+    /// Creates a file or the placeholder of a link, and removes it if `fill` fails.
     pub(super) fn create_file(
         &self,
         path: &Path,
         row: &Row,
-        fill: impl FnOnce(&mut File) -> io::Result<()>,
-    ) -> io::Result<()> {
+        fill: impl FnOnce(&mut File) -> Result<(), EntryError>,
+    ) -> Result<(), EntryError> {
         let mut file = open(
             &self.directory,
             path,
             OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL,
         )?;
-        fill(&mut file)?;
+        if let Err(error) = fill(&mut file) {
+            rustix::fs::unlinkat(&self.directory, path, AtFlags::empty())
+                .map_err(io::Error::from)?;
+            return Err(error);
+        }
         if row.kind == EntryKind::File {
-            restore_attributes(&file, row)?;
+            restore_attributes(&file, row, self.allowed_mode)?;
         }
         Ok(())
     }
@@ -99,7 +109,8 @@ impl Staging {
 
     /// Restores the attributes of a complete directory that is not a child of the root.
     pub(super) fn finish_directory(&self, path: &Path, row: &Row) -> io::Result<()> {
-        restore_attributes(&open(&self.directory, path, OFlags::DIRECTORY)?, row)
+        let directory = open(&self.directory, path, OFlags::DIRECTORY)?;
+        restore_attributes(&directory, row, self.allowed_mode)
     }
 
     /// Moves the children of the root into the target, and waits for the disk.
@@ -109,13 +120,15 @@ impl Staging {
         children: impl Iterator<Item = (&'a Path, &'a Row)>,
     ) -> io::Result<()> {
         let target = &mut self.target;
+        let root_mode = self.allowed_mode & target.allowed_mode()?;
         // Without this, a power failure could leave the final names with incomplete contents.
         sync(&target.directory)?;
         // A private root must protect its children from the moment they arrive.
-        target.restore_attributes(&Row {
+        let writable_root = Row {
             mode: root.mode | OWNER_MODE,
             ..*root
-        })?;
+        };
+        target.restore_attributes(&writable_root, root_mode | OWNER_MODE)?;
         for (name, row) in children {
             let is_directory = row.kind == EntryKind::Directory;
             let directory = is_directory
@@ -125,11 +138,11 @@ impl Staging {
             target.uncommitted.push(name.to_owned());
             // A read-only directory cannot be moved, so its mode is restored afterwards.
             if let Some(directory) = directory {
-                restore_attributes(&directory, row)?;
+                restore_attributes(&directory, row, self.allowed_mode)?;
             }
         }
         rustix::fs::unlinkat(&target.directory, &self.name, AtFlags::REMOVEDIR)?;
-        target.restore_attributes(root)?;
+        target.restore_attributes(root, root_mode)?;
         sync(&target.directory)?;
         target.uncommitted.clear();
         target.is_temporary = false;
@@ -169,12 +182,20 @@ impl Target {
         })
     }
 
+    /// The bits that the mode of the target may have: an existing target gains no permission.
+    fn allowed_mode(&self) -> io::Result<u16> {
+        if self.is_temporary {
+            return Ok(RESTORED_MODE);
+        }
+        Ok(self.directory.metadata()?.permissions().mode() as u16 | STICKY_BIT)
+    }
+
     /// The target keeps its attributes if the archive has none for it, or if another user owns it.
-    fn restore_attributes(&self, root: &Row) -> io::Result<()> {
+    fn restore_attributes(&self, root: &Row, allowed_mode: u16) -> io::Result<()> {
         if root.is_implicit {
             return Ok(());
         }
-        match restore_attributes(&self.directory, root) {
+        match restore_attributes(&self.directory, root, allowed_mode) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
             result => result,
         }
@@ -223,11 +244,24 @@ fn open(directory: impl AsFd, path: &Path, flags: OFlags) -> io::Result<File> {
     Ok(rustix::fs::openat(directory, path, flags, Mode::RUSR | Mode::WUSR)?.into())
 }
 
-fn restore_attributes(file: &File, row: &Row) -> io::Result<()> {
+/// The restored bits that the umask allows in a new, empty directory. A process cannot read its umask
+/// without changing it for all its threads.
+fn allowed_mode(directory: &File) -> io::Result<u16> {
+    let probe = Path::new("probe");
+    rustix::fs::mkdirat(directory, probe, Mode::RWXU | Mode::RWXG | Mode::RWXO)?;
+    let mode = open(directory, probe, OFlags::DIRECTORY)?
+        .metadata()?
+        .permissions()
+        .mode();
+    rustix::fs::unlinkat(directory, probe, AtFlags::REMOVEDIR)?;
+    Ok((mode as u16 | STICKY_BIT) & RESTORED_MODE)
+}
+
+fn restore_attributes(file: &File, row: &Row, allowed_mode: u16) -> io::Result<()> {
     if !row.is_implicit {
         rustix::fs::futimens(file, &times(row))?;
     }
-    file.set_permissions(Permissions::from_mode((row.mode & RESTORED_MODE).into()))
+    file.set_permissions(Permissions::from_mode((row.mode & allowed_mode).into()))
 }
 
 fn times(row: &Row) -> Timestamps {

@@ -93,6 +93,13 @@ fn content(
     block_on(entry.read(source, range).map_ok(Vec::from).try_concat())
 }
 
+/// Extracts a tree, of which no entry may be left out.
 fn extract(source: &impl Source, path: &[u8], target: &Path) -> Result<Totals, ExtractError> {
+    let report = extract_some(source, path, target)?;
+    assert!(report.problems.is_empty(), "{report:?}");
+    Ok(report.totals)
+}
+
+fn extract_some(source: &impl Source, path: &[u8], target: &Path) -> Result<Report, ExtractError> {
     block_on(list(source)?.extract(source, path, target, |done, total| assert!(done <= total)))
 }

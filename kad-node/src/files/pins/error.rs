@@ -5,6 +5,7 @@ use kad_core::Key;
 use super::{MAX_KEEP, MAX_LABEL};
 use crate::NodeError;
 use crate::files::{GetFileError, Name, PutFileError, Reference};
+use crate::members::{MAX_PINS_PER_KEY, MemberName, ResolveError};
 
 /// Why an operation on pins or names failed.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +33,15 @@ pub enum PinError {
     /// The network of members has no such name.
     #[error("the network has no name {0}")]
     UnknownSharedName(Name),
+    /// The name has no owner, this node has no such name, and these names have its spelling.
+    #[error("the name is ambiguous: it could be {}", list(.0))]
+    Ambiguous(Vec<Name>),
+    /// The owner of the name stands for no member.
+    #[error(transparent)]
+    Owner(#[from] ResolveError),
+    /// The new version is empty, and the current version is not. Nothing was pinned.
+    #[error("the input is empty, and the current version of {} is not", .0.salt())]
+    Empty(Name),
     /// The signed record with this name has another content than the key of a file.
     #[error("{0} is a signed record that does not point to a file")]
     NotAName(Name),
@@ -51,9 +61,22 @@ pub enum PinError {
     /// The name belongs to another node.
     #[error("only the owner of {0} can change it")]
     NotOwner(Name),
-    /// The file is stored and pinned, but the write of the name has failed. It may still take
-    /// effect; otherwise the node unpins the file.
-    #[error("the name may or may not point to the new version {}: {source}", .file.key)]
+    /// The pins belong to another member.
+    #[error("the pins belong to the member {0}")]
+    OtherOwner(MemberName),
+    /// No key of this member was revoked, so it has nothing to recover from.
+    #[error("the member {0} was never revoked")]
+    NotRevoked(MemberName),
+    /// The key of this member has added [`MAX_PINS_PER_KEY`] pins. It can still remove pins.
+    #[error("pin limit reached ({MAX_PINS_PER_KEY} pins and versions for each key of a member)")]
+    TooMany,
+    /// Garbage was not collected: this member has not compared its pins with another member, or has
+    /// not read the index of each pinned file.
+    #[error("this member may not know all pinned chunks")]
+    MayLackPins,
+    /// The file is the current version on this node, but the write of the name's record has failed.
+    /// The node keeps trying.
+    #[error("the new version {} is pinned, but other nodes may not see it yet: {source}", .file.key)]
     Unconfirmed {
         /// The file, with its secret.
         file: Box<Reference>,
@@ -101,4 +124,20 @@ impl PinError {
     pub(super) const fn is_final(&self) -> bool {
         matches!(self, Self::Get(_))
     }
+}
+
+/// For a put that pins its file without a label.
+impl From<PinError> for PutFileError {
+    fn from(error: PinError) -> Self {
+        match error {
+            PinError::Put(error) => error,
+            PinError::Node(source) | PinError::NotShared { source, .. } => Self::Pin(source),
+            // Only the limit of pins remains.
+            _ => Self::Pin(NodeError::StoreFull),
+        }
+    }
+}
+
+fn list(names: &[Name]) -> String {
+    Vec::from_iter(names.iter().map(Name::to_string)).join(" or ")
 }

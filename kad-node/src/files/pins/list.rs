@@ -1,28 +1,26 @@
-//! Lists pins page by page, and counts their copies.
+//! Lists pins page by page.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use futures::future::try_join_all;
-use kad_core::{Key, Kind, ParseIdError, QueryError, UnixTime};
+use kad_core::{Key, ParseIdError, UnixTime};
 use kad_net::WireAddress;
 use kad_store::{Meta, StoreError};
 
 use super::{PinError, Pins};
-use crate::NodeError;
 use crate::files::Name;
-use crate::files::state::State;
+use crate::files::tables::additions::FOLLOWED;
+use crate::files::tables::leases::LeaseId;
+use crate::files::tables::removals::{self, Removal};
 use crate::files::tables::{
-    FILES, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, leases,
-    request_check,
+    FILES, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, names,
 };
+use crate::members::NameOrId;
+use crate::{Node, NodeError};
 
 /// The most pins of a page.
 pub const MAX_PAGE: usize = 1000;
-
-/// The records of a file whose copies are counted. Each takes a request to each of up to k nodes.
-const SAMPLE_SIZE: usize = 8;
 
 /// A pin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +33,11 @@ pub struct Pin {
     /// The label of a file, the name of a version with its owner, the salt of a mutable record, or the key
     /// that a writer has chosen. May be empty.
     pub label: String,
+    /// The member that owns the pin of a file. Outside a network of members, a version has the id of
+    /// the node that publishes its name. All other pins have none.
+    pub owner: Option<NameOrId>,
+    /// Whether the pin has no owner, or this node is its owner.
+    pub is_own: bool,
     /// The sequence number of a version, a mutable record or a key-value pair.
     pub seq: Option<u64>,
     /// When the pin was added.
@@ -76,6 +79,13 @@ pub enum PinState {
     /// The last download failed with this message. The node retries after 5 s at first, and after
     /// 10 min at most.
     Failed(String),
+    /// The pin was removed, and can be [restored](Pins::restore).
+    Removed {
+        /// When this node learned of the removal.
+        at: UnixTime,
+        /// The end of this node's undo period.
+        until: UnixTime,
+    },
 }
 
 /// Selects pins.
@@ -87,15 +97,40 @@ pub enum PinFilter {
     Key(Key),
     /// The files with this label.
     Label(String),
-    /// The versions of a name.
+    /// The versions of a name. A name without an owner selects the names of all owners.
     Name(Name),
+}
+
+impl PinFilter {
+    fn matches(&self, key: Key, pin: &PinRow) -> bool {
+        match (self, &pin.reason) {
+            (Self::All, _) => true,
+            (Self::Key(wanted), _) => *wanted == key,
+            (Self::Label(wanted), Reason::Label(label)) => wanted == label,
+            (Self::Name(wanted), Reason::Name(name)) => {
+                let has_owner = wanted.owner().is_none() || wanted.owner() == pin.owner.as_ref();
+                wanted.salt() == name.salt() && has_owner
+            }
+            _ => false,
+        }
+    }
+
+    /// The bytes with which the tags of the selected pins begin.
+    fn prefix(&self) -> Vec<u8> {
+        match self {
+            Self::All | Self::Key(_) => Vec::new(),
+            Self::Label(label) => Reason::Label(label.clone()).prefix().into(),
+            Self::Name(name) if name.owner().is_some() => names::tag(name).to_bytes().into(),
+            Self::Name(name) => Reason::Name(name.clone()).prefix().into(),
+        }
+    }
 }
 
 /// A page of pins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PinPage {
-    /// The pins, sorted by the first 20 bytes of their labels.
+    /// The pins, sorted by the first 16 bytes of their labels. Removed pins are sorted by key.
     pub pins: Vec<Pin>,
     /// The position of the next page; `None` after the last page.
     pub next: Option<Cursor>,
@@ -105,16 +140,6 @@ pub struct PinPage {
 /// hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cursor([Key; 2]);
-
-/// The copies of a pinned file; see [`Pins::copies`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct PinCopies {
-    /// The fewest copies of a sampled record, with the copy on this node.
-    pub fewest: usize,
-    /// The number of sampled records, at most 8.
-    pub sampled: usize,
-}
 
 impl<A: WireAddress> Pins<'_, A> {
     /// A page of at most `limit` pins, from 1 to [`MAX_PAGE`]. Reads no record. Before the first
@@ -133,30 +158,92 @@ impl<A: WireAddress> Pins<'_, A> {
             self.refresh().await?;
         }
         let node = self.node.clone();
+        let filter = self.resolve_filter(filter);
         let after = after.map(|after| after.0);
         let limit = limit.clamp(1, MAX_PAGE);
         let page = self.node.read_meta(move |meta| {
-            let list = |within: &[Key]| PINS.list(meta, within, after, limit + 1);
             let rows = match filter {
-                PinFilter::All => list(&[]),
                 PinFilter::Key(key) => rows_of_key(meta, key, after.map(|[tag, _]| tag), limit + 1),
-                PinFilter::Label(label) => list(&[Reason::Label(label).tag()]),
-                PinFilter::Name(name) if node.is_member() => {
-                    list(&[Reason::Name(name.without_owner()).tag()])
-                }
-                PinFilter::Name(name) => list(&[Reason::Name(name.qualified(node.id())).tag()]),
+                _ => PINS.list_from(meta, &filter.prefix(), after, limit + 1),
             }?;
             let next = (rows.len() > limit).then(|| Cursor(rows[limit - 1].0));
             let pins = (rows.into_iter().take(limit))
-                .map(|([_, key], row)| describe(meta, node.files_state(), key, row))
+                .map(|([_, key], row)| describe(meta, &node, key, row))
                 .collect::<Result<_, _>>()?;
             Ok(PinPage { pins, next })
         });
         page.await
     }
 
-    /// Whether a file has a pin. Asks no peer, so a member may not know the newest pins of other
-    /// members.
+    /// Like [`list`](Self::list), for the removed pins that can still be [restored](Self::restore). A
+    /// page has all removed pins of each of its files, so it can exceed `limit`.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`].
+    pub async fn list_removed(
+        self,
+        filter: PinFilter,
+        after: Option<Cursor>,
+        limit: usize,
+    ) -> Result<PinPage, NodeError> {
+        if after.is_none() {
+            self.refresh().await?;
+        }
+        let after = after.map(|Cursor([_, file])| file);
+        let (removals, last) = self
+            .removals(filter, after, limit.clamp(1, MAX_PAGE))
+            .await?;
+        let describe = |removal| describe_removal(self.node, removal);
+        Ok(PinPage {
+            pins: removals.into_iter().map(describe).collect(),
+            next: last.map(|file| Cursor([file; 2])),
+        })
+    }
+
+    /// The removed pins of the files after `after`. If there are `limit` or more, it also returns the
+    /// last file that was read.
+    pub(super) async fn removals(
+        self,
+        filter: PinFilter,
+        mut after: Option<Key>,
+        limit: usize,
+    ) -> Result<(Vec<Removal>, Option<Key>), NodeError> {
+        let filter = self.resolve_filter(filter);
+        let oldest = (self.node.now() - self.node.files_state().undo_period).as_secs();
+        let found = self.node.read_meta(move |meta| {
+            let of_file = |file| {
+                let mut all = removals::of_file(meta, file)?;
+                all.retain(|removal| {
+                    removal.removed > oldest && filter.matches(file, &removal.addition.pin)
+                });
+                Ok::<_, StoreError>(all)
+            };
+            if let PinFilter::Key(file) = filter {
+                return Ok((of_file(file)?, None));
+            }
+            let mut found = Vec::new();
+            while found.len() < limit {
+                after = removals::next_file(meta, after)?;
+                let Some(file) = after else { break };
+                found.extend(of_file(file)?);
+            }
+            Ok((found, after))
+        });
+        found.await
+    }
+
+    /// Replaces the id of a member by its name.
+    fn resolve_filter(self, filter: PinFilter) -> PinFilter {
+        match filter {
+            PinFilter::Name(name) if name.owner().is_some() => {
+                PinFilter::Name(self.node.names().qualify(&name).unwrap_or(name))
+            }
+            filter => filter,
+        }
+    }
+
+    /// Whether a file has a pin of any owner. Asks no peer, so a member may not know the newest pins
+    /// of other members.
     ///
     /// # Errors
     /// [`NodeError::Store`].
@@ -164,100 +251,57 @@ impl<A: WireAddress> Pins<'_, A> {
         Ok(self.lease_of(key).await?.is_some())
     }
 
-    /// Asks the holders of a sample of a pinned file's records for their copies.
-    /// [`Node::health`](crate::Node::health) covers all records.
+    /// Whether this node itself has pinned a file, or follows a name of which the file is a version.
+    /// Asks no peer.
     ///
     /// # Errors
-    /// [`PinError::NotPinned`] or [`PinError::Node`].
-    pub async fn copies(self, key: Key) -> Result<PinCopies, PinError> {
-        // Another member may have just added the pin, and sends it only to the storing members.
-        if !self.contains(key).await? {
-            self.refresh().await?;
-        }
-        let counts = self.count_holders(self.sample(key).await?).await?;
-        Ok(PinCopies {
-            sampled: counts.len(),
-            fewest: counts.into_iter().min().unwrap_or(0),
-        })
+    /// [`NodeError::Store`].
+    pub async fn is_pinned_here(self, key: Key) -> Result<bool, NodeError> {
+        let Some(owner) = self.local_owner() else {
+            return self.contains(key).await;
+        };
+        let found = self.node.read_meta(move |meta| {
+            for (_, pin) in pins_of_file(meta, key)? {
+                if pin.owner.as_ref() == Some(&owner) || FOLLOWED.has_any(meta, pin.tag())? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        });
+        found.await
     }
 
-    /// Samples up to [`SAMPLE_SIZE`] random files for a record that this node lacks, and that has
-    /// fewer than two copies. The census counts only the records of this node.
-    pub(crate) async fn find_file_at_risk(self) -> Result<Option<Key>, NodeError> {
-        let start = Key::from_bytes(self.node.environment().random());
+    /// The selected files, each with its lease.
+    pub(super) async fn files(self, filter: PinFilter) -> Result<Vec<(Key, LeaseId)>, NodeError> {
+        let filter = self.resolve_filter(filter);
         let files = self.node.read_meta(move |meta| {
-            let mut files =
-                BTreeMap::from_iter(FILES.list(meta, &[], Some([start]), SAMPLE_SIZE)?);
-            if files.len() < SAMPLE_SIZE {
-                files.extend(FILES.list(meta, &[], None, SAMPLE_SIZE - files.len())?);
+            let mut keys = BTreeSet::new();
+            match filter {
+                PinFilter::All => {
+                    let all = FILES.list_all(meta, &[])?.into_iter();
+                    return Ok(all.map(|([key], file)| (key, file.lease)).collect());
+                }
+                PinFilter::Key(key) => keys.extend([key]),
+                PinFilter::Label(_) | PinFilter::Name(_) => {
+                    let pins = PINS.list_all_from(meta, &filter.prefix())?;
+                    keys.extend(pins.into_iter().map(|([_, key], _)| key));
+                }
+            }
+            let mut files = Vec::new();
+            for key in keys {
+                files.extend(FILES.get(meta, [key])?.map(|file| (key, file.lease)));
             }
             Ok(files)
         });
-        let check = |[file]: [Key; 1]| async move {
-            let mut sample = match self.sample(file).await {
-                Ok(sample) => sample,
-                Err(PinError::NotPinned) => return Ok(None),
-                Err(PinError::Node(error)) => return Err(error),
-                Err(_) => return Ok(Some(file)),
-            };
-            sample.retain(|record| !self.node.reader().may_hold(*record));
-            let Ok(counts) = self.count_holders(sample).await else {
-                return Ok(Some(file));
-            };
-            // The next sample may miss this file. An incomplete file is reported until all its
-            // records are found.
-            if counts.contains(&0) {
-                self.node
-                    .storage()
-                    .update_meta(move |meta| request_check(meta, file))
-                    .await?;
-            }
-            Ok(counts.iter().any(|count| *count < 2).then_some(file))
-        };
-        Ok(try_join_all(files.await?.into_keys().map(check))
-            .await?
-            .into_iter()
-            .flatten()
-            .next())
+        files.await
     }
 
-    /// Some records of a pinned file.
-    async fn sample(self, key: Key) -> Result<Vec<Key>, PinError> {
-        let lease = self.lease_of(key).await?.ok_or(PinError::NotPinned)?;
-        // Keys are hashes, so the first records are a random sample.
-        let rows = self
-            .node
-            .read_meta(move |meta| leases::RECORDS.list(meta, &[lease], None, SAMPLE_SIZE))
-            .await?;
-        // A member that stores nothing lists no records.
-        if rows.is_empty() && self.node.is_member() {
-            return self
-                .node
-                .files()
-                .first_chunks(key, SAMPLE_SIZE)
-                .await
-                .map_err(PinError::Get);
-        }
-        Ok(rows.into_iter().map(|([_, record], ())| record).collect())
-    }
-
-    async fn count_holders(self, records: Vec<Key>) -> Result<Vec<usize>, NodeError> {
-        let count = |record| async move {
-            match self.node.holders(record, Kind::Immutable).await {
-                Err(NodeError::Query(QueryError::NoContacts)) => Ok(0),
-                holders => holders.map(|holders| holders.len()),
-            }
-        };
-        try_join_all(records.into_iter().map(count)).await
-    }
-
-    pub(super) async fn get(self, key: Key, reason: &Reason) -> Result<Pin, PinError> {
+    pub(super) async fn get(self, key: Key, pin: &PinRow) -> Result<Pin, PinError> {
         let node = self.node.clone();
-        let tag = reason.tag();
+        let tag = pin.tag();
         let pin = self.node.read_meta(move |meta| {
             let row = PINS.get(meta, [tag, key])?;
-            row.map(|row| describe(meta, node.files_state(), key, row))
-                .transpose()
+            row.map(|row| describe(meta, &node, key, row)).transpose()
         });
         pin.await?.ok_or(PinError::NotPinned)
     }
@@ -281,61 +325,97 @@ pub(super) fn rows_of_key(
     Ok(rows)
 }
 
-/// The given label, or else a label that the file has, or else the empty label.
+/// All labels and versions of a file, each with the key of the file.
+pub(super) fn pins_of_file(meta: &Meta<'_>, key: Key) -> Result<Vec<(Key, PinRow)>, StoreError> {
+    let mut pins = Vec::new();
+    for ([_, tag], ()) in PINS_BY_KEY.list_all(meta, &[key])? {
+        pins.extend(PINS.get(meta, [tag, key])?.map(|pin| (key, pin)));
+    }
+    Ok(pins)
+}
+
+/// The given label, or else a label that the owner has given the file, or else the empty label.
 pub(super) fn label_or_default(
     meta: &Meta<'_>,
     key: Key,
+    owner: Option<&NameOrId>,
     given: Option<Reason>,
 ) -> Result<Reason, StoreError> {
     if let Some(given) = given {
         return Ok(given);
     }
-    let mut reasons = rows_of_key(meta, key, None, PAGE_SIZE)?
+    let labelled = rows_of_key(meta, key, None, PAGE_SIZE)?
         .into_iter()
-        .map(|(_, row)| row.reason);
-    Ok(reasons
-        .find(|reason| matches!(reason, Reason::Label(_)))
-        .unwrap_or(Reason::Label(String::new())))
+        .map(|(_, pin)| pin)
+        .find(|pin| matches!(pin.reason, Reason::Label(_)) && pin.owner.as_ref() == owner);
+    Ok(labelled.map_or_else(|| Reason::Label(String::new()), |pin| pin.reason))
 }
 
-fn describe(meta: &Meta<'_>, transfers: &State, key: Key, row: PinRow) -> Result<Pin, StoreError> {
-    let mut state = PinState::Pinned;
-    let mut bytes = None;
-    if row.reason.signed_slot(key).is_none() {
-        let attempts = INCOMPLETE.get(meta, [key])?;
-        let file = FILES.get(meta, [key])?;
-        let progress = file.and_then(|file| transfers.leases.borrow().get(&file.lease)?.progress);
-        bytes = file.and_then(|file| file.bytes);
-        match (attempts, progress) {
-            (None, _) => {}
-            (Some(_), Some((done, total))) => {
-                state = PinState::Pinning(done);
-                bytes = Some(total);
-            }
-            (Some(attempts), None) => {
-                state = attempts.error.map_or(PinState::Queued, PinState::Failed);
-            }
+/// A pin with the size and the state of its file.
+pub(super) fn describe<A: WireAddress>(
+    meta: &Meta<'_>,
+    node: &Node<A>,
+    key: Key,
+    row: PinRow,
+) -> Result<Pin, StoreError> {
+    let is_file = row.reason.signed_slot(key).is_none();
+    let mut pin = pin_of(node, key, row);
+    if !is_file {
+        return Ok(pin);
+    }
+    let attempts = INCOMPLETE.get(meta, [key])?;
+    let file = FILES.get(meta, [key])?;
+    let leases = &node.files_state().leases;
+    let progress = file.and_then(|file| leases.borrow().get(&file.lease)?.progress);
+    pin.bytes = file.and_then(|file| file.bytes);
+    match (attempts, progress) {
+        (None, _) => {}
+        (Some(_), Some((done, total))) => {
+            pin.state = PinState::Pinning(done);
+            pin.bytes = Some(total);
+        }
+        (Some(attempts), None) => {
+            pin.state = attempts.error.map_or(PinState::Queued, PinState::Failed);
         }
     }
+    Ok(pin)
+}
+
+/// A pin in the state [`PinState::Removed`].
+pub(super) fn describe_removal<A: WireAddress>(node: &Node<A>, removal: Removal) -> Pin {
+    let Removal { addition, removed } = removal;
+    let at = UnixTime::from_secs(removed);
+    let until = at + node.files_state().undo_period;
+    Pin {
+        bytes: addition.bytes,
+        state: PinState::Removed { at, until },
+        ..pin_of(node, addition.file, addition.pin)
+    }
+}
+
+/// A pin without a size, in the state [`PinState::Pinned`].
+fn pin_of<A: WireAddress>(node: &Node<A>, key: Key, row: PinRow) -> Pin {
+    let name = row.name();
     let (kind, label) = match row.reason {
         Reason::Label(label) => (PinKind::File, label),
-        Reason::Name(name) => (PinKind::Version, name.to_string()),
+        Reason::Name(bare) => (PinKind::Version, name.unwrap_or(bare).to_string()),
         Reason::Record(salt) => (PinKind::Record, salt),
         Reason::Announcement(_) => (PinKind::Announcement, String::new()),
         Reason::Pair(name) => (PinKind::Pair, name),
         Reason::Typed { name, .. } => (PinKind::Typed, name),
     };
-    let seq = row.seq;
-    let since = UnixTime::from_secs(row.since);
-    Ok(Pin {
+    let local = node.members().name_or_id(node.id());
+    Pin {
         key,
         kind,
         label,
-        seq,
-        since,
-        bytes,
-        state,
-    })
+        is_own: row.owner.as_ref().is_none_or(|owner| *owner == local),
+        owner: row.owner,
+        seq: row.seq,
+        since: UnixTime::from_secs(row.since),
+        bytes: None,
+        state: PinState::Pinned,
+    }
 }
 
 impl fmt::Display for Cursor {

@@ -1,40 +1,49 @@
-//! Names: signed records that point to the latest version of a file.
+//! Names, which point to the newest version of a file.
+//!
+//! A name consists of the pins of its versions (`tables/names.rs`). Members share these pins. Other
+//! nodes publish and follow names with signed records (`records.rs`).
 
-use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
-use kad_core::{Key, QueryError, UnixTime};
+use futures::future::select_all;
+use futures::stream::{self, BoxStream, StreamExt as _};
+use kad_core::{Key, QueryError};
 use kad_net::WireAddress;
 use kad_net::quic::QuicAddress;
-use kad_store::{Meta, StoreError};
 use tokio::io::AsyncRead;
 
 use super::secrets::check_secret;
-use super::{PinError, Pins, Unpinned};
-use crate::files::tables::names::{self as table, NAMES, NameRow, VersionRow};
-use crate::files::tables::{INCOMPLETE, attach};
-use crate::files::{Name, Progress, PutFileOptions, Reference, StoredFile};
-use crate::{Change, MutableOptions, Node, NodeError, PutOptions, WatchOptions};
+use super::{PinError, Pins, Queue, Unpinned, is_too_large};
+use crate::files::tables::additions::FOLLOWED;
+use crate::files::tables::{FILES, PinRow, names as table};
+use crate::files::{Name, Progress, PutFileOptions, StoredFile};
+use crate::members::shared_set::Collection;
+use crate::members::{NameOrId, ResolveError};
+use crate::{Node, NodeError, PutOptions};
 
 /// The greatest value of `keep`. Without `keep`, only space limits the versions of a name.
 pub const MAX_KEEP: u16 = 1000;
 
 /// The value of the record is this prefix and the key in hexadecimal.
-const PREFIX: &str = "kad:";
+pub(super) const PREFIX: &str = "kad:";
 
 /// The names of a node, as returned by [`Node::names`].
 ///
-/// A name is a mutable record with the value `kad:KEY`. It never contains the secret of an
-/// encrypted file. Its owner renews it, and it expires 3.5 to 7 days after its owner has stopped.
+/// Each name has an owner, and only the owner changes it. A name without an owner stands for this
+/// node's own name. If this node has no such name, a read takes the only name with that spelling that
+/// the node knows.
 ///
-/// In a network of [members](crate::members), a name belongs to the network instead: it never
-/// expires, any member changes it, and an owner after its `@` is ignored. Of two concurrent
-/// versions the higher or later one wins, and both stay pinned.
+/// In a network of [members](crate::members), the owner is a member: `docs@home`. The name never
+/// expires, and outlasts its owner. A version by a valid key is newer than any version by a revoked key.
+///
+/// In other networks, the owner is a node id, and the name is a mutable record with the value
+/// `kad:KEY`. It never contains the secret of an encrypted file. Its owner renews it, and it expires
+/// 3.5 to 7 days after its owner has stopped.
 ///
 /// ```
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let node = kad_node::Node::builder().listen("127.0.0.1:0".parse()?).spawn().await?;
 /// let name = "notes".parse()?;
-/// node.names().put(&name, None, &b"first"[..], Default::default(), |_| ()).await?;
-/// let (second, _) = node.names().put(&name, None, &b"second"[..], Default::default(), |_| ()).await?;
+/// node.names().put(&name, &b"first"[..], Default::default(), |_| ()).await?;
+/// let (second, _) = node.names().put(&name, &b"second"[..], Default::default(), |_| ()).await?;
 ///
 /// let version = node.names().resolve(&name).await?;
 /// assert_eq!((version.seq, version.key), (2, second.key));
@@ -44,8 +53,8 @@ const PREFIX: &str = "kad:";
 /// ```
 #[derive(Clone)]
 pub struct Names<'a, A = QuicAddress> {
-    node: &'a Node<A>,
-    is_local: bool,
+    pub(super) pins: Pins<'a, A>,
+    allows_empty: bool,
 }
 
 impl<A: Clone> Copy for Names<'_, A> {}
@@ -54,7 +63,7 @@ impl<A: Clone> Copy for Names<'_, A> {}
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Version {
-    /// The name with its owner, if it has one.
+    /// The name with its owner.
     pub name: Name,
     /// The sequence number, from 1.
     pub seq: u64,
@@ -66,40 +75,49 @@ impl<A: WireAddress> Node<A> {
     /// Publishes, resolves and follows names.
     #[must_use]
     pub fn names(&self) -> Names<'_, A> {
-        Names {
-            node: self,
-            is_local: false,
-        }
+        self.pins().names()
     }
 }
 
 impl<'a, A: WireAddress> Names<'a, A> {
+    pub(super) const fn new(pins: Pins<'a, A>) -> Self {
+        Self {
+            pins,
+            allows_empty: false,
+        }
+    }
+
     /// Whether a member keeps full copies of the versions that this handle stores or follows; see
     /// [`Pins::local`].
     #[must_use]
     pub const fn local(self, is_local: bool) -> Self {
-        Self { is_local, ..self }
+        Self {
+            pins: self.pins.local(is_local),
+            ..self
+        }
     }
 
-    /// The pins of a member, of which its names consist.
-    fn shared(self) -> Option<Pins<'a, A>> {
-        self.node
-            .is_member()
-            .then(|| self.node.pins().local(self.is_local))
+    /// Whether an empty file may replace a version with content. Default false, as the input of a
+    /// program that has failed is often empty.
+    #[must_use]
+    pub const fn allow_empty(self, allows_empty: bool) -> Self {
+        Self {
+            allows_empty,
+            ..self
+        }
     }
 
     /// Stores and pins a file, and points a name of this node to it once the file has its copies.
-    /// The file of the current version makes no new version.
-    ///
-    /// All versions stay pinned. With `keep`, this call unpins all but the last `keep` versions;
-    /// the number does not apply to later calls.
+    /// The file of the current version makes no new version. All versions stay pinned until they are
+    /// [pruned](Self::prune).
     ///
     /// If the current version is encrypted, [`PutFileOptions::secret`] must be its secret, so that
     /// one saved secret reads all versions. Only [`publish`](Self::publish) changes the secret of a
     /// name.
     ///
     /// # Errors
-    /// [`PinError`]. The name is unchanged, except after [`PinError::Unconfirmed`].
+    /// [`PinError`]. The name is unchanged, except after [`PinError::Unconfirmed`] and
+    /// [`PinError::NotShared`].
     ///
     /// # Cancel safety
     /// After dropping the future, or after a crash, the name points to the old or the new version,
@@ -107,187 +125,136 @@ impl<'a, A: WireAddress> Names<'a, A> {
     pub async fn put(
         self,
         name: &Name,
-        keep: Option<u16>,
         mut reader: impl AsyncRead + Unpin + Send,
         options: PutFileOptions,
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<(StoredFile<A>, Version), PinError> {
-        self.check_publishing(name, keep).await?;
-        check_secret(self.node, name, options.secret.as_ref()).await?;
-        if let Some(pins) = self.shared() {
-            return Box::pin(pins.put_version(name, keep, &mut reader, options, &mut progress))
-                .await;
-        }
-        let put = options.put;
-        let (stored, lease) = self
-            .node
-            .files()
-            .put_leased(reader, options, progress)
-            .await?;
-        let key = stored.key;
-        let id = lease.id;
-        let bytes = stored.bytes;
-        let check = lease.loss_check();
-        let pin_upload = move |meta: &mut Meta<'_>| {
-            check(meta).and_then(|()| attach(meta, key, id, Some(bytes)))
-        };
-        let version = self
-            .point(name, keep, stored.reference(), put, pin_upload)
-            .await?;
-        Ok((stored, version))
+        Box::pin(self.put_version(name, &mut reader, options, &mut progress)).await
     }
 
-    /// Like [`put`](Self::put), for a file that this node has pinned: an older version, or a file
-    /// with another secret.
+    async fn put_version(
+        self,
+        name: &Name,
+        reader: &mut (dyn AsyncRead + Unpin + Send),
+        options: PutFileOptions,
+        progress: &mut (dyn FnMut(Progress) + Send),
+    ) -> Result<(StoredFile<A>, Version), PinError> {
+        let pins = self.pins;
+        let node = pins.node;
+        let name = self.prepare_write(name).await?;
+        check_secret(node, &name, options.secret.as_ref()).await?;
+        let secret = options.secret.clone();
+        let put = options.put;
+        let tag = Some(table::tag(&name));
+        let mut upload = pins.upload(tag, reader, options, progress).await?;
+
+        let guard = node.files_state().naming.lock().await;
+        // Another put may have changed the name during the upload.
+        check_secret(node, &name, secret.as_ref()).await?;
+        if upload.stored.bytes == 0 && !self.allows_empty && self.has_content(&name).await? {
+            return Err(PinError::Empty(name));
+        }
+        let version = self.next_version(name, upload.stored.key).await?;
+        let pin = PinRow::version(&version.name, version.seq, node.now());
+        let mark = self.mark_unpublished(&version.name);
+        let entries = pins.pin_upload(&mut upload, pin, mark).await?;
+        let written = self.write_record(&version, put).await;
+        written.map_err(|source| PinError::Unconfirmed {
+            file: Box::new(upload.stored.reference()),
+            source,
+        })?;
+        drop(guard);
+
+        pins.confirm(entries, &upload).await?;
+        Ok((upload.stored, version))
+    }
+
+    /// Like [`put`](Self::put), for a file that is pinned: an older version, or a file with another
+    /// secret.
     ///
     /// # Errors
     /// As for [`put`](Self::put), and [`PinError::NotPinned`].
-    pub async fn publish(
-        self,
-        name: &Name,
-        keep: Option<u16>,
-        file: Key,
-    ) -> Result<Version, PinError> {
-        self.check_publishing(name, keep).await?;
-        if let Some(pins) = self.shared() {
-            return pins.publish_version(name, keep, file).await;
-        }
-        self.node.pins().complete(file, |_| ()).await?;
-        self.point(name, keep, file.into(), PutOptions::default(), |_| Ok(()))
-            .await
-    }
-
-    async fn check_publishing(self, name: &Name, keep: Option<u16>) -> Result<(), PinError> {
-        check_keep(keep)?;
-        if self.node.is_member() {
-            return Ok(());
-        }
-        if !name.belongs_to(self.node.id()) {
-            return Err(PinError::NotOwner(name.clone()));
-        }
-        if !self.is_pinned(name).await?
-            && let Err(error @ PinError::NotAName(_)) = self.read(name).await
-        {
-            return Err(error);
-        }
-        Ok(())
-    }
-
-    /// Proposes a version in the same update as `prepare`, writes the record, and promotes the
-    /// version.
-    async fn point(
-        self,
-        name: &Name,
-        keep: Option<u16>,
-        file: Reference,
-        options: PutOptions,
-        prepare: impl FnOnce(&mut Meta<'_>) -> Result<(), StoreError> + Send + 'static,
-    ) -> Result<Version, PinError> {
-        let node = self.node;
-        let key = name.key(self.node.id());
+    pub async fn publish(self, name: &Name, file: Key) -> Result<Version, PinError> {
+        let node = self.pins.node;
+        let name = self.prepare_write(name).await?;
+        self.pins.wait_for_file(file, &mut |_| ()).await?;
         let _guard = node.files_state().naming.lock().await;
-        if self
-            .row(name)
-            .await?
-            .is_some_and(|row| row.proposed.is_some())
-        {
-            self.settle(name).await?;
-        }
-        let value = format!("{PREFIX}{}", file.key);
-        let ttl = node.rules().max_lifetime;
-        let seq = match node.read_mutable(key).await {
-            Ok(Some(Change::Written(current))) if current.value == value => current.seq,
-            Ok(Some(current)) => current.seq().saturating_add(1),
-            Ok(None) | Err(NodeError::Query(QueryError::NoContacts)) => self.next_seq(name).await?,
-            Err(error) => return Err(error.into()),
-        };
-        let version = VersionRow {
-            file: file.key,
-            seq,
-            expires: (node.now() + ttl).as_secs(),
-        };
-        let qualified = name.qualified(node.id());
-        let proposed = node.storage().update_meta(move |meta| {
-            prepare(meta)?;
-            table::propose(meta, key, row_or_new(meta, key, qualified)?, version)
+        let version = self.next_version(name, file).await?;
+        let pin = PinRow::version(&version.name, version.seq, node.now());
+        let mark = self.mark_unpublished(&version.name);
+        let edited = self.pins.edit_and_share(Queue::Writes, move |editor| {
+            editor.add(file, pin, None)?;
+            mark(editor)
         });
-        proposed.await?;
-
-        let options = MutableOptions {
-            put: options.pin(true).ttl(ttl),
-            seq: Some(seq),
-            expected: None,
-        };
-        let write = || node.put_mutable(node.keypair(), name.salt().as_bytes(), &value, options);
-        let published = async {
-            if let Err(error) = write().await {
-                tracing::debug!(%name, %error, "a name could not be written; retrying");
-                tokio::time::sleep(2 * node.config().tuning.rewrite_interval).await;
-                write().await?;
-            }
-            self.promote(key, keep).await
-        };
-        published.await.map_err(|source| PinError::Unconfirmed {
-            file: Box::new(file),
+        edited.await?;
+        let written = Box::pin(self.write_record(&version, PutOptions::default())).await;
+        written.map_err(|source| PinError::Unconfirmed {
+            file: Box::new(file.into()),
             source,
         })?;
-        Ok(self.version(name, version))
+        Ok(version)
     }
 
-    /// The number after the latest version in this node's table.
-    async fn next_seq(self, name: &Name) -> Result<u64, NodeError> {
-        let row = self.row(name).await?;
-        let latest = row.and_then(|row| row.latest().map(|version| version.seq));
-        Ok(latest.unwrap_or(0).saturating_add(1))
-    }
-
-    /// Makes the pins of this node's own name agree with its record: after an interrupted write, or
-    /// after the store was restored from a backup. The caller holds the lock for naming.
-    async fn settle(self, name: &Name) -> Result<(), NodeError> {
-        let key = name.key(self.node.id());
-        let storage = self.node.storage();
-        // A cancelled write has then passed the driver and the store.
-        self.node.stats().await?;
-        storage.update_meta(|_| Ok(())).await?;
-        let found = match self.read(name).await {
-            Ok(found) => found,
-            Err(PinError::Node(error))
-                if !matches!(error, NodeError::Query(QueryError::NoContacts)) =>
-            {
-                return Err(error);
-            }
-            Err(_) => return Ok(()),
-        };
-        let settled = storage.update_meta(move |meta| {
-            let Some(row) = NAMES.get(meta, [key])? else {
-                return Ok(());
-            };
-            let current = row
-                .current
-                .filter(|current| !replaces(found, *current, meta.now()));
-            if row.proposed.is_some() || current.is_none() {
-                table::propose(meta, key, row, current.unwrap_or(found))?;
-            }
-            table::promote(meta, key, None)
-        });
-        settled.await
-    }
-
-    /// The version that a name points to. For a followed name this is the latest version that this
-    /// node has completely, which needs no peer and outlasts the record.
+    /// Unpins the versions of this node's name that are older than `newest`, except for the last
+    /// `keep - 1` of them. Returns the unpinned versions, the newest first. They can be
+    /// [restored](Pins::restore).
+    ///
+    /// Call it only for a version that has all its content and [all its
+    /// copies](crate::CopyCount::is_complete), or the loss of one machine may leave no good version.
     ///
     /// # Errors
-    /// [`PinError::UnknownName`], [`PinError::NotAName`] or [`PinError::Node`].
+    /// [`PinError::Keep`], [`PinError::NotOwner`], [`PinError::NotPinned`] if `newest` is not a
+    /// version of the name, or [`PinError::Node`] if the store fails.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some of the versions may have been unpinned.
+    pub async fn prune(
+        self,
+        name: &Name,
+        newest: Key,
+        keep: u16,
+    ) -> Result<Vec<Version>, PinError> {
+        check_keep(Some(keep))?;
+        let name = self.own_name(name)?;
+        let _guard = self.pins.node.files_state().naming.lock().await;
+        let versions = self.versions(&name).await?;
+        let position = versions.iter().position(|(file, _)| *file == newest);
+        let kept = position.ok_or(PinError::NotPinned)? + usize::from(keep);
+        let older = Vec::from_iter(versions.into_iter().skip(kept));
+        let dropped = older
+            .iter()
+            .map(|(file, pin)| version_of(&name, *file, pin));
+        let dropped = Vec::from_iter(dropped);
+        self.pins.remove_all(older).await?;
+        Ok(dropped)
+    }
+
+    /// The version that a name points to. For a followed name outside a network of members, this is
+    /// the latest version that this node has completely, which outlasts the record.
+    ///
+    /// A name that this node knows needs no peer. A member asks the other members only for an unknown
+    /// name, and while it has compared its pins with none of them.
+    ///
+    /// # Errors
+    /// [`PinError::UnknownName`], [`PinError::UnknownSharedName`], [`PinError::Ambiguous`],
+    /// [`PinError::Owner`], [`PinError::NotAName`] or [`PinError::Node`].
     pub async fn resolve(self, name: &Name) -> Result<Version, PinError> {
-        if let Some(pins) = self.shared() {
-            return pins.resolve(name).await;
+        let node = self.pins.node;
+        if !node.members().is_isolated()
+            && let Some(version) = self.current(name).await?
+        {
+            return Ok(version);
         }
-        // Only the record says whether a proposed version of this node's own name was published.
-        let is_settled = |row: &NameRow| row.proposed.is_none() || !name.belongs_to(self.node.id());
-        let row = self.row(name).await?.filter(is_settled);
-        match row.and_then(|row| row.current) {
-            Some(current) => Ok(self.version(name, current)),
-            None => Ok(self.version(name, self.read(name).await?)),
+        if !node.is_member() {
+            return Ok(Box::pin(self.read_record(name)).await?.0);
+        }
+        Box::pin(self.pins.refresh()).await?;
+        match self.current(name).await? {
+            Some(version) => Ok(version),
+            None if node.members().is_isolated() => {
+                Err(NodeError::Query(QueryError::NoContacts).into())
+            }
+            None => Err(PinError::UnknownSharedName(name.clone())),
         }
     }
 
@@ -296,6 +263,9 @@ impl<'a, A: WireAddress> Names<'a, A> {
     ///
     /// The versions that the node has fetched stay pinned. With `keep`, only the last `keep`
     /// versions stay, until the name is followed again with another number or without a number.
+    ///
+    /// A member adds no pins, as the owner's pins keep the versions. It keeps full copies of them if
+    /// the handle is [local](Self::local).
     ///
     /// # Errors
     /// As for [`resolve`](Self::resolve) and [`Pins::add`], and [`PinError::NotAMirror`].
@@ -306,21 +276,22 @@ impl<'a, A: WireAddress> Names<'a, A> {
         self,
         name: &Name,
         keep: Option<u16>,
-        progress: impl FnMut(Progress) + Send,
+        mut progress: impl FnMut(Progress) + Send,
     ) -> Result<Version, PinError> {
         let was_pinned = self.is_pinned(name).await?;
         let version = self.follow_in_background(name, keep).await?;
-        if let Some(pins) = self.shared() {
-            return pins.verify_version(version, progress).await;
-        }
-        if let Err(error) = self.node.pins().complete(version.key, progress).await {
-            if !was_pinned && error.is_final() {
-                self.unpin(name).await?;
+        let verified = self.pins.wait_for_file(version.key, &mut progress).await;
+        if self.pins.node.is_member() {
+            if is_too_large(&verified) {
+                // Further versions would not fit either.
+                self.set_followed(&version.name, Some(false)).await?;
             }
-            return Err(error);
+        } else if verified.is_ok() {
+            self.settle(&version.name).await?;
+        } else if !was_pinned && verified.as_ref().is_err_and(PinError::is_final) {
+            self.stop_mirroring(&version).await?;
         }
-        self.promote(name.key(self.node.id()), None).await?;
-        Ok(version)
+        verified.map(|()| version)
     }
 
     /// Like [`follow`](Self::follow), but returns before the download.
@@ -334,180 +305,258 @@ impl<'a, A: WireAddress> Names<'a, A> {
         keep: Option<u16>,
     ) -> Result<Version, PinError> {
         check_keep(keep)?;
-        if keep.is_some() && (self.node.is_member() || name.belongs_to(self.node.id())) {
+        let node = self.pins.node;
+        if keep.is_some() && (node.is_member() || self.is_own(&self.select(name).await?)) {
             return Err(PinError::NotAMirror(name.clone()));
         }
-        if let Some(pins) = self.shared() {
-            return pins.follow_versions(name).await;
+        if !node.is_member() {
+            return Box::pin(self.mirror(&self.select(name).await?, keep)).await;
         }
-        let key = name.key(self.node.id());
-        let qualified = name.qualified(self.node.id());
-        let found = self.read(name).await?;
-        let proposed = self.node.storage().update_meta(move |meta| {
-            let mut row = row_or_new(meta, key, qualified)?;
-            row.follower_keep = keep;
-            let version = row
-                .latest()
-                .copied()
-                .filter(|latest| !replaces(found, *latest, meta.now()))
-                .unwrap_or(found);
-            table::propose(meta, key, row, version).map(|()| version)
-        });
-        let version = proposed.await?;
-        self.node.files_state().on_pin_changed(version.file);
-        Ok(self.version(name, version))
+        self.pins.refresh().await?;
+        let version = self.resolve(name).await?;
+        let is_local = self.pins.is_local || self.followed(&version.name).await? == Some(true);
+        self.set_followed(&version.name, Some(is_local)).await?;
+        self.pins.request_copy(version.key).await?;
+        Ok(version)
     }
 
     /// The current version of a name, once it has one, and then its changes; `None` means that the
-    /// name was removed, or has expired. Versions that follow each other quickly may be skipped. Errors are those
-    /// of [`Node::watch`].
-    #[must_use]
-    pub fn watch(self, name: &Name) -> BoxStream<'static, Result<Option<Version>, NodeError>> {
-        if let Some(pins) = self.shared() {
-            return pins.watch_versions(name);
+    /// name was removed, or has expired. Versions that follow each other quickly may be skipped.
+    ///
+    /// Among members, a name without an owner has no version while it is ambiguous. In other networks
+    /// it is this node's own name.
+    ///
+    /// # Errors
+    /// [`PinError::Owner`]. The errors of the stream are those of [`Node::watch`].
+    pub fn watch(
+        self,
+        name: &Name,
+    ) -> Result<BoxStream<'static, Result<Option<Version>, NodeError>>, PinError> {
+        let node = self.pins.node;
+        if !node.is_member() {
+            return self.watch_record(name);
         }
-        let name = name.qualified(self.node.id());
-        let changes = self
-            .node
-            .watch(name.key(self.node.id()), WatchOptions::default());
-        let version = move |change: Change| match change {
-            Change::Written(record) => Some(Version {
-                name: name.clone(),
-                seq: record.seq,
-                key: file_of(&record.value)?,
-            }),
-            Change::Deleted { .. } | Change::Expired { .. } => None,
-        };
-        changes.map_ok(version).boxed()
+        let collections = [
+            Collection::Additions,
+            Collection::Removals,
+            Collection::Revocations,
+        ];
+        let changes = collections.map(|collection| node.shared().changes(collection));
+        let state = (node.clone(), name.clone(), changes, None);
+        let versions = stream::try_unfold(state, |(node, name, mut changes, known)| async move {
+            loop {
+                let current = match node.names().current(&name).await {
+                    Ok(current) => current,
+                    Err(PinError::Node(error)) => return Err(error),
+                    Err(_) => None,
+                };
+                if current != known {
+                    return Ok(Some((current.clone(), (node, name, changes, current))));
+                }
+                let changed = changes
+                    .each_mut()
+                    .map(|changes| Box::pin(changes.changed()));
+                tokio::select! {
+                    _ = select_all(changed) => {}
+                    () = node.stopped() => return Err(NodeError::Stopped),
+                }
+            }
+        });
+        Ok(versions.boxed())
     }
 
-    /// Whether this node publishes or follows a name.
+    /// Whether this node owns or follows a name. Asks no peer.
     ///
     /// # Errors
     /// [`NodeError::Store`].
     pub async fn is_pinned(self, name: &Name) -> Result<bool, NodeError> {
-        match self.shared() {
-            Some(pins) => Ok(pins.current_version(name).await?.is_some()),
-            None => Ok(self.row(name).await?.is_some()),
+        let name = match self.select(name).await {
+            Ok(name) => name,
+            Err(PinError::Node(error)) => return Err(error),
+            Err(_) => return Ok(false),
+        };
+        if !self.pins.node.is_member() {
+            return Ok(self.row(&name).await?.is_some());
         }
+        if self.is_own(&name) {
+            return Ok(!self.versions(&name).await?.is_empty());
+        }
+        Ok(self.followed(&name).await?.is_some())
     }
 
-    /// Unpins all versions of a name, and stops following it. A name of this node is deleted; its
-    /// followers keep their versions.
+    /// Unpins all versions of a name, and stops following it. A name without an owner is this node's
+    /// own name. The versions can be [restored](Pins::restore).
+    ///
+    /// Among members, the versions of another member stay pinned. In other networks, the record of this
+    /// node's name is deleted, and its followers keep their versions.
     ///
     /// # Errors
-    /// [`PinError::NotPinned`], or [`PinError::Node`] if the store fails.
+    /// [`PinError::NotPinned`], [`PinError::OtherOwner`], or [`PinError::Node`] if the store fails.
     ///
     /// # Cancel safety
-    /// After dropping the future, a name of this node may expire instead of being deleted.
+    /// After dropping the future, the record of a name may expire instead of being deleted, and
+    /// versions may remain until the call is repeated.
     pub async fn remove(self, name: &Name) -> Result<Unpinned, PinError> {
-        if let Some(pins) = self.shared() {
-            return pins.remove_versions(name).await;
+        self.pins.refresh().await?;
+        let name = self.qualify(name)?;
+        let _guard = self.pins.node.files_state().naming.lock().await;
+        let versions = self.versions(&name).await?;
+        if versions.is_empty() {
+            return Err(PinError::NotPinned);
         }
-        let node = self.node;
-        if !name.belongs_to(node.id()) || !self.is_pinned(name).await? {
-            return self.unpin(name).await;
+        if let Err(error) = self.pins.check_owner(name.owner()) {
+            self.followed(&name).await?.ok_or(error)?;
+            self.set_followed(&name, None).await?;
+            return Ok(Unpinned::default());
         }
-        let _guard = node.files_state().naming.lock().await;
-        // Without a number, the deletion would have the clock as its version, and so would all later
-        // versions of the name.
-        let published = self.read(name).await.map_or(0, |version| version.seq);
-        let seq = self.next_seq(name).await?.max(published.saturating_add(1));
-        node.pins().stop_renewing_record(name).await?;
-        let unpinned = self.unpin(name).await?;
-        let deleted = node.delete_mutable(
-            node.keypair(),
-            name.salt().as_bytes(),
-            MutableOptions::default().seq(seq),
-        );
-        if let Err(error) = deleted.await {
-            tracing::warn!(%name, %error, "a removed name could not be deleted at other nodes, and will expire there");
+        if !self.pins.node.is_member() {
+            Box::pin(self.withdraw(&name)).await?;
         }
-        Ok(unpinned)
+        self.pins.remove_all(versions).await
     }
 
-    /// Pins the newest version of a name, unless an earlier version is being downloaded: a name
-    /// that changes faster than its files arrive would never get a version.
-    pub(super) async fn update(self, name: &Name) -> Result<(), PinError> {
-        if name.belongs_to(self.node.id()) {
-            let _guard = self.node.files_state().naming.lock().await;
-            return Ok(self.settle(name).await?);
-        }
-        let key = name.key(self.node.id());
-        let found = self.read(name).await?;
-        let proposed = self.node.storage().update_meta(move |meta| {
-            table::promote(meta, key, None)?;
-            let Some(row) = NAMES.get(meta, [key])? else {
-                return Ok(false);
-            };
-            let attempts = row
-                .proposed
-                .map(|version| INCOMPLETE.get(meta, [version.file]))
-                .transpose()?;
-            let is_downloading = attempts
-                .flatten()
-                .is_some_and(|attempts| attempts.error.is_none());
-            if is_downloading
-                || row
-                    .latest()
-                    .is_some_and(|latest| !replaces(found, *latest, meta.now()))
-            {
-                return Ok(false);
+    /// The name with its owner as the pins have it. A name without an owner is this node's own.
+    pub(super) fn qualify(self, name: &Name) -> Result<Name, PinError> {
+        let node = self.pins.node;
+        let members = node.members();
+        let owner = match name.owner() {
+            None => members.name_or_id(node.id()),
+            Some(NameOrId::Id(id)) => members.name_or_id(*id),
+            Some(NameOrId::Name(member)) if node.is_member() => member.clone().into(),
+            Some(NameOrId::Name(member)) => {
+                return Err(ResolveError::NoMembers(member.clone()).into());
             }
-            table::propose(meta, key, row, found).map(|()| true)
-        });
-        if proposed.await? {
-            self.node.files_state().on_pin_changed(found.file);
-        }
-        Ok(())
-    }
-
-    pub(super) async fn promote(self, key: Key, keep: Option<u16>) -> Result<(), NodeError> {
-        self.node
-            .storage()
-            .update_meta(move |meta| table::promote(meta, key, keep))
-            .await?;
-        self.node.files_state().on_pin_changed(key);
-        Ok(())
-    }
-
-    async fn unpin(self, name: &Name) -> Result<Unpinned, PinError> {
-        let key = name.key(self.node.id());
-        let name = name.qualified(self.node.id());
-        let leases = self
-            .node
-            .storage()
-            .shrink(move |store| store.update_meta(|meta| table::remove(meta, key, &name)));
-        self.node.pins().release(key, leases.await?).await
-    }
-
-    /// Reads the record of a name from its holders.
-    async fn read(self, name: &Name) -> Result<VersionRow, PinError> {
-        let Some(Change::Written(record)) =
-            self.node.read_mutable(name.key(self.node.id())).await?
-        else {
-            return Err(PinError::UnknownName(name.clone()));
         };
-        Ok(VersionRow {
-            file: file_of(&record.value).ok_or_else(|| PinError::NotAName(name.clone()))?,
-            seq: record.seq,
-            expires: record.expires.as_secs(),
-        })
+        Ok(name.with_owner(owner))
     }
 
-    async fn row(self, name: &Name) -> Result<Option<NameRow>, NodeError> {
-        let key = name.key(self.node.id());
-        self.node
-            .read_meta(move |meta| NAMES.get(meta, [key]))
-            .await
+    /// Whether this node owns a name that includes its owner.
+    pub(super) fn is_own(self, name: &Name) -> bool {
+        let node = self.pins.node;
+        name.owner() == Some(&node.members().name_or_id(node.id()))
     }
 
-    fn version(self, name: &Name, row: VersionRow) -> Version {
-        Version {
-            name: name.qualified(self.node.id()),
-            seq: row.seq,
-            key: row.file,
+    /// The name with its owner, which must be this node.
+    fn own_name(self, name: &Name) -> Result<Name, PinError> {
+        let name = self.qualify(name)?;
+        if !self.is_own(&name) {
+            return Err(PinError::NotOwner(name));
         }
+        Ok(name)
+    }
+
+    /// Like [`own_name`](Self::own_name), and learns the versions that this node may have forgotten.
+    async fn prepare_write(self, name: &Name) -> Result<Name, PinError> {
+        let name = self.own_name(name)?;
+        if self.pins.node.is_member() {
+            self.pins.refresh().await?;
+        } else if self.row(&name).await?.is_none()
+            && let Err(error @ PinError::NotAName(_)) = self.read_record(&name).await
+        {
+            return Err(error);
+        }
+        Ok(name)
+    }
+
+    /// The name with the owner that a read takes.
+    async fn select(self, name: &Name) -> Result<Name, PinError> {
+        let exact = self.qualify(name)?;
+        if name.owner().is_some() {
+            return Ok(exact);
+        }
+        let name = name.clone();
+        let node = self.pins.node;
+        let known = node.read_meta(move |meta| table::with_spelling(meta, &name));
+        let mut known = known.await?;
+        if known.contains(&exact) {
+            return Ok(exact);
+        }
+        if known.len() > 1 {
+            known.sort_by_cached_key(Name::to_string);
+            return Err(PinError::Ambiguous(known));
+        }
+        Ok(known.pop().unwrap_or(exact))
+    }
+
+    /// The current version of a name, by this node's pins.
+    async fn current(self, name: &Name) -> Result<Option<Version>, PinError> {
+        let name = self.select(name).await?;
+        let node = self.pins.node.clone();
+        let is_mirrored = !node.is_member() && !self.is_own(&name);
+        let current = self.pins.node.read_meta(move |meta| {
+            for (file, pin) in table::versions(meta, &name, &|id| node.members().is_revoked(id))? {
+                if !is_mirrored || table::was_complete(meta, file)? {
+                    return Ok(Some(version_of(&name, file, &pin)));
+                }
+            }
+            Ok(None)
+        });
+        Ok(current.await?)
+    }
+
+    /// The files and pins of the versions of a name with its owner, the newest first.
+    pub(super) async fn versions(self, name: &Name) -> Result<Vec<(Key, PinRow)>, NodeError> {
+        let name = name.clone();
+        let node = self.pins.node.clone();
+        let is_revoked = move |id| node.members().is_revoked(id);
+        let versions = self
+            .pins
+            .node
+            .read_meta(move |meta| table::versions(meta, &name, &is_revoked));
+        versions.await
+    }
+
+    /// Whether a file is the current version of a name, or the version that a mirror fetches.
+    pub(super) async fn needs(self, name: &Name, file: Key) -> Result<bool, PinError> {
+        let newest = self.versions(name).await?.first().map(|(file, _)| *file);
+        let current = self.current(name).await?.map(|version| version.key);
+        Ok(newest == Some(file) || current == Some(file))
+    }
+
+    /// Whether a name has a current version that is not known to be empty.
+    async fn has_content(self, name: &Name) -> Result<bool, PinError> {
+        let Some(Version { key, .. }) = self.current(name).await? else {
+            return Ok(false);
+        };
+        let file = self.pins.node.read_meta(move |meta| FILES.get(meta, [key]));
+        Ok(file.await?.is_some_and(|file| file.bytes != Some(0)))
+    }
+
+    async fn next_version(self, name: Name, key: Key) -> Result<Version, NodeError> {
+        let seq = self.next_seq(&name, Some(key)).await?;
+        Ok(Version { name, seq, key })
+    }
+
+    /// The number of the next version of this node's name, or of its deletion.
+    pub(super) async fn next_seq(self, name: &Name, file: Option<Key>) -> Result<u64, NodeError> {
+        let published = Box::pin(self.published(name)).await?;
+        let name = name.clone();
+        let node = self.pins.node.clone();
+        let is_revoked = move |id| node.members().is_revoked(id);
+        let seq = self
+            .pins
+            .node
+            .read_meta(move |meta| table::next_seq(meta, &name, file, published, &is_revoked));
+        seq.await
+    }
+
+    /// Whether this member keeps full copies of a name; `None` unless it follows the name.
+    async fn followed(self, name: &Name) -> Result<Option<bool>, NodeError> {
+        let tag = table::tag(name);
+        let node = self.pins.node;
+        node.read_meta(move |meta| FOLLOWED.get(meta, [tag])).await
+    }
+
+    async fn set_followed(self, name: &Name, is_local: Option<bool>) -> Result<(), NodeError> {
+        let tag = table::tag(name);
+        let updated = self.pins.node.storage().update_meta(move |meta| {
+            match is_local {
+                Some(is_local) => FOLLOWED.insert(meta, [tag], &is_local),
+                None => FOLLOWED.remove(meta, [tag]),
+            }
+            Ok(())
+        });
+        updated.await
     }
 }
 
@@ -519,30 +568,17 @@ impl Version {
     }
 }
 
-/// The file to which the value of a record points.
-fn file_of(value: &[u8]) -> Option<Key> {
-    str::from_utf8(value)
-        .ok()?
-        .strip_prefix(PREFIX)?
-        .trim_end()
-        .parse()
-        .ok()
+pub(super) fn version_of(name: &Name, key: Key, pin: &PinRow) -> Version {
+    Version {
+        name: name.clone(),
+        seq: pin.seq.unwrap_or_default(),
+        key,
+    }
 }
 
 fn check_keep(keep: Option<u16>) -> Result<(), PinError> {
-    keep.is_none_or(|keep| (1..=MAX_KEEP).contains(&keep))
-        .then_some(())
-        .ok_or(PinError::Keep)
-}
-
-fn row_or_new(meta: &Meta<'_>, key: Key, name: Name) -> Result<NameRow, StoreError> {
-    Ok(NAMES
-        .get(meta, [key])?
-        .unwrap_or_else(|| NameRow::new(name)))
-}
-
-/// Whether a follower changes to a version that it has found. A holder cannot roll a name back, but
-/// a name whose deletion has expired begins again at version 1.
-fn replaces(found: VersionRow, known: VersionRow, now: UnixTime) -> bool {
-    found.seq > known.seq || found.file != known.file && known.expires <= now.as_secs()
+    if keep.is_some_and(|keep| !(1..=MAX_KEEP).contains(&keep)) {
+        return Err(PinError::Keep);
+    }
+    Ok(())
 }

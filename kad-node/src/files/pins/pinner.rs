@@ -18,14 +18,12 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::shared::upkeep;
-use super::{MAX_PAGE, PinError, PinFilter, PinKind};
+use super::{MAX_PAGE, PinError, PinFilter, PinKind, upkeep};
 use crate::dht::tasks::TaskGuard;
 use crate::files::Name;
 use crate::files::lease::Lease;
-use crate::files::tables::leases::UNOWNED;
-use crate::files::tables::names::NAMES;
-use crate::files::tables::{Attempts, FILES, INCOMPLETE, PAGE_SIZE};
+use crate::files::tables::leases::{Ending, UNOWNED};
+use crate::files::tables::{Attempts, FILES, INCOMPLETE, NAMES, PAGE_SIZE};
 use crate::table::Table;
 use crate::{Node, NodeError, WatchOptions};
 
@@ -65,9 +63,9 @@ pub(crate) async fn run<A: WireAddress>(node: Node<A>) {
     let _ = node.joined().await;
     let names = async {
         if node.is_member() {
-            upkeep::run(&node).await
+            upkeep::follow_holders(&node).await
         } else {
-            tokio::join!(follow_names(&node), settle_names(&node)).0
+            tokio::join!(follow_names(&node), publish_names(&node)).0
         }
     };
     tokio::join!(complete_pins(&node), names, count_copies(&node));
@@ -139,11 +137,23 @@ async fn check_after_rebuild<A: WireAddress>(
     Ok(())
 }
 
+/// Releases the leases without a pinned file that no task uses.
 async fn release_leases<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError> {
     let mut unowned = pin!(rows(node, &UNOWNED));
-    while let Some(([id], ())) = unowned.try_next().await? {
+    while let Some(([id], _)) = unowned.try_next().await? {
         if let Some(lease) = Lease::try_lock(node, id) {
             lease.release().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Releases the leases of removed files, and waits for those that another task is releasing.
+pub(super) async fn release_removed<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError> {
+    let mut unowned = pin!(rows(node, &UNOWNED));
+    while let Some(([id], ending)) = unowned.try_next().await? {
+        if ending != Ending::Upload {
+            Lease::lock(node, id, true).await.release().await?;
         }
     }
     Ok(())
@@ -211,14 +221,14 @@ async fn download<A: WireAddress>(
     else {
         return Ok(());
     };
-    match pins.download(key, lease, None).await? {
+    match pins.download(key, lease, &mut |_| ()).await? {
         Some(Ok(())) if !node.is_member() => {
             let page = pins.list(PinFilter::Key(key), None, MAX_PAGE).await?;
             for pin in page.pins {
                 if let (PinKind::Version, Ok(name)) = (pin.kind, pin.label.parse::<Name>())
-                    && !name.belongs_to(node.id())
+                    && let Err(PinError::Node(error)) = node.names().settle(&name).await
                 {
-                    node.names().promote(name.key(node.id()), None).await?;
+                    return Err(error);
                 }
             }
         }
@@ -242,13 +252,13 @@ async fn follow_names<A: WireAddress>(node: &Node<A>) -> Infallible {
         let names = names.inspect_err(|error| log_failure(node, error));
         let has_failed = names.is_err();
         if let Ok(mut names) = names {
-            names.retain(|_, name| !name.belongs_to(node.id()));
+            names.retain(|_, name| !node.names().is_own(name));
             tasks.retain(|key, _| names.contains_key(key));
             for (key, name) in names {
                 tasks.entry(key).or_insert_with(|| {
                     TaskGuard::spawn(
                         node.tasks()
-                            .finite("followed name", follow(node.clone(), name)),
+                            .finite("followed name", follow(node.clone(), key, name)),
                     )
                 });
             }
@@ -270,12 +280,8 @@ async fn follow_names<A: WireAddress>(node: &Node<A>) -> Infallible {
 
 /// Updates a name after each change of its record, and again while a version is incomplete or the
 /// update fails.
-async fn follow<A: WireAddress>(node: Node<A>, name: Name) {
-    let key = name.key(node.id());
-    let is_complete = || async {
-        let row = node.read_meta(move |meta| NAMES.get(meta, [key])).await;
-        row.is_ok_and(|row| row.is_none_or(|row| row.proposed.is_none()))
-    };
+async fn follow<A: WireAddress>(node: Node<A>, key: Key, name: Name) {
+    let is_complete = || async { matches!(node.names().is_fetching(&name).await, Ok(false)) };
     let mut changes = node.watch(key, WatchOptions::default());
     let mut delay = Duration::MAX;
     loop {
@@ -296,8 +302,8 @@ async fn follow<A: WireAddress>(node: Node<A>, name: Name) {
     }
 }
 
-/// Makes the pins of this node's own names agree with their records.
-async fn settle_names<A: WireAddress>(node: &Node<A>) -> Infallible {
+/// Makes the pins and the records of this node's own names agree.
+async fn publish_names<A: WireAddress>(node: &Node<A>) -> Infallible {
     let mut row_changes = node.storage().row_changes();
     let mut next_full_round = Instant::now();
     loop {
@@ -306,13 +312,13 @@ async fn settle_names<A: WireAddress>(node: &Node<A>) -> Infallible {
         if is_full_round {
             next_full_round = Instant::now() + OWN_NAMES_INTERVAL;
         }
-        let mut has_proposal = false;
+        let mut has_unpublished = false;
         let updates = rows(node, &NAMES).try_for_each_concurrent(PARALLEL_NAMES, |(_, row)| {
-            let is_own = row.name.belongs_to(node.id());
-            has_proposal |= is_own && row.proposed.is_some();
+            let is_own = node.names().is_own(&row.name);
+            has_unpublished |= is_own && row.is_unpublished;
             async move {
                 if is_own
-                    && (is_full_round || row.proposed.is_some())
+                    && (is_full_round || row.is_unpublished)
                     && let Err(error) = node.names().update(&row.name).await
                 {
                     tracing::debug!(name = %row.name, %error, "a name could not be read");
@@ -325,7 +331,7 @@ async fn settle_names<A: WireAddress>(node: &Node<A>) -> Infallible {
             .inspect_err(|error| log_failure(node, error))
             .is_err();
         sleep(NAMES_INTERVAL).await;
-        if !has_proposal && !has_failed {
+        if !has_unpublished && !has_failed {
             let _ = timeout_at(next_full_round, row_changes.changed()).await;
         }
     }

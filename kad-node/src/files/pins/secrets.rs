@@ -9,6 +9,8 @@ use crate::{Node, NodeError};
 
 /// Refuses a new version without the secret of the current version. Otherwise a nightly backup
 /// could replace all versions that the saved secret reads, or publish their content.
+///
+/// `name` includes its owner.
 pub(super) async fn check_secret<A: WireAddress>(
     node: &Node<A>,
     name: &Name,

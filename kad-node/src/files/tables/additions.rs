@@ -1,108 +1,184 @@
-//! The pins of a network of members: an observed-remove set (Shapiro et al. 2011, section 3.3.5)
-//! within the shared set.
+//! The pins of files: an observed-remove set (Shapiro et al. 2011, section 3.3.5).
 //!
-//! Each [`Edit`] adds at most one pin, and removes the additions that its author has seen, by the
-//! keys of their entries. A pin exists while any of its additions is not removed. So a concurrent
-//! addition wins over a removal, a removed addition never returns, and neither the order of arrival
-//! nor a clock decides which pins exist.
+//! A pin exists while any of its additions is not removed. A removal names additions by their ids, and
+//! applies only to the additions of its own owner. So a concurrent addition wins over a removal, a
+//! removed addition never returns, and neither the order of arrival nor a clock decides which pins
+//! exist.
+//!
+//! Among members, additions and removals are entries of the shared set, and the id of an addition is
+//! the key of its entry. Other nodes change their tables directly.
 
-use kad_core::{Key, UnixTime};
-use kad_store::{Meta, RETAINED_LIFETIME, StoreError};
+use kad_core::Key;
+use kad_store::{Meta, StoreError};
 use serde::{Deserialize, Serialize};
 
+use super::removals::{self, Addition};
 use super::{
-    Attempts, FILES, FileRow, INCOMPLETE, PAGE_SIZE, PINS, PinRow, Reason, UNRETAINED, UNSHARED,
-    leases, rows_of_reason,
+    ASIDE, FILES, FileRow, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, attach,
+    detach, leases, owner_key, set_partial,
 };
 use crate::as_text;
+use crate::members::NameOrId;
+use crate::members::shared_set::entry::{Collection, SignedEntry};
 use crate::table::Table;
 
-/// The additions that are not removed.
-const ADDITIONS: Table<1, Addition> = Table::new("addition/");
+/// The additions that are not removed, by their ids.
+pub(crate) const ADDITIONS: Table<1, Addition> = Table::new("addition/");
 
 /// An index of [`ADDITIONS`] by [`pin_id`].
 const BY_PIN: Table<2> = Table::new("added/");
 
-/// The removed additions, also those that have not arrived yet.
-const REMOVED: Table<1> = Table::new("removed/");
+/// The ids that the entries of a member have removed, each with that member. It also has additions
+/// that have not arrived yet.
+const REMOVED: Table<2> = Table::new("removed/");
 
-/// The pins that a user has removed, by tag and key, each with the Unix time until which it can be
-/// restored.
-const RESTORABLE: Table<2, (Addition, u64)> = Table::new("undo/");
+/// The tags of the names that this member follows, each with whether the member keeps full copies of
+/// the versions.
+pub(crate) const FOLLOWED: Table<1, bool> = Table::new("followed/");
 
-/// The tags of the names of whose versions this node keeps full copies.
-pub(crate) const MIRRORED: Table<1> = Table::new("mirrored/");
-
-/// Rows of [`RESTORABLE`] that are checked for their expiry with each new row of their tag.
-const PRUNED_PER_ROW: usize = 16;
-
-/// The payload of an entry of the collection of pins, as JSON.
+/// The payload of an entry of [`Collection::Additions`], as JSON.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Edit {
-    pub(crate) add: Option<Addition>,
-    pub(crate) remove: Vec<AdditionId>,
-}
-
-/// The key of the entry that contains an addition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AdditionId(#[serde(with = "as_text")] pub(crate) Key);
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Addition {
+pub(crate) struct AdditionPayload {
     /// Random, so that no earlier removal covers this addition.
     #[serde(with = "as_text")]
     pub(crate) nonce: Key,
     #[serde(with = "as_text")]
     pub(crate) file: Key,
-    /// A label, or a name without an owner.
-    #[serde(flatten)]
-    pub(crate) pin: PinRow,
-    /// The size of the file; `None` if the author has not seen the file.
+    pub(crate) reason: Reason,
+    pub(crate) since: u64,
+    pub(crate) seq: Option<u64>,
     pub(crate) bytes: Option<u64>,
+    /// Earlier additions of the same pin, which this entry removes.
+    pub(crate) replaces: Vec<AdditionId>,
 }
 
-/// Applies the edit in the entry `id`, and returns the files whose pins have changed. Idempotent.
+/// The payload of an entry of [`Collection::Removals`], as JSON.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct RemovalPayload {
+    pub(crate) remove: Vec<AdditionId>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AdditionId(#[serde(with = "as_text")] pub(crate) Key);
+
+/// Applies the verified entry `id`, and returns the files whose pins have changed. Idempotent. `None`
+/// if this release cannot read the payload.
 pub(crate) fn apply(
     meta: &mut Meta<'_>,
     id: Key,
-    Edit { add, remove }: Edit,
+    entry: &SignedEntry<'_>,
+) -> Result<Option<Vec<Key>>, StoreError> {
+    let owner = NameOrId::from(entry.owner().clone());
+    if entry.collection == Some(Collection::Removals) {
+        let Ok(RemovalPayload { remove }) = serde_json::from_slice(entry.payload) else {
+            return Ok(None);
+        };
+        return remove_of(meta, &owner, &remove).map(Some);
+    }
+    let payload = serde_json::from_slice(entry.payload).ok();
+    let Some(payload) = payload.filter(is_well_formed) else {
+        return Ok(None);
+    };
+    let addition = Addition {
+        file: payload.file,
+        pin: PinRow {
+            reason: payload.reason,
+            owner: Some(owner.clone()),
+            author: Some(entry.author()),
+            since: payload.since,
+            seq: payload.seq,
+            restarts: 0,
+        },
+        bytes: payload.bytes,
+        arrived: meta.now().as_secs(),
+    };
+    if REMOVED.get(meta, [id, owner_key(Some(&owner))])?.is_some() {
+        removals::insert(meta, id, addition)?;
+    } else if ADDITIONS.get(meta, [id])?.is_none() {
+        insert(meta, id, &addition)?;
+    }
+    let mut files = remove_of(meta, &owner, &payload.replaces)?;
+    files.push(payload.file);
+    Ok(Some(files))
+}
+
+/// The owner of a name is that of its entry, and only a version has a number.
+fn is_well_formed(payload: &AdditionPayload) -> bool {
+    match &payload.reason {
+        Reason::Label(_) => payload.seq.is_none(),
+        Reason::Name(name) => name.owner().is_none() && payload.seq.is_some(),
+        _ => false,
+    }
+}
+
+/// Whether an entry of [`Collection::Removals`] names an addition of its owner that is not removed.
+pub(crate) fn removes_any(meta: &Meta<'_>, entry: &SignedEntry<'_>) -> Result<bool, StoreError> {
+    let Ok(RemovalPayload { remove }) = serde_json::from_slice(entry.payload) else {
+        return Ok(false);
+    };
+    let owner = NameOrId::from(entry.owner().clone());
+    for id in remove {
+        if is_of(meta, id, &owner)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn is_of(meta: &Meta<'_>, id: AdditionId, owner: &NameOrId) -> Result<bool, StoreError> {
+    let addition = ADDITIONS.get(meta, [id.0])?;
+    Ok(addition.is_some_and(|addition| addition.pin.owner.as_ref() == Some(owner)))
+}
+
+/// Removes the additions of a member, also those that arrive later. Returns their files.
+fn remove_of(
+    meta: &mut Meta<'_>,
+    owner: &NameOrId,
+    ids: &[AdditionId],
 ) -> Result<Vec<Key>, StoreError> {
     let mut files = Vec::new();
-    let successor = add.as_ref().map(|addition| addition.file);
-    if let Some(addition) = add
-        && addition.pin.reason.signed_slot(addition.file).is_none()
-        && REMOVED.get(meta, [id])?.is_none()
-        && ADDITIONS.get(meta, [id])?.is_none()
-    {
-        ADDITIONS.insert(meta, [id], &addition);
-        BY_PIN.insert(meta, [pin_id(addition.file, &addition.pin.reason), id], &());
-        track_file(meta, &addition)?;
-        update_pin(meta, addition.file, &addition.pin.reason)?;
-        files.push(addition.file);
-    }
-    for AdditionId(id) in remove {
-        REMOVED.insert(meta, [id], &());
-        if let Some(addition) = ADDITIONS.get(meta, [id])? {
-            ADDITIONS.remove(meta, [id]);
-            BY_PIN.remove(meta, [pin_id(addition.file, &addition.pin.reason), id]);
-            update_pin(meta, addition.file, &addition.pin.reason)?;
-            files.push(addition.file);
-            match (successor, &addition.pin.reason) {
-                (None, reason) => {
-                    if !PINS.has_any(meta, reason.tag())? {
-                        MIRRORED.remove(meta, [reason.tag()]);
-                    }
-                    remember(meta, addition)?;
-                }
-                // With the key, a user can pin the version again after a mistake or a theft.
-                (Some(file), Reason::Name(name)) if file != addition.file => {
-                    tracing::info!(%name, version = addition.pin.seq, key = %addition.file, "an old version was unpinned");
-                }
-                _ => {}
-            }
+    for &id in ids {
+        REMOVED.insert(meta, [id.0, owner_key(Some(owner))], &());
+        if is_of(meta, id, owner)? {
+            files.extend(remove(meta, id)?);
         }
     }
     Ok(files)
+}
+
+/// Adds a pin, or a further addition of a pin.
+pub(crate) fn insert(meta: &mut Meta<'_>, id: Key, addition: &Addition) -> Result<(), StoreError> {
+    ADDITIONS.insert(meta, [id], addition);
+    BY_PIN.insert(meta, [pin_id(addition.file, &addition.pin), id], &());
+    track_file(meta, addition)?;
+    update_pin(meta, addition.file, &addition.pin)
+}
+
+/// Removes an addition so that it can be restored. Returns its file.
+pub(crate) fn remove(meta: &mut Meta<'_>, id: AdditionId) -> Result<Option<Key>, StoreError> {
+    if let Some(addition) = ADDITIONS.get(meta, [id.0])? {
+        removals::insert(meta, id.0, addition)?;
+    }
+    discard(meta, id)
+}
+
+/// Removes an addition, and keeps no record of that. Returns its file.
+pub(crate) fn discard(meta: &mut Meta<'_>, id: AdditionId) -> Result<Option<Key>, StoreError> {
+    let Some(Addition { file, pin, .. }) = ADDITIONS.get(meta, [id.0])? else {
+        return Ok(None);
+    };
+    ADDITIONS.remove(meta, [id.0]);
+    BY_PIN.remove(meta, [pin_id(file, &pin), id.0]);
+    update_pin(meta, file, &pin)?;
+    Ok(Some(file))
+}
+
+/// Discards all additions of a pin.
+pub(crate) fn discard_pin(meta: &mut Meta<'_>, file: Key, pin: &PinRow) -> Result<(), StoreError> {
+    for (id, _) in of_pin(meta, file, pin)? {
+        discard(meta, id)?;
+    }
+    Ok(())
 }
 
 /// The additions of a pin. The last one describes the pin. Each addition replaces the additions
@@ -110,114 +186,104 @@ pub(crate) fn apply(
 pub(crate) fn of_pin(
     meta: &Meta<'_>,
     file: Key,
-    reason: &Reason,
+    pin: &PinRow,
 ) -> Result<Vec<(AdditionId, Addition)>, StoreError> {
     let mut additions = Vec::new();
-    for ([_, id], ()) in BY_PIN.list(meta, &[pin_id(file, reason)], None, PAGE_SIZE)? {
-        additions.extend(
-            ADDITIONS
-                .get(meta, [id])?
-                .map(|addition| (AdditionId(id), addition)),
-        );
+    for ([_, id], ()) in BY_PIN.list(meta, &[pin_id(file, pin)], None, PAGE_SIZE)? {
+        let addition = ADDITIONS.get(meta, [id])?;
+        additions.extend(addition.map(|addition| (AdditionId(id), addition)));
     }
-    additions.sort_by_key(|(_, addition)| (addition.pin.seq, addition.pin.since));
+    additions.sort_by_key(|(_, Addition { pin, .. })| (pin.restarts, pin.seq, pin.since));
     Ok(additions)
 }
 
-/// The files and pins of the versions of a name. The current version comes first: that with the
-/// greatest sequence number, and among concurrent versions the latest one by the clocks of their
-/// authors.
-pub(crate) fn versions(meta: &Meta<'_>, name: &Reason) -> Result<Vec<(Key, PinRow)>, StoreError> {
-    let mut versions = rows_of_reason(&PINS, meta, name)?;
-    versions.sort_by_key(|(file, pin)| std::cmp::Reverse((pin.seq, pin.since, *file)));
-    Ok(versions)
-}
-
-/// The pins with this label or name that were removed within [`RETAINED_LIFETIME`].
-pub(crate) fn restorable(
+/// Up to `limit` additions of an owner. Reads all additions if it has fewer.
+pub(crate) fn of_owner(
     meta: &Meta<'_>,
-    reason: &Reason,
-    now: UnixTime,
+    owner: &NameOrId,
+    limit: usize,
 ) -> Result<Vec<Addition>, StoreError> {
-    let rows = rows_of_reason(&RESTORABLE, meta, reason)?;
-
-    Ok(rows
-        .into_iter()
-        .filter_map(|(_, (addition, until))| (until > now.as_secs()).then_some(addition))
-        .collect())
-}
-
-/// Sets whether this node has only its share of a pinned file, and lets the node check the file.
-pub(crate) fn set_partial(
-    meta: &mut Meta<'_>,
-    key: Key,
-    is_partial: bool,
-) -> Result<(), StoreError> {
-    if let Some(file) = FILES.get(meta, [key])? {
-        FILES.insert(meta, [key], &FileRow { is_partial, ..file });
-        UNRETAINED.insert(meta, [key], &());
-        INCOMPLETE.insert(meta, [key], &Attempts::default());
+    let mut found = Vec::new();
+    let mut after = None;
+    loop {
+        let page = ADDITIONS.list(meta, &[], after, PAGE_SIZE)?;
+        after = page.get(PAGE_SIZE - 1).map(|(last, _)| *last);
+        let additions = page.into_iter().map(|(_, addition)| addition);
+        found.extend(additions.filter(|addition| addition.pin.owner.as_ref() == Some(owner)));
+        if after.is_none() || found.len() >= limit {
+            found.truncate(limit);
+            return Ok(found);
+        }
     }
-    Ok(())
 }
 
 /// Creates or updates the row of the file of a new addition.
 fn track_file(meta: &mut Meta<'_>, addition: &Addition) -> Result<(), StoreError> {
     let key = addition.file;
-    let tag = addition.pin.reason.tag();
-    let known = FILES.get(meta, [key])?;
-    match known {
-        Some(file) => FILES.insert(
-            meta,
-            [key],
-            &FileRow {
-                bytes: file.bytes.or(addition.bytes),
-                ..file
-            },
-        ),
-        None => {
-            let lease = leases::new_id(meta, key)?;
-            super::attach(meta, key, lease, addition.bytes)?;
+    let is_shared = addition.pin.author.is_some();
+    // Outside a network of members, a size means that this node has had the whole file.
+    let bytes = addition.bytes.filter(|_| is_shared);
+    let wants_copy = !is_shared || FOLLOWED.get(meta, [addition.pin.tag()])? == Some(true);
+    let pinned = FILES.get(meta, [key])?;
+    let known = match pinned {
+        Some(file) => Some(file),
+        None => take_back(meta, key)?,
+    };
+    let Some(file) = known else {
+        let lease = leases::new_id(meta, key)?;
+        attach(meta, key, lease, bytes)?;
+        if is_shared {
+            set_partial(meta, key, !wants_copy)?;
         }
-    }
-    let is_partial =
-        known.is_none_or(|file| file.is_partial) && MIRRORED.get(meta, [tag])?.is_none();
-    let is_settled = known.is_some_and(|file| file.is_partial == is_partial)
-        && UNSHARED.get(meta, [tag, key])?.is_none()
-        && INCOMPLETE.get(meta, [key])?.is_none();
-    UNSHARED.remove(meta, [tag, key]);
-    RESTORABLE.remove(meta, [tag, key]);
-    if !is_settled {
+        return Ok(());
+    };
+    let bytes = file.bytes.or(bytes);
+    FILES.insert(meta, [key], &FileRow { bytes, ..file });
+    let is_partial = file.is_partial && !wants_copy;
+    let is_due = is_shared && INCOMPLETE.get(meta, [key])?.is_some();
+    if pinned.is_none() || is_partial != file.is_partial || is_due {
         set_partial(meta, key, is_partial)?;
     }
     Ok(())
 }
 
+/// Returns the row of a file that was set aside, and gives the file its lease again.
+fn take_back(meta: &mut Meta<'_>, key: Key) -> Result<Option<FileRow>, StoreError> {
+    let file = ASIDE.get(meta, [key])?;
+    if let Some(file) = file {
+        ASIDE.remove(meta, [key]);
+        leases::assign(meta, file.lease, key);
+    }
+    Ok(file)
+}
+
 /// Makes the row of a pin agree with its additions.
-fn update_pin(meta: &mut Meta<'_>, file: Key, reason: &Reason) -> Result<(), StoreError> {
-    match of_pin(meta, file, reason)?.pop() {
-        Some((_, addition)) => super::insert(meta, file, &addition.pin),
-        // This node is about to add the pin again.
-        None if UNSHARED.get(meta, [reason.tag(), file])?.is_some() => {}
-        None => drop(super::remove(meta, file, reason)?),
+fn update_pin(meta: &mut Meta<'_>, key: Key, pin: &PinRow) -> Result<(), StoreError> {
+    if let Some((_, addition)) = of_pin(meta, key, pin)?.pop() {
+        super::insert(meta, key, &addition.pin);
+        return Ok(());
+    }
+    super::remove(meta, key, pin);
+    if matches!(pin.reason, Reason::Name(_)) && !PINS.has_any(meta, pin.tag())? {
+        FOLLOWED.remove(meta, [pin.tag()]);
+    }
+    if PINS_BY_KEY.has_any(meta, key)? {
+        return Ok(());
+    }
+    let Some(file) = detach(meta, key)? else {
+        return Ok(());
+    };
+    if removals::has_any(meta, key)? {
+        ASIDE.insert(meta, [key], &file);
+        leases::set_aside(meta, file.lease);
+    } else {
+        leases::abandon(meta, file.lease, leases::Ending::Removed);
     }
     Ok(())
 }
 
-fn remember(meta: &mut Meta<'_>, addition: Addition) -> Result<(), StoreError> {
-    let row = [addition.pin.reason.tag(), addition.file];
-    let now = meta.now();
-    for (old, (_, until)) in RESTORABLE.list(meta, &row[..1], Some(row), PRUNED_PER_ROW)? {
-        if until <= now.as_secs() {
-            RESTORABLE.remove(meta, old);
-        }
-    }
-    RESTORABLE.insert(meta, row, &(addition, (now + RETAINED_LIFETIME).as_secs()));
-    Ok(())
-}
-
-fn pin_id(file: Key, reason: &Reason) -> Key {
-    Key::from_bytes(blake3::keyed_hash(&reason.tag().to_bytes(), &file.to_bytes()).into())
+fn pin_id(file: Key, pin: &PinRow) -> Key {
+    Key::from_bytes(blake3::keyed_hash(&pin.tag().to_bytes(), &file.to_bytes()).into())
 }
 
 #[cfg(test)]

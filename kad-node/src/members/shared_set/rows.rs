@@ -1,60 +1,35 @@
-//! The shared set in the store: the layout of its entries, and the rows that are derived from them.
+//! The shared set in the store: which entries a member accepts, and the rows that are derived from
+//! them.
 //!
-//! An entry is an immutable value with [`Content::SHARED`]. Its first byte is the number of its
-//! collection. Its rows are written in the commit of the entry, and do not depend on the order in
-//! which entries arrive.
+//! An entry is an immutable value with [`Content::SHARED`](kad_core::raw::Content::SHARED). Its rows
+//! are written in the commit of the entry, and do not depend on the order in which entries arrive.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use kad_core::raw::Content;
 use kad_core::{Key, Record};
 use kad_store::{Meta, Store, StoreError};
 use tokio::sync::watch;
 
-use crate::members::membership::Revocation;
+use super::entry::{Collection, SignedEntry, revocation_in};
+use super::quota;
+use crate::members::join_file::JoinFile;
+use crate::members::membership::Membership;
 use crate::members::pin_list::PinList;
 
 /// The prefix of the rows with the entries that could not be read. The key of the entry follows.
 const UNREAD: &[u8] = b"shared/unread/";
 
-/// A row that exists if an entry of [`Collection::Pins`] has arrived at a node without a
+/// A row that exists if an addition or a removal of a pin has arrived at a node without a
 /// [`PinList`].
 const HAS_UNREAD_PINS: &str = "shared/unread-pins";
 
-/// Unread entries that are applied in one commit; at most 16 MiB.
+/// Unread entries that are applied in one commit; at most 200 KiB.
 const UNREAD_PER_COMMIT: usize = 64;
 
 /// Rows that one read returns.
 const PAGE_SIZE: usize = 1024;
-
-/// A part of the shared set, with its number in entries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Collection {
-    Certificates = 0,
-    Revocations = 1,
-    Services = 2,
-    Pins = 3,
-}
-
-impl Collection {
-    pub(crate) const EACH: [Self; 4] = [
-        Self::Certificates,
-        Self::Revocations,
-        Self::Services,
-        Self::Pins,
-    ];
-
-    /// The value of an entry.
-    pub(crate) fn entry(self, payload: &[u8]) -> Vec<u8> {
-        [&[self as u8], payload].concat()
-    }
-
-    fn prefix(self) -> Vec<u8> {
-        format!("shared/{}/", self as u8).into_bytes()
-    }
-}
 
 /// Derives rows from the entries, and notifies the tasks of the member.
 pub(in crate::members) struct SharedRows {
@@ -100,25 +75,64 @@ impl SharedRows {
         Ok(meta.get(HAS_UNREAD_PINS.as_bytes())?.is_none())
     }
 
-    /// Derives the rows of an entry. Idempotent. An entry that this program cannot read is stored
-    /// and passed on, and waits for [`apply_unread`](Self::apply_unread) of a later start.
-    pub(in crate::members) fn apply(
+    /// Verifies an entry, and derives its rows. Returns false, and changes nothing, if the entry is
+    /// invalid, or if its author has too many entries.
+    ///
+    /// An entry that this program cannot read is stored and passed on, and waits for
+    /// [`apply_unread`](Self::apply_unread) of a later start.
+    pub(in crate::members) fn admit(
         &self,
         store: &mut Store,
-        entry: &Record,
-    ) -> Result<(), StoreError> {
-        // The next expiry finds out whether the entry has pinned a new file.
-        store.suspend_deletion(true);
-        store.update_meta(|meta| {
-            let is_read = self.derive_rows(meta, entry.key(), &entry.value())?;
-            if !is_read {
-                meta.insert(
-                    [UNREAD, &entry.key().to_bytes()].concat(),
-                    entry.value().to_vec(),
-                );
+        record: &Record,
+        membership: &Membership,
+        file: &JoinFile,
+    ) -> Result<bool, StoreError> {
+        if store.contains(&record.slot())? {
+            return Ok(true);
+        }
+        let key = record.key();
+        let value = record.value();
+        if let Some(revocation) = revocation_in(&value) {
+            let is_valid = membership.revoke(revocation);
+            if is_valid {
+                store.update_meta(|meta| self.derive_rows(meta, key, &value))?;
             }
-            Ok(())
+            return Ok(is_valid);
+        }
+        let entry = SignedEntry::parse(&value)
+            .filter(|entry| quota::is_short_enough(entry.collection, entry.payload))
+            .filter(|entry| entry.is_valid(membership, &file.authority(), file.network_id()));
+        let Some(entry) = entry else {
+            tracing::debug!(%key, "an invalid entry of the shared set was refused");
+            return Ok(false);
+        };
+        store.update_meta(|meta| {
+            if !self.is_within_quota(meta, &entry)? {
+                tracing::debug!(member = %entry.certificate.name(), "entry limit reached: an entry of the shared set was refused");
+                return Ok(false);
+            }
+            quota::add(meta, entry.author(), entry.collection)?;
+            let is_read = self.derive_rows(meta, key, &value)?;
+            if !is_read {
+                meta.insert([UNREAD, &key.to_bytes()].concat(), value.to_vec());
+            }
+            Ok(true)
         })
+    }
+
+    /// The removal of an existing pin is never refused. The additions limit such removals.
+    fn is_within_quota(
+        &self,
+        meta: &Meta<'_>,
+        entry: &SignedEntry<'_>,
+    ) -> Result<bool, StoreError> {
+        if quota::has_space(meta, entry.author(), entry.collection)? {
+            return Ok(true);
+        }
+        match (entry.collection, &self.pins) {
+            (Some(Collection::Removals), Some(pins)) => pins.removes_a_pin(meta, entry),
+            _ => Ok(false),
+        }
     }
 
     /// Applies the entries that an earlier program has stored but could not read, as repair does
@@ -154,48 +168,64 @@ impl SharedRows {
         }
     }
 
-    /// Returns whether this program can read the entry.
+    /// Derives the rows of a verified entry. Returns whether this program can read the entry.
     fn derive_rows(&self, meta: &mut Meta<'_>, key: Key, value: &[u8]) -> Result<bool, StoreError> {
-        let Some((number, payload)) = value.split_first() else {
-            return Ok(false);
+        let entry = SignedEntry::parse(value);
+        let collection = match &entry {
+            Some(entry) => entry.collection,
+            None => revocation_in(value).map(|_| Collection::Revocations),
         };
-        let Some(&collection) = Collection::EACH.get(usize::from(*number)) else {
+        let Some(collection) = collection else {
             return Ok(false);
         };
         self.is_unreported[collection as usize].store(true, Ordering::Relaxed);
-        match (collection, &self.pins) {
-            (Collection::Pins, Some(pins)) => pins.apply(meta, key, payload),
-            (Collection::Pins, None) => {
-                meta.insert(HAS_UNREAD_PINS, Vec::new());
-                Ok(false)
-            }
-            _ => {
-                meta.insert(
-                    [&collection.prefix()[..], &key.to_bytes()].concat(),
-                    payload.to_vec(),
-                );
-                Ok(true)
-            }
+        if !matches!(collection, Collection::Additions | Collection::Removals) {
+            let row = [&prefix(collection)[..], &key.to_bytes()].concat();
+            meta.insert(row, value.to_vec());
+            return Ok(true);
         }
+        let Some((pins, entry)) = self.pins.as_ref().zip(entry) else {
+            meta.insert(HAS_UNREAD_PINS, Vec::new());
+            return Ok(false);
+        };
+        pins.apply(meta, key, &entry)
     }
 }
 
-/// The revocation in a record, if the record is such an entry. Its signature is not verified.
-pub(crate) fn revocation_of(record: &Record) -> Option<Revocation> {
-    let value = (record.content() == Content::SHARED).then(|| record.value())?;
-    Revocation::parse(value.strip_prefix(&[Collection::Revocations as u8])?)
+fn prefix(collection: Collection) -> Vec<u8> {
+    format!("shared/{}/", collection as u8).into_bytes()
 }
 
-/// The payloads of a collection other than [`Collection::Pins`], in the order of their keys.
+/// The verified values of a collection other than those of pins, in the order of their keys.
 pub(crate) fn list(meta: &Meta<'_>, collection: Collection) -> Result<Vec<Bytes>, StoreError> {
-    let mut payloads = Vec::new();
+    let mut values = Vec::new();
     let mut after = None::<Bytes>;
     loop {
-        let page = meta.list(&collection.prefix(), after.as_deref(), PAGE_SIZE)?;
+        let page = meta.list(&prefix(collection), after.as_deref(), PAGE_SIZE)?;
         after = page.get(PAGE_SIZE - 1).map(|(key, _)| key.clone());
-        payloads.extend(page.into_iter().map(|(_, payload)| payload));
+        values.extend(page.into_iter().map(|(_, value)| value));
         if after.is_none() {
-            return Ok(payloads);
+            return Ok(values);
         }
     }
+}
+
+/// Removes the rows that this module has derived from the entries of another network. Blocks.
+pub(in crate::members) fn remove_all(store: &mut Store) -> Result<(), StoreError> {
+    let prefixes = Collection::EACH.map(prefix);
+    let prefixes = prefixes.iter().map(Vec::as_slice);
+    for prefix in prefixes.chain([UNREAD, quota::PREFIX]) {
+        let mut is_done = false;
+        while !is_done {
+            is_done = store.update_meta(|meta| {
+                let page = meta.list(prefix, None, PAGE_SIZE)?;
+                for (row, _) in &page {
+                    meta.remove([prefix, row].concat());
+                }
+                Ok(page.len() < PAGE_SIZE)
+            })?;
+            store.flush()?;
+        }
+    }
+    Ok(())
 }

@@ -25,7 +25,7 @@ fn seeds() -> Vec<Vec<u8>> {
     std::os::unix::fs::symlink("../x", root.join("b")).unwrap();
     let mut packed = Vec::new();
     let archive = Archive::scan(&root, PackOptions::default()).unwrap();
-    archive.write(&mut packed).unwrap();
+    assert!(archive.write(&mut packed).unwrap().problems.is_empty());
     fs::remove_dir_all(root).unwrap();
     vec![packed, DEFLATED.to_vec()]
 }

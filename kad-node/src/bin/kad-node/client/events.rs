@@ -45,6 +45,24 @@ impl Events {
         }
     }
 
+    /// The next event with its name; `None` at the end. Fails with the first problem.
+    pub(crate) async fn next_of_any<T: DeserializeOwned>(
+        &mut self,
+    ) -> Result<Option<(String, T)>, Failure> {
+        let mut name = String::new();
+        while let Some(line) = self.line().await {
+            match line.split_once(": ") {
+                Some(("event", value)) => value.clone_into(&mut name),
+                Some(("data", json)) if name == "problem" => {
+                    return Err(decode::<Problem>(json.as_bytes())?.into());
+                }
+                Some(("data", json)) => return Ok(Some((name, decode(json.as_bytes())?))),
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
     /// The next event with this name; `None` once the node has stopped. Warns of the first problem
     /// until then.
     pub(crate) async fn next<T: DeserializeOwned>(

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::Arc;
 
 use kad_node::api::types::{Code, Problem};
 use kad_node::files::GetFileError;
@@ -147,8 +148,6 @@ impl From<GetFileError> for Failure {
 impl From<PackError> for Failure {
     fn from(error: PackError) -> Self {
         match error {
-            PackError::Changed(_) => Self::new(Code::LocalFile, error)
-                .with_hint("run the command again, or store a snapshot of the directory"),
             PackError::Limit(_) | PackError::TooLarge => {
                 Self::new(Code::TooLarge, error).with_hint("store its subdirectories one by one")
             }
@@ -174,7 +173,8 @@ impl From<DirectoryError> for Failure {
 impl From<ExtractError> for Failure {
     fn from(error: ExtractError) -> Self {
         match error {
-            ExtractError::Directory(error) => error.into(),
+            ExtractError::Directory(error) => Arc::try_unwrap(error)
+                .map_or_else(|error| Self::new(Code::Incomplete, error), Self::from),
             ExtractError::NotFound(_) => {
                 Self::new(Code::NoSuchEntry, error).with_hint("'kad-node ls' lists the entries")
             }

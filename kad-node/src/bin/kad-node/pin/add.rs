@@ -3,20 +3,19 @@
 use std::time::Duration;
 
 use indicatif::DecimalBytes;
-use kad_node::api::types::{
-    AddPinQuery, Code, FollowQuery, NameVersion, Pin, PinState, Pins, RestoreQuery,
-};
+use kad_node::api::types::{AddPinQuery, Code, FollowQuery, NameVersion, Pin, PinState, Pins};
 use kad_node::files::Name;
+use kad_node::members::NameOrId;
 use tokio::time::sleep;
 
-use super::list::{Filter, pins, table};
+use super::list::{Filter, List, pins, sort, table};
 use crate::arguments::NodeArgs;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::format::counted;
 use crate::location::{Location, Target};
 use crate::output::{CommandResult, Output};
-use crate::parse::{parse_keep, without_secret};
+use crate::parse::parse_keep;
 use crate::progress::{Progress, alongside};
 use crate::resolve::{check_not_a_record, explain, key_of};
 use crate::session::running_node;
@@ -31,12 +30,14 @@ const IN_BACKGROUND: &str = "in the background; 'kad-node pin ls' shows the prog
 Examples:
   kad-node pin add KEY --label photos
   kad-node pin add --follow docs@OWNER_ID
+  kad-node pin add docs
+
+Without options, the command first restores the matching pins of 'kad-node pin ls --removed', with their labels and versions.
 
 Exit status 0 without --background: the node, or its network of members, has the whole file. After Ctrl-C, the node continues the download. An \
 encrypted file is pinned without its secret.")]
 pub(crate) struct Args {
-    /// Key of the file, a name for its current version, or among members a label or name that was
-    /// removed
+    /// Key of the file, or a name for its current version; or the key, label or name of removed pins
     #[arg(value_name = "KEY|NAME")]
     target: String,
     /// Label of the pin [default: the name, or none]
@@ -60,14 +61,7 @@ pub(crate) struct Args {
 
 pub(super) async fn execute(args: Args) -> CommandResult {
     let location = Location::parse(args.target.as_bytes());
-    let is_key = matches!(
-        location,
-        Ok(Location {
-            target: Target::Key(_),
-            ..
-        })
-    );
-    let may_restore = !is_key && !args.follow && !args.local && args.label.is_none();
+    let may_restore = !args.follow && !args.local && !args.background && args.label.is_none();
     if may_restore {
         let restored = restore(&args).await?;
         if let Some(output) = restored {
@@ -96,37 +90,39 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     }
 }
 
-/// Undoes the removal of a label or a name. `None` if the node knows no such removal, or is not
-/// running.
+/// Undoes the removal of this node's pins with a key, a label or a name. `None` if the node knows no such
+/// removal, or is not running.
 async fn restore(args: &Args) -> Result<Option<Output>, Failure> {
     let Ok(client) = running_node(&args.node) else {
         return Ok(None);
     };
-    let query = RestoreQuery {
-        label: without_secret(&args.target).to_owned(),
-    };
-    match client
-        .post("/v1/restorations")
-        .query(&query)
-        .json::<Pins>()
-        .await
-    {
-        Ok(restored) => {
-            let text = format!(
-                "restored {}\n{}",
-                counted(restored.pins.len() as u64, "pin"),
-                table(&restored.pins, &[])
-            );
-            Ok(Some(Output::new(restored, text)))
+    let mut pins = Vec::new();
+    for filter in Filter::all_of(&args.target) {
+        let request = client.post("/v1/restorations").query(&filter.query());
+        match request.json::<Pins>().await {
+            Ok(restored) => pins.extend(restored.pins),
+            // This node can still add a pin of its own for the key of another member's removed pin.
+            Err(failure)
+                if matches!(
+                    failure.code(),
+                    Some(Code::NotPinned | Code::NotOwner | Code::NotRunning)
+                ) => {}
+            Err(failure) => return Err(failure),
         }
-        Err(failure) if matches!(failure.code(), Some(Code::NotPinned | Code::NotRunning)) => {
-            Ok(None)
-        }
-        Err(failure) => Err(failure),
     }
+    if pins.is_empty() {
+        return Ok(None);
+    }
+    sort(&mut pins);
+    let text = format!(
+        "restored {}\n{}",
+        counted(pins.len() as u64, "pin"),
+        table(&pins)
+    );
+    Ok(Some(Output::new(Pins { pins, next: None }, text)))
 }
 
-/// Whether a name exists, and has no owner.
+/// Whether a name exists, and a member owns it.
 async fn belongs_to_network(client: &Client, name: &Name) -> bool {
     let current = client
         .get(format!("/v1/names/{name}"))
@@ -135,7 +131,7 @@ async fn belongs_to_network(client: &Client, name: &Name) -> bool {
     let name = current
         .ok()
         .and_then(|current| current.name.parse::<Name>().ok());
-    name.is_some_and(|name| name.owner().is_none())
+    name.is_some_and(|name| matches!(name.owner(), Some(NameOrId::Name(_))))
 }
 
 async fn add(
@@ -203,7 +199,9 @@ async fn with_progress<T>(client: &Client, filter: &Filter, request: impl Future
         while !progress.is_hidden() {
             sleep(POLL_INTERVAL).await;
             // The request reports any failure.
-            let pins = pins(client, filter).await.unwrap_or_default();
+            let pins = pins(client, filter, List::Present)
+                .await
+                .unwrap_or_default();
             if let Some((done, total)) = pins
                 .iter()
                 .find_map(|pin| Some((pin.pinned_bytes?, pin.bytes)))

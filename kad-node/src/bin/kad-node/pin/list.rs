@@ -1,42 +1,46 @@
 //! `pin ls`, and the selection of pins by key, label or name.
 
 use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::time::Duration;
 
-use futures::future::join_all;
 use indicatif::DecimalBytes;
 use kad_core::Key;
-use kad_node::api::types::{Code, Pin, PinCopies, PinKind, PinState, Pins, PinsQuery};
+use kad_node::api::types::{
+    Code, FileCopies, Pin, PinCopies, PinKind, PinState, Pins, PinsQuery, SelectionQuery,
+};
 use kad_node::files::Name;
+use serde::Serialize;
+use serde_json::json;
 use tokio::time::timeout;
 
 use crate::arguments::NodeArgs;
 use crate::client::{Client, PAGE_SIZE};
 use crate::failure::Failure;
-use crate::format::Columns;
-use crate::output::{CommandResult, Output, is_json, notice};
+use crate::format::{Columns, date};
+use crate::output::{CommandResult, Output, warn};
 use crate::parse::{parse_key, without_secret};
 use crate::session::running_node;
 
-/// The longest list whose copies are counted. Each file takes up to 8 lookups, and a node runs 256
-/// at a time.
-const MAX_COUNTED: usize = 16;
-
-/// After this time, a number of copies is shown as unknown.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
+/// After this time, the numbers of copies are shown as unknown.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   kad-node pin ls
   kad-node pin ls docs
+  kad-node pin ls --removed
 
-A list of up to 16 pins shows the copies of each file: the fewest that a sample of its chunks has, with the copy on \
-this node. 'kad-node status' covers all chunks.")]
+The copies of a file are those of its chunk with the fewest, on the nodes that answer now. No chunk is read: \
+'kad-node pin verify' also finds damaged copies.")]
 pub(crate) struct Args {
     /// List only these pins
     #[arg(value_name = "KEY|LABEL|NAME")]
     selector: Option<String>,
+    /// List the removed pins that 'kad-node pin add' can still restore
+    #[arg(long)]
+    removed: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -48,120 +52,222 @@ pub(crate) enum Filter {
     Name(Name),
 }
 
+/// The present pins, or the removed pins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum List {
+    Present,
+    Removed,
+}
+
+/// The copies of files by their keys.
+pub(super) type CopiesByKey = HashMap<String, FileCopies>;
+
+/// A pin for `--json`.
+#[derive(Serialize)]
+struct CountedPin<'a> {
+    #[serde(flatten)]
+    pin: &'a Pin,
+    copies: Option<&'a FileCopies>,
+}
+
+impl Filter {
+    /// The filters for a text that may be a key, a label or a name.
+    pub(super) fn all_of(selector: &str) -> Vec<Self> {
+        let selector = without_secret(selector);
+        let mut filters = Vec::from_iter(parse_key(selector).map(Self::Key));
+        filters.push(Self::Label(selector.to_owned()));
+        filters.extend(selector.parse().map(Self::Name));
+        filters
+    }
+
+    pub(super) fn query(&self) -> SelectionQuery {
+        let mut query = SelectionQuery::default();
+        match self {
+            Self::All => {}
+            Self::Key(key) => query.key = Some(key.to_string()),
+            Self::Label(label) => query.label = Some(label.clone()),
+            Self::Name(name) => query.name = Some(name.to_string()),
+        }
+        query
+    }
+}
+
 pub(super) async fn execute(args: Args) -> CommandResult {
     let client = running_node(&args.node)?;
-    let pins = match &args.selector {
-        Some(selector) => select(&client, selector).await?,
-        None => pins(&client, &Filter::All).await?,
+    let list = if args.removed {
+        List::Removed
+    } else {
+        List::Present
     };
-    let text = match pins.len() {
-        _ if is_json() => String::new(),
-        0 => "nothing is pinned; 'kad-node put' and 'kad-node pin add' pin files".to_owned(),
-        1..=MAX_COUNTED => table(
-            &pins,
-            &join_all(pins.iter().map(|pin| count_copies(&client, pin))).await,
-        ),
-        _ => {
-            notice("'kad-node pin ls KEY' also counts the copies of a file");
-            table(&pins, &[])
+    let selected = match &args.selector {
+        Some(selector) => select(&client, selector, list).await?,
+        None => vec![(Filter::All, pins(&client, &Filter::All, list).await?)],
+    };
+    let mut pins = Vec::new();
+    let mut copies = CopiesByKey::new();
+    for (filter, found) in selected {
+        if list == List::Present && found.iter().any(is_file) {
+            copies.extend(count_copies(&client, &filter).await);
         }
+        pins.extend(found);
+    }
+    let text = match list {
+        _ if !pins.is_empty() => table_with_copies(&pins, &copies),
+        List::Present => {
+            "nothing is pinned; 'kad-node put' and 'kad-node pin add' pin files".to_owned()
+        }
+        List::Removed => "no removed pin can be restored".to_owned(),
     };
-    Ok(Output::new(Pins { pins, next: None }, text))
+    let counted = pins.iter().map(|pin| CountedPin {
+        pin,
+        copies: copies_of(pin, &copies),
+    });
+    let json = json!({ "pins": Vec::from_iter(counted), "next": null });
+    Ok(Output::new(json, text))
 }
 
 /// The pins of all pages, by their label and with the newest first.
-pub(crate) async fn pins(client: &Client, filter: &Filter) -> Result<Vec<Pin>, Failure> {
+pub(crate) async fn pins(
+    client: &Client,
+    filter: &Filter,
+    list: List,
+) -> Result<Vec<Pin>, Failure> {
     let mut pins = Vec::new();
+    let SelectionQuery { key, label, name } = filter.query();
     let mut query = PinsQuery {
+        key,
+        label,
+        name,
+        removed: list == List::Removed,
+        after: None,
         limit: Some(PAGE_SIZE),
-        ..PinsQuery::default()
     };
-    match filter {
-        Filter::All => {}
-        Filter::Key(key) => query.key = Some(key.to_string()),
-        Filter::Label(label) => query.label = Some(label.clone()),
-        Filter::Name(name) => query.name = Some(name.to_string()),
-    }
     loop {
         let page: Pins = client.get("/v1/pins").query(&query).json().await?;
         pins.extend(page.pins);
         query.after = page.next;
         if query.after.is_none() {
-            pins.sort_by_cached_key(|pin| (pin.label.clone(), Reverse((pin.version, pin.since.0))));
+            sort(&mut pins);
             return Ok(pins);
         }
     }
 }
 
-/// The pins of a key; otherwise the files with this label and the versions of this name. Fails if
-/// there are none.
-pub(super) async fn select(client: &Client, selector: &str) -> Result<Vec<Pin>, Failure> {
-    let selector = without_secret(selector);
-    let mut found = Vec::new();
-    if let Ok(key) = parse_key(selector) {
-        found = pins(client, &Filter::Key(key)).await?;
+/// Sorts pins by their label, with the newest first.
+pub(crate) fn sort(pins: &mut [Pin]) {
+    pins.sort_by_cached_key(|pin| (pin.label.clone(), Reverse((pin.version, pin.since.0))));
+}
+
+/// The pins of a key; otherwise the files with this label and the versions of this name. Each list has
+/// its filter. Fails if there are no such pins.
+pub(super) async fn select(
+    client: &Client,
+    selector: &str,
+    list: List,
+) -> Result<Vec<(Filter, Vec<Pin>)>, Failure> {
+    let mut selected = Vec::new();
+    for filter in Filter::all_of(selector) {
+        let found = pins(client, &filter, list).await?;
+        let has_key = matches!(selected[..], [(Filter::Key(_), _)]);
+        if !found.is_empty() && !has_key {
+            selected.push((filter, found));
+        }
     }
-    if found.is_empty() {
-        found = pins(client, &Filter::Label(selector.to_owned())).await?;
+    if !selected.is_empty() {
+        return Ok(selected);
     }
-    if let Ok(name) = selector.parse() {
-        found.extend(pins(client, &Filter::Name(name)).await?);
-    }
-    if found.is_empty() {
-        return Err(Failure::new(
-            Code::NotPinned,
-            format!("no pinned file has the key, label or name \"{selector}\""),
-        )
-        .with_hint(
+    let (what, hint) = match list {
+        List::Present => (
+            "pinned file",
             "'kad-node pin ls' lists all pins with their keys; 'kad-node kv rm' deletes a pair",
-        ));
-    }
-    Ok(found)
+        ),
+        List::Removed => (
+            "removed pin",
+            "'kad-node pin ls --removed' lists all removed pins",
+        ),
+    };
+    let message = format!(
+        "no {what} has the key, label or name \"{}\"",
+        without_secret(selector)
+    );
+    Err(Failure::new(Code::NotPinned, message).with_hint(hint))
 }
 
 pub(crate) const fn is_file(pin: &Pin) -> bool {
     matches!(pin.kind, PinKind::File | PinKind::Version)
 }
 
-async fn count_copies(client: &Client, pin: &Pin) -> String {
-    if !is_file(pin) || pin.state != PinState::Pinned {
-        return "-".to_owned();
-    }
-    match timeout(
-        COUNT_TIMEOUT,
-        client.get(format!("/v1/pins/{}/copies", pin.key)).json(),
-    )
-    .await
-    {
-        Ok(Ok(PinCopies { copies, .. })) => copies.to_string(),
-        _ => "unknown".to_owned(),
-    }
+pub(super) fn by_key(files: Vec<FileCopies>) -> CopiesByKey {
+    files
+        .into_iter()
+        .map(|file| (file.key.clone(), file))
+        .collect()
 }
 
-/// `copies` has a cell for each pin, or is empty. The errors of failed pins follow the table.
-pub(crate) fn table(pins: &[Pin], copies: &[String]) -> String {
+/// Warns of a failure, as the list is of use without the copies.
+async fn count_copies(client: &Client, filter: &Filter) -> CopiesByKey {
+    let request = client.get("/v1/copies").query(&filter.query());
+    let reason = match timeout(COUNT_TIMEOUT, request.json()).await {
+        Ok(Ok(PinCopies { files })) => return by_key(files),
+        Ok(Err(failure)) => failure.to_string(),
+        Err(_) => format!("counting takes more than {} s", COUNT_TIMEOUT.as_secs()),
+    };
+    warn(&format!("the copies are unknown: {reason}"));
+    CopiesByKey::new()
+}
+
+/// The count of an incomplete file covers only some chunks, so it proves only a loss.
+fn copies_of<'a>(pin: &Pin, copies: &'a CopiesByKey) -> Option<&'a FileCopies> {
+    let file = copies.get(&pin.key).filter(|_| is_file(pin))?;
+    (pin.state == PinState::Pinned || file.missing_chunks > 0).then_some(file)
+}
+
+/// A table without the columns that no pin has. The errors of failed pins follow it.
+pub(crate) fn table(pins: &[Pin]) -> String {
+    table_with_copies(pins, &CopiesByKey::new())
+}
+
+pub(super) fn table_with_copies(pins: &[Pin], copies: &CopiesByKey) -> String {
+    let size = |pin: &Pin| Some(DecimalBytes(pin.bytes?).to_string());
+    let count = |pin: &Pin| copies_of(pin, copies).map(describe_copies);
+    // Outside a network of members, the label of a version ends with the id of its owner.
+    let owner = |pin: &Pin| {
+        pin.owner
+            .clone()
+            .filter(|owner| owner.parse::<Key>().is_err())
+    };
+    let mut columns: Vec<(&str, Cell<'_>)> = vec![
+        ("key", Box::new(|pin| Some(pin.key.clone()))),
+        ("kind", Box::new(|pin| Some(kind(pin)))),
+        ("size", Box::new(size)),
+        (
+            "state",
+            Box::new(|pin| Some(state(pin, copies_of(pin, copies)))),
+        ),
+        ("copies", Box::new(count)),
+        ("owner", Box::new(owner)),
+        ("added", Box::new(|pin| Some(date(pin.since)))),
+        (
+            "restorable until",
+            Box::new(|pin| pin.restorable_until.map(date)),
+        ),
+        ("label", Box::new(|pin| Some(pin.label.clone()))),
+    ];
+    columns.retain(|(_, cell)| pins.iter().any(|pin| cell(pin).is_some()));
+
     let mut table = Columns::new();
     let mut errors = Columns::new();
-    table.row(
-        ["key", "kind", "size", "state"]
-            .into_iter()
-            .chain(copies.first().map(|_| "copies"))
-            .chain(["label"]),
-    );
-    for (index, pin) in pins.iter().enumerate() {
-        let size = pin
-            .bytes
-            .map_or_else(|| "-".to_owned(), |bytes| DecimalBytes(bytes).to_string());
-        table.row(
-            [&pin.key, &kind(pin), &size, &state(pin)]
-                .into_iter()
-                .chain(copies.get(index))
-                .chain([&pin.label]),
-        );
+    table.row(columns.iter().map(|(head, _)| head));
+    for pin in pins {
+        let cells = columns.iter().map(|(_, cell)| cell(pin));
+        table.row(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
         errors.fields(&format!("{:.8} failed:", pin.key), &pin.error);
     }
     format!("{table}\n\n{errors}").trim_end().to_owned()
 }
+
+/// The text of one column for a pin.
+type Cell<'a> = Box<dyn Fn(&Pin) -> Option<String> + 'a>;
 
 pub(super) fn kind(pin: &Pin) -> String {
     match pin.kind {
@@ -174,14 +280,27 @@ pub(super) fn kind(pin: &Pin) -> String {
     }
 }
 
-fn state(pin: &Pin) -> String {
-    match pin.state {
-        PinState::Queued => "queued".to_owned(),
-        PinState::Pinning => format!(
+fn describe_copies(file: &FileCopies) -> String {
+    if file.copies < file.wanted {
+        format!("{} of {}", file.copies, file.wanted)
+    } else {
+        file.copies.to_string()
+    }
+}
+
+fn state(pin: &Pin, copies: Option<&FileCopies>) -> String {
+    match (pin.state, copies) {
+        (_, Some(file)) if file.missing_chunks > 0 => "unreadable".to_owned(),
+        (_, Some(file)) if file.under_replicated && file.copies < file.wanted => {
+            "too few copies".to_owned()
+        }
+        (PinState::Queued, _) => "queued".to_owned(),
+        (PinState::Pinning, _) => format!(
             "fetched {}",
             DecimalBytes(pin.pinned_bytes.unwrap_or_default())
         ),
-        PinState::Pinned => "pinned".to_owned(),
-        PinState::Failed => "retrying".to_owned(),
+        (PinState::Pinned, _) => "pinned".to_owned(),
+        (PinState::Failed, _) => "retrying".to_owned(),
+        (PinState::Removed, _) => "removed".to_owned(),
     }
 }

@@ -1,16 +1,18 @@
 //! `pin rm`: removes pins by key, label or name.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
-use indicatif::DecimalBytes;
-use kad_node::api::types::{Code, Pin, PinKind, RemovePinQuery, Unpinned};
+use kad_core::Key;
+use kad_node::api::types::{AUTHORITY_HEADER, Code, Pin, PinKind, RemovePinQuery, Unpinned};
 use kad_node::files::Name;
 
-use super::list::{kind, select};
+use super::list::{List, kind, select};
 use crate::arguments::NodeArgs;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::format::{counted, date, until};
+use crate::key::read_secret;
 use crate::output::{CommandResult, Output};
 use crate::parse::without_secret;
 use crate::session::running_node;
@@ -25,12 +27,16 @@ Examples:
   kad-node pin rm docs
 
 A key selects all pins of its file, and a name all of its versions. If an argument is unknown or ambiguous, nothing is \
-removed. This is not a deletion: a file stays readable until its copies expire. Among members, a pin is removed \
-on all members.")]
+removed. 'kad-node pin add' undoes the removal for 7 days by default, and the space returns then, or with 'kad-node gc'.
+
+A member removes only its own pins. For NAME@MEMBER of another member, the command stops following that name.")]
 pub(crate) struct Args {
     /// The pins to remove
     #[arg(value_name = "KEY|LABEL|NAME", required = true)]
     selectors: Vec<String>,
+    /// Also remove the pins of revoked members, with the key file that 'kad-node network new' wrote
+    #[arg(long, value_name = "FILE")]
+    authority: Option<PathBuf>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -44,15 +50,14 @@ enum Removal {
 
 pub(super) async fn execute(args: Args) -> CommandResult {
     let client = running_node(&args.node)?;
+    let authority = args.authority.as_deref().map(read_secret).transpose();
+    let authority = authority.map_err(|error| Failure::new(Code::LocalFile, error))?;
+    let authority = authority.map(|key| Key::from_bytes(key.secret()));
     let mut removals = BTreeSet::new();
     for selector in &args.selectors {
-        removals.insert(plan(&client, selector).await?);
+        removals.insert(plan(&client, selector, authority.is_some()).await?);
     }
-    let mut total = Unpinned {
-        pins: 0,
-        freed_bytes: 0,
-        expires: None,
-    };
+    let mut total = Unpinned::default();
     for removal in removals {
         let request = match removal {
             Removal::Name(name) => client.delete(format!("/v1/names/{name}")),
@@ -60,15 +65,14 @@ pub(super) async fn execute(args: Args) -> CommandResult {
                 .delete(format!("/v1/pins/{key}"))
                 .query(&RemovePinQuery { label }),
         };
-        match request.json().await {
-            Ok(Unpinned {
-                pins,
-                freed_bytes,
-                expires,
-            }) => {
-                total.expires = total.expires.or(expires);
-                total.pins += pins;
-                total.freed_bytes += freed_bytes;
+        match request
+            .header(AUTHORITY_HEADER, authority)
+            .json::<Unpinned>()
+            .await
+        {
+            Ok(unpinned) => {
+                total.restorable_until = total.restorable_until.or(unpinned.restorable_until);
+                total.pins += unpinned.pins;
             }
             Err(failure) if total.pins == 0 => return Err(failure),
             // Two arguments may select the same pin.
@@ -81,42 +85,40 @@ pub(super) async fn execute(args: Args) -> CommandResult {
             }
         }
     }
-    let mut text = format!("removed {}", counted(total.pins, "pin"));
-    if total.freed_bytes > 0 {
-        let freed = DecimalBytes(total.freed_bytes);
-        text += &format!(", and freed {freed} on this node");
-    }
-    match total.expires {
-        Some(time) => {
-            text += &format!(
-                " from the network\nunless another pin keeps the data, its space returns {}\n\
-             until then, 'kad-node pin add' with the same key, label or name undoes the removal",
-                until(time)
-            );
-        }
-        None => {
-            text += "\nunless another pin keeps them, the remaining copies expire and free their \
-                     space, usually within 24 hours, or 7 days for pairs and records";
-        }
-    }
+    let removed = counted(total.pins, "pin");
+    let text = match total.restorable_until {
+        Some(time) => format!(
+            "removed {removed}\n\
+             'kad-node pin add' with the same key, label or name undoes this until {}\n\
+             unless another pin keeps the data, its space returns then, or with 'kad-node gc'",
+            until(time)
+        ),
+        None if total.pins == 0 => "stopped following; the pins of the owner remain".to_owned(),
+        None => format!(
+            "removed {removed}\nthe records are no longer renewed, and expire within 7 days"
+        ),
+    };
     Ok(Output::new(total, text))
 }
 
-async fn plan(client: &Client, selector: &str) -> Result<Removal, Failure> {
-    let pins = select(client, selector).await?;
+/// `has_authority` lets a label select the pins of other members.
+async fn plan(client: &Client, selector: &str, has_authority: bool) -> Result<Removal, Failure> {
+    let selected = select(client, selector, List::Present).await?;
+    let mut pins = Vec::from_iter(selected.into_iter().flat_map(|(_, pins)| pins));
+    if pins[0].key.eq_ignore_ascii_case(without_secret(selector)) {
+        let key = pins.swap_remove(0).key;
+        return Ok(Removal::Key { key, label: None });
+    }
+    let is_version = |pin: &Pin| pin.kind == PinKind::Version;
+    if has_owner(selector) && pins.iter().any(is_version) {
+        return Ok(Removal::Name(selector.to_owned()));
+    }
+    let others: Vec<Pin> = pins
+        .extract_if(.., |pin| !pin.own && (is_version(pin) || !has_authority))
+        .collect();
     match &pins[..] {
-        [first, ..] if first.key.eq_ignore_ascii_case(without_secret(selector)) => {
-            Ok(Removal::Key {
-                key: first.key.clone(),
-                label: None,
-            })
-        }
-        [first, ..] if pins.iter().all(|pin| pin.kind == PinKind::Version) => {
-            Ok(Removal::Name(first.label.clone()))
-        }
-        _ if has_owner(selector) && pins.iter().any(|pin| pin.kind == PinKind::Version) => {
-            Ok(Removal::Name(selector.to_owned()))
-        }
+        [] => Err(not_own(selector, &others[0])),
+        [first, ..] if pins.iter().all(is_version) => Ok(Removal::Name(first.label.clone())),
         [only] => Ok(Removal::Key {
             key: only.key.clone(),
             label: Some(only.label.clone()),
@@ -125,10 +127,23 @@ async fn plan(client: &Client, selector: &str) -> Result<Removal, Failure> {
     }
 }
 
-/// Whether a text is a name of the form `NAME@OWNER_ID`.
+/// Whether a text is a name with its owner.
 fn has_owner(text: &str) -> bool {
     text.parse::<Name>()
         .is_ok_and(|name| name.owner().is_some())
+}
+
+fn not_own(selector: &str, other: &Pin) -> Failure {
+    let owner = other.owner.as_deref().unwrap_or_default();
+    let failure = Failure::new(
+        Code::NotOwner,
+        format!("\"{selector}\" belongs to {owner}, not to this node"),
+    );
+    if other.kind == PinKind::Version {
+        failure.with_hint(format!("give the name with its owner: {}", other.label))
+    } else {
+        failure.with_hint("run the command on that member; if it was revoked, add --authority FILE")
+    }
 }
 
 fn ambiguous(selector: &str, pins: &[Pin]) -> Failure {
@@ -143,15 +158,6 @@ fn ambiguous(selector: &str, pins: &[Pin]) -> Failure {
         .map(|pin| format!("  {}  {}  {}", pin.key, date(pin.since), kind(pin)));
     let version = pins.iter().find(|pin| pin.kind == PinKind::Version);
     listed
-        .chain(version.map(|pin| {
-            if has_owner(&pin.label) {
-                format!("or give {} for all versions", pin.label)
-            } else {
-                format!(
-                    "or give {}@ID, with the id of any member, for all versions",
-                    pin.label
-                )
-            }
-        }))
+        .chain(version.map(|pin| format!("or give {} for all versions", pin.label)))
         .fold(failure, Failure::with_hint)
 }

@@ -62,6 +62,9 @@ pub(crate) struct Args {
     /// the data directory was created, at most 5GB in an open network; 1GB without a directory]
     #[arg(long, value_name = "SIZE", value_parser = parse_max_storage)]
     max_storage: Option<u64>,
+    /// How long the removal of a pin can be undone; its chunks use their space until then [default: 7d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    undo_period: Option<Duration>,
     /// Limit on the rate at which this node sends chunks and other large records, such as 2MB/s or
     /// 10Mbit/s [default: none]
     #[arg(long, value_name = "RATE", value_parser = parse_rate)]
@@ -92,6 +95,10 @@ pub(crate) struct Args {
     /// is not saved
     #[arg(long, value_name = "PID")]
     pub(super) parent: Option<u32>,
+    /// The data directory will be deleted, so one's own machines do not count this node as a holder of
+    /// copies; it is not saved
+    #[arg(long)]
+    temporary: bool,
     /// Deny list: a file of keys and publishers that this node does not serve, and of peers that it bans; reloaded on SIGHUP
     #[arg(long, value_name = "FILE")]
     deny: Option<PathBuf>,
@@ -210,6 +217,7 @@ impl Args {
         settings.listen = given_or(&self.listen, &settings.listen);
         settings.external_address = self.external_address.or(settings.external_address);
         settings.max_storage = self.max_storage.or(settings.max_storage);
+        settings.undo_period = self.undo_period.or(settings.undo_period);
         settings.max_upload = self.max_upload.or(settings.max_upload);
         settings.max_download = self.max_download.or(settings.max_download);
         settings.identity = self.identity.clone().or_else(|| settings.identity.take());
@@ -266,6 +274,12 @@ impl Args {
         }
         if let Some(bytes) = settings.max_storage {
             builder = builder.max_storage(bytes);
+        }
+        if let Some(period) = settings.undo_period {
+            builder = builder.undo_period(period);
+        }
+        if self.temporary {
+            builder = builder.temporary(true);
         }
         if let Some(path) = &settings.identity {
             builder = builder.keypair(read_key(path)?);

@@ -66,7 +66,9 @@ impl Listeners {
                     port,
                 )
             }),
-            metrics: self.metrics.map(|port| spawn(api.metrics_router(), port)),
+            metrics: self
+                .metrics
+                .map(|port| spawn(api.metrics_router(port.hosts(settings)), port)),
         }
     }
 }

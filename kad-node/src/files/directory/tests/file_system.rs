@@ -47,6 +47,14 @@ fn trees() -> impl Strategy<Value = Node> {
     directories(leaves.prop_recursive(3, 200, 4, directories))
 }
 
+/// The umask of this process.
+fn umask() -> u32 {
+    let scratch = tempdir().unwrap();
+    let probe = scratch.path().join("probe");
+    fs::create_dir(&probe).unwrap();
+    !fs::metadata(probe).unwrap().mode() & 0o777
+}
+
 fn create(path: &Path, node: &Node, (mode, seconds, nanoseconds): Attributes) {
     match node {
         Node::File(content) => fs::write(path, content).unwrap(),
@@ -59,7 +67,7 @@ fn create(path: &Path, node: &Node, (mode, seconds, nanoseconds): Attributes) {
         }
     }
     if !path.is_symlink() {
-        fs::set_permissions(path, Permissions::from_mode(mode | 0o500)).unwrap();
+        fs::set_permissions(path, Permissions::from_mode(mode & !umask() | 0o500)).unwrap();
     }
     let time = Timespec {
         tv_sec: seconds,
@@ -98,7 +106,7 @@ fn scan(path: &Path) -> Archive {
 fn pack(archive: Archive) -> io::Result<Bytes> {
     let size = archive.size();
     let mut bytes = Vec::new();
-    block_on(archive.into_reader().read_to_end(&mut bytes))?;
+    block_on(archive.into_reader().0.read_to_end(&mut bytes))?;
     assert_eq!(bytes.len() as u64, size);
     Ok(bytes.into())
 }
@@ -157,20 +165,163 @@ fn secret_files_are_skipped_by_default() {
 }
 
 #[test]
-fn sockets_are_skipped_and_changed_files_fail_by_name() {
+fn sockets_and_excluded_entries_are_not_problems() {
     let root = tempdir().unwrap();
     let socket = root.path().join("socket");
-    let file = root.path().join("file");
     UnixListener::bind(&socket).unwrap();
-    assert_eq!(scan(root.path()).skipped(), [socket]);
-    for changed in ["", "longer"] {
-        fs::write(&file, "old").unwrap();
+    fs::create_dir_all(root.path().join("a/cache/deep")).unwrap();
+    let is_excluded = |path: &Path| path == Path::new("a/cache");
+    let archive = Archive::scan_except(root.path(), PackOptions::default(), is_excluded).unwrap();
+    assert_eq!(archive.skipped(), [socket]);
+    let report = archive.write(io::sink()).unwrap();
+    assert_eq!((report.totals.directories, report.problems.len()), (1, 0));
+}
+
+/// An output that runs an action once it has more than 1 MiB.
+struct Interrupted<F>(Vec<u8>, Option<F>);
+
+impl<F: FnOnce()> Write for Interrupted<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.0.len() > 1 << 20
+            && let Some(action) = self.1.take()
+        {
+            action();
+        }
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn entries_that_change_or_vanish_are_named_and_the_other_entries_are_packed() {
+    for (length, is_stored) in [(5 << 20, true), (2 << 20, false)] {
+        let root = tempdir().unwrap();
+        let path = |name| root.path().join(name);
+        for name in ["grown", "vanished", "was a file"] {
+            fs::write(path(name), "old").unwrap();
+        }
+        fs::write(path("changing"), vec![1; 4 << 20]).unwrap();
         let archive = scan(root.path());
-        fs::write(&file, changed).unwrap();
-        assert!(
-            matches!(pack(archive).unwrap_err().downcast(), Ok(PackError::Changed(path)) if path == file)
+        fs::write(path("grown"), "new and longer").unwrap();
+        fs::remove_file(path("vanished")).unwrap();
+        fs::remove_file(path("was a file")).unwrap();
+        fs::create_dir(path("was a file")).unwrap();
+        let changing = fs::File::options()
+            .write(true)
+            .open(path("changing"))
+            .unwrap();
+        let mut output = Interrupted(Vec::new(), Some(|| changing.set_len(length).unwrap()));
+
+        let report = archive.write(&mut output).unwrap();
+        let paths = report.problems.iter().map(|problem| problem.path.clone());
+        assert_eq!(
+            Vec::from_iter(paths),
+            ["changing", "vanished", "was a file"].map(path)
+        );
+        assert_eq!(
+            matches!(report.problems[0].cause, EntryError::Changed),
+            is_stored
+        );
+
+        let copy = tempdir().unwrap();
+        let totals = extract(&Bytes::from(output.0), b"", copy.path()).unwrap();
+        assert_eq!(
+            (totals, totals.files),
+            (report.totals, 1 + u64::from(is_stored))
+        );
+        assert_eq!(
+            fs::read(copy.path().join("grown")).unwrap(),
+            b"new and longer"
         );
     }
+}
+
+/// A source of which one range cannot be read. It counts the failed reads.
+#[derive(Clone)]
+struct WithHole(Bytes, Range<u64>, Arc<AtomicUsize>);
+
+impl Source for WithHole {
+    fn size(&self) -> u64 {
+        self.0.size()
+    }
+
+    fn read(&self, range: Range<u64>) -> BoxStream<'static, io::Result<Bytes>> {
+        let Self(bytes, hole, failures) = self.clone();
+        if range.end <= hole.start || range.start >= hole.end {
+            return Source::read(&bytes, range);
+        }
+        let before = Source::read(&bytes, range.start..hole.start.max(range.start));
+        let failure = async move {
+            failures.fetch_add(1, Ordering::Relaxed);
+            Err(io::Error::other("a chunk is lost"))
+        };
+        before.chain(stream::once(failure)).boxed()
+    }
+}
+
+#[test]
+fn a_lost_chunk_costs_only_its_entries_and_few_reads() {
+    let original = tempdir().unwrap();
+    let names = Vec::from_iter((0..900).map(|number| format!("{number:03}")));
+    for name in &names {
+        fs::write(original.path().join(name), name.repeat(300)).unwrap();
+    }
+    let archive = pack(scan(original.path())).unwrap();
+    let hole = 256 << 10..512 << 10;
+    let directory = list(&archive).unwrap();
+    let is_lost = |name: &&String| {
+        let row = directory.entry(name.as_bytes()).unwrap().row;
+        row.offset < hole.end && row.offset + 942 > hole.start
+    };
+    let source = WithHole(archive, hole.clone(), Arc::default());
+
+    let copy = tempdir().unwrap();
+    let report = block_on(directory.extract(&source, b"", copy.path(), |_, _| {})).unwrap();
+    let left_out = report.problems.iter().map(|problem| problem.path.clone());
+    let lost = Vec::from_iter(
+        names
+            .iter()
+            .filter(is_lost)
+            .map(|name| copy.path().join(name)),
+    );
+    assert_eq!(Vec::from_iter(left_out), lost);
+    assert_eq!(report.totals.files as usize, 900 - lost.len());
+    for name in &names {
+        let content = fs::read_to_string(copy.path().join(name)).ok();
+        assert_eq!(content, (!is_lost(&name)).then(|| name.repeat(300)));
+    }
+    assert!(lost.len() > 250 && source.2.load(Ordering::Relaxed) < 12);
+}
+
+#[test]
+fn names_and_links_that_the_file_system_refuses_are_left_out() {
+    let long = "n".repeat(300);
+    let below = format!("{long}x/child");
+    let archive = foreign(&[
+        ("empty link", LINK, b""),
+        (&long, FILE, b"long"),
+        (&below, FILE, b"below"),
+        ("z", FILE, b"last"),
+    ]);
+    let target = tempdir().unwrap();
+    let report = extract_some(&archive, b"", target.path()).unwrap();
+    assert_eq!((report.problems.len(), report.totals.files), (4, 1));
+    assert_eq!(fs::read_dir(target.path()).unwrap().count(), 1);
+    assert_eq!(fs::read(target.path().join("z")).unwrap(), b"last");
+}
+
+#[test]
+fn restored_modes_stay_within_the_umask_and_an_existing_target_gains_no_permission() {
+    let target = tempdir().unwrap();
+    fs::set_permissions(target.path(), Permissions::from_mode(0o700)).unwrap();
+    fs::create_dir(target.path().join("lost+found")).unwrap();
+    let archive = foreign(&[("./", 0o40_777, b""), ("open", 0o100_777, b"")]);
+    extract(&archive, b"", target.path()).unwrap();
+    let mode = |name| fs::metadata(target.path().join(name)).unwrap().mode() & 0o777;
+    assert_eq!([mode(""), mode("open")], [0o700, 0o777 & !umask()]);
 }
 
 #[test]
@@ -186,7 +337,7 @@ fn a_subtree_is_extracted_in_one_read_without_set_id_bits() {
     assert_eq!(source.take_count(), 2, "the listing and the contents");
     assert_eq!(
         fs::metadata(target.path().join("y.z")).unwrap().mode(),
-        FILE
+        FILE & !umask()
     );
 }
 
@@ -218,7 +369,7 @@ fn a_failed_or_killed_extraction_can_be_repeated() {
     );
     assert!(matches!(
         failed,
-        Err(ExtractError::Directory(DirectoryError::Read(_)))
+        Err(ExtractError::Directory(error)) if matches!(*error, DirectoryError::Read(_))
     ));
     assert!(!target.exists());
 

@@ -1,0 +1,228 @@
+//! The calls with which a peer asks which immutable values this node holds.
+//!
+//! ```text
+//!   request   0  key prefixes of 8 bytes      answered from the index in memory
+//!             1  keys of 32 bytes             each value is read, and compared with its hash
+//!   answer    accepts records: 0 or 1         then a `Holding` for each key
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kad_core::raw::{ID_BYTES, MAX_RECORD, Slot};
+use kad_core::{Key, Kind};
+use kad_net::quic::Protocol;
+use kad_store::{Reader, StoreError};
+
+use crate::dht::environment::Environment;
+use crate::dht::storage::Storage;
+
+/// The bytes of a key by which the index finds it.
+const PREFIX_BYTES: usize = 8;
+
+/// The protocol of these calls.
+pub(crate) fn protocol() -> Protocol {
+    Protocol::new("nautilus-kad/holdings/1").expect("the name is valid")
+}
+
+/// How a node finds out whether it holds a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Check {
+    /// It looks the key up in memory.
+    Index,
+    /// It reads the value, and removes it if it is damaged.
+    Read,
+}
+
+/// The answer for one key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Holding {
+    Missing,
+    Held,
+    Damaged,
+}
+
+/// The answer to a request.
+pub(crate) struct Holdings {
+    /// Whether the node stores records for others, and has space.
+    pub(crate) accepts_records: bool,
+    pub(crate) by_key: Vec<Holding>,
+}
+
+impl Check {
+    /// The most keys of a request: 32 KiB of prefixes, or reads of 4 MiB.
+    pub(crate) const fn max_keys(self) -> usize {
+        match self {
+            Self::Index => 4096,
+            Self::Read => 16,
+        }
+    }
+
+    const fn key_bytes(self) -> usize {
+        match self {
+            Self::Index => PREFIX_BYTES,
+            Self::Read => ID_BYTES,
+        }
+    }
+
+    /// The request for at most [`max_keys`](Self::max_keys) keys.
+    pub(crate) fn request(self, keys: &[Key]) -> Bytes {
+        let mut request = vec![self as u8];
+        for key in keys {
+            request.extend_from_slice(&key.to_bytes()[..self.key_bytes()]);
+        }
+        request.into()
+    }
+}
+
+/// The check and the keys of a request. A prefix becomes a key that ends with zeros.
+fn parse_request(request: &[u8]) -> Option<(Check, Vec<Key>)> {
+    let (check, keys) = match request {
+        [0, keys @ ..] => (Check::Index, keys),
+        [1, keys @ ..] => (Check::Read, keys),
+        _ => return None,
+    };
+    let keys = keys.chunks_exact(check.key_bytes());
+    if !keys.remainder().is_empty() || keys.len() > check.max_keys() {
+        return None;
+    }
+    let to_key = |bytes: &[u8]| {
+        let mut key = [0; ID_BYTES];
+        key[..bytes.len()].copy_from_slice(bytes);
+        Key::from_bytes(key)
+    };
+    Some((check, keys.map(to_key).collect()))
+}
+
+impl Holdings {
+    /// `None` unless this is a valid answer for the given number of keys.
+    pub(crate) fn parse(answer: &[u8], keys: usize) -> Option<Self> {
+        let (&accepts_records, holdings) = answer.split_first()?;
+        if holdings.len() != keys {
+            return None;
+        }
+        let all = [Holding::Missing, Holding::Held, Holding::Damaged];
+        let by_key = holdings
+            .iter()
+            .map(|byte| all.get(usize::from(*byte)).copied());
+        Some(Self {
+            accepts_records: accepts_records == 1,
+            by_key: by_key.collect::<Option<_>>()?,
+        })
+    }
+
+    fn to_bytes(&self) -> Bytes {
+        let holdings = self.by_key.iter().map(|holding| *holding as u8);
+        let flag = u8::from(self.accepts_records);
+        [flag].into_iter().chain(holdings).collect()
+    }
+}
+
+/// Answers the requests from the store of this node.
+#[derive(Clone)]
+pub(crate) struct HoldingsServer {
+    pub(crate) reader: Reader,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) environment: Environment,
+    /// The longest lifetime in the network.
+    pub(crate) max_lifetime: Duration,
+    /// Whether this node stores records for others.
+    pub(crate) stores: bool,
+    /// Whether peers may ask for reads. A stranger could keep the disk busy with small requests.
+    pub(crate) allows_reads: bool,
+}
+
+impl HoldingsServer {
+    /// `None` if the request is malformed or refused, or the store fails.
+    pub(crate) async fn answer(self, request: Bytes) -> Option<Bytes> {
+        let (check, keys) = parse_request(&request)?;
+        if check == Check::Read && !self.allows_reads {
+            return None;
+        }
+        let server = self.clone();
+        let checked = self.environment.blocking(move || {
+            let now = server.environment.now();
+            server.reader.set_time(now, server.max_lifetime);
+            keys.into_iter()
+                .map(|key| server.check(key, check))
+                .collect::<Result<Vec<_>, _>>()
+        });
+        let by_key = match checked.await.ok()? {
+            Ok(by_key) => by_key,
+            Err(error) => {
+                self.storage.on_read_error(error);
+                return None;
+            }
+        };
+        if by_key.contains(&Holding::Damaged) {
+            // The caller's next request must find the damaged values removed.
+            self.storage.enqueue(|_| Ok(())).await.await.ok()?;
+        }
+        let has_space = self.storage.stats().free_bytes >= MAX_RECORD as u64;
+        let holdings = Holdings {
+            accepts_records: self.stores && has_space,
+            by_key,
+        };
+        Some(holdings.to_bytes())
+    }
+
+    /// Blocks if the value is read.
+    fn check(&self, key: Key, check: Check) -> Result<Holding, StoreError> {
+        if !self.reader.has_value(key.to_limbs()[0]) {
+            return Ok(Holding::Missing);
+        }
+        if check == Check::Index {
+            return Ok(Holding::Held);
+        }
+        let slot = Slot::new(key, Kind::Immutable);
+        match self.reader.get(&slot) {
+            Ok(Some(_)) => Ok(Holding::Held),
+            Ok(None) => Ok(Holding::Missing),
+            Err(StoreError::Corrupt { .. }) => {
+                tracing::error!(%key, "a stored record is damaged, and is fetched again; check the disk");
+                self.storage.discard(slot);
+                Ok(Holding::Damaged)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_has_whole_keys_and_no_more_than_its_limit() {
+        let keys = [Key::from_limbs([7, 8, 9, 10]); 17];
+        let prefix = Key::from_limbs([7, 0, 0, 0]);
+        let index = Check::Index.request(&keys);
+        assert_eq!(
+            parse_request(&index),
+            Some((Check::Index, vec![prefix; 17]))
+        );
+        let read = Check::Read.request(&keys[..16]);
+        assert_eq!(
+            parse_request(&read),
+            Some((Check::Read, keys[..16].to_vec()))
+        );
+
+        for malformed in [&[][..], &[2], &index[..8], &Check::Read.request(&keys)] {
+            assert_eq!(parse_request(malformed), None);
+        }
+    }
+
+    #[test]
+    fn an_answer_has_one_known_holding_for_each_key() {
+        let holdings = Holdings::parse(&[1, 2, 0, 1], 3).unwrap();
+        assert_eq!(
+            holdings.by_key,
+            [Holding::Damaged, Holding::Missing, Holding::Held]
+        );
+        assert_eq!(holdings.to_bytes(), [1, 2, 0, 1][..]);
+        for invalid in [&[][..], &[1, 1, 1], &[1, 1, 1, 3]] {
+            assert!(Holdings::parse(invalid, 3).is_none());
+        }
+    }
+}

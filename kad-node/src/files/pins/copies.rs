@@ -1,0 +1,324 @@
+//! Counts and verifies the copies of all chunks of pinned files.
+//!
+//! The leases list the chunks, so no index node is fetched, and a chunk that many files share is
+//! counted once.
+
+use std::collections::{BTreeMap, HashMap};
+use std::pin::pin;
+
+use futures::stream::{self, Stream, TryStreamExt as _};
+use kad_core::{Key, NodeId};
+use kad_net::WireAddress;
+use kad_store::{Meta, StoreError};
+
+use super::{PinError, PinFilter, Pins};
+use crate::dht::{Check, HolderCount, HolderCounter};
+use crate::files::chunk_store::ChunkStore;
+use crate::files::tables::PAGE_SIZE;
+use crate::files::tables::leases::{BY_RECORD, LeaseId, RECORDS};
+use crate::{NetworkKind, Node, NodeError, PutOptions};
+
+/// The rows of a batch whose chunks are read: 64 MiB.
+const READ_BATCH: usize = 256;
+
+/// Batches that are counted at a time.
+const PARALLEL_BATCHES: usize = 8;
+
+/// The copies of a pinned file on the nodes that answer, with the copy on this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FileCopies {
+    /// The key of the file.
+    pub key: Key,
+    /// The copies of the chunk with the fewest, up to `wanted`.
+    pub copies: usize,
+    /// The copies that this chunk should have: the configured number, or the number of storing nodes
+    /// if that is smaller. Full nodes do not count.
+    pub wanted: usize,
+    /// The chunks without a copy. With any, the file is unreadable until its holders return, or its
+    /// parity restores them.
+    pub missing_chunks: u64,
+    /// Whether a chunk has fewer than two copies, or fewer than it should. In an open network, more
+    /// than half of the wanted copies suffice.
+    pub is_under_replicated: bool,
+}
+
+/// The result of [`Pins::verify`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Verified {
+    /// The chunks whose copies were read.
+    pub chunks: u64,
+    /// The copies that were damaged. In an open network, they count as missing.
+    pub damaged: u64,
+    /// The copies that were made in place of damaged and missing copies.
+    pub restored: u64,
+    /// The good copies of each file after the repair. Empty in a report of progress.
+    pub files: Vec<FileCopies>,
+}
+
+/// What a [`Survey`] does with each chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Task {
+    Count,
+    /// Counts only the chunks that this node does not hold.
+    CountElsewhere,
+    /// Lets the holders other than this node read their copies.
+    ReadWithout(NodeId),
+    /// Lets the holders read their copies, and stores the missing copies.
+    Repair,
+}
+
+/// One pass over the chunks of some pinned files.
+struct Survey<'a, A> {
+    node: &'a Node<A>,
+    task: Task,
+    counter: HolderCounter<'a, A>,
+    /// The files by their leases.
+    files: HashMap<LeaseId, Key>,
+    /// The storing machines that do not answer. They could hold any chunk.
+    unreachable: usize,
+}
+
+/// The result for one batch of chunks.
+#[derive(Default)]
+struct Batch {
+    /// For each chunk of each file, the file and the holders of the chunk.
+    counts: Vec<(Key, HolderCount)>,
+    totals: Verified,
+}
+
+impl<A: WireAddress> Pins<'_, A> {
+    /// Counts the copies of all chunks of the selected files, in the order of the files' keys. Reads no
+    /// chunk. A request of 32 KiB covers 4,096 chunks.
+    ///
+    /// While the [state](super::Pin::state) of a file is not `Pinned`, only the chunks that this node has
+    /// listed so far count. A file without any is left out.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`], [`NodeError::Stopped`], or [`NodeError::Query`] if too many queries are
+    /// running.
+    pub async fn copies(self, filter: PinFilter) -> Result<Vec<FileCopies>, NodeError> {
+        self.refresh().await?;
+        self.wait_for_new_pins().await?;
+        let files = self.files(filter).await?;
+        Ok(self.survey(files, Task::Count, &mut |_| ()).await?.files)
+    }
+
+    /// Lets each holder read its copies of the selected files, and replaces the damaged and the missing
+    /// copies. Chunks without a good copy are restored from parity, if the file has any. Only chunks
+    /// that need a repair cross the network. `progress` must not block.
+    ///
+    /// Success does not mean that the files are intact: check [`Verified::files`].
+    ///
+    /// # Errors
+    /// [`PinError::NotPinned`] if a key, label or name selects no file; [`PinError::Node`] as for
+    /// [`copies`](Self::copies).
+    ///
+    /// # Cancel safety
+    /// After dropping the future, repair replaces the damaged copies that were found.
+    pub async fn verify(
+        self,
+        filter: PinFilter,
+        mut progress: impl FnMut(&Verified) + Send,
+    ) -> Result<Verified, PinError> {
+        self.refresh().await?;
+        let is_all = filter == PinFilter::All;
+        let files = self.files(filter).await?;
+        if files.is_empty() && !is_all {
+            return Err(PinError::NotPinned);
+        }
+        self.list_chunks(&files).await?;
+        let mut verified = self.survey(files, Task::Repair, &mut progress).await?;
+        for file in &mut verified.files {
+            if file.missing_chunks > 0 && self.complete(file.key, &mut |_| ()).await.is_ok() {
+                let restored = self.files(PinFilter::Key(file.key)).await?;
+                let again = self.survey(restored, Task::Repair, &mut |_| ()).await?;
+                *file = again.files.first().copied().unwrap_or(*file);
+                verified.restored += again.restored + u64::from(file.missing_chunks == 0);
+            }
+        }
+        Ok(verified)
+    }
+
+    /// Makes one attempt to complete each of these files that is incomplete, so that its lease has all
+    /// chunks that can be found.
+    pub(super) async fn list_chunks(self, files: &[(Key, LeaseId)]) -> Result<(), NodeError> {
+        let incomplete = self.incomplete_files().await?;
+        for (key, _) in files.iter().filter(|(key, _)| incomplete.contains_key(key)) {
+            if let Err(PinError::Node(error)) = self.complete(*key, &mut |_| ()).await {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// The result has the files of which any chunk was counted.
+    pub(super) async fn survey(
+        self,
+        files: Vec<(Key, LeaseId)>,
+        task: Task,
+        progress: &mut (dyn FnMut(&Verified) + Send),
+    ) -> Result<Verified, NodeError> {
+        if files.is_empty() {
+            return Ok(Verified::default());
+        }
+        let survey = Survey::new(self.node, files, task, self.node.count_unreachable().await?);
+        let batches = survey.rows().map_ok(|rows| Box::pin(survey.count(rows)));
+        let mut batches = pin!(batches.try_buffer_unordered(PARALLEL_BATCHES));
+        let mut files = BTreeMap::new();
+        let mut verified = Verified::default();
+        while let Some(Batch { counts, totals }) = batches.try_next().await? {
+            for (key, count) in counts {
+                let chunk = survey.copies_of(key, count);
+                files
+                    .entry(key)
+                    .and_modify(|file: &mut FileCopies| file.add(chunk))
+                    .or_insert(chunk);
+            }
+            verified.chunks += totals.chunks;
+            verified.damaged += totals.damaged;
+            verified.restored += totals.restored;
+            progress(&verified);
+        }
+        verified.files = files.into_values().collect();
+        Ok(verified)
+    }
+}
+
+impl FileCopies {
+    /// Adds the copies of a further chunk.
+    fn add(&mut self, chunk: Self) {
+        if (chunk.copies, self.wanted) < (self.copies, chunk.wanted) {
+            self.copies = chunk.copies;
+            self.wanted = chunk.wanted;
+        }
+        self.missing_chunks += chunk.missing_chunks;
+        self.is_under_replicated |= chunk.is_under_replicated;
+    }
+}
+
+impl<'a, A: WireAddress> Survey<'a, A> {
+    fn new(node: &'a Node<A>, files: Vec<(Key, LeaseId)>, task: Task, unreachable: usize) -> Self {
+        let counter = |check| HolderCounter::new(node, check, node.config().chunk_replicas.max(2));
+        Self {
+            node,
+            task,
+            counter: match task {
+                Task::Count | Task::CountElsewhere => counter(Check::Index),
+                Task::ReadWithout(id) => counter(Check::Read).without(id),
+                Task::Repair => counter(Check::Read),
+            },
+            files: files.into_iter().map(|(key, lease)| (lease, key)).collect(),
+            unreachable,
+        }
+    }
+
+    /// Batches of pairs of a chunk and a lease, in the order of the chunks. They may have other leases
+    /// than those of the files.
+    fn rows(&self) -> impl Stream<Item = Result<Vec<[Key; 2]>, NodeError>> + Send {
+        let only = self
+            .files
+            .keys()
+            .copied()
+            .next()
+            .filter(|_| self.files.len() == 1);
+        let limit = match self.task {
+            Task::Count | Task::CountElsewhere => Check::Index.max_keys(),
+            Task::ReadWithout(_) | Task::Repair => READ_BATCH,
+        };
+        let node = self.node;
+        stream::try_unfold(None, move |after| async move {
+            let rows = node.read_meta(move |meta| read_rows(meta, only, after, limit));
+            let rows = rows.await?;
+            Ok(rows.last().copied().map(|last| (rows, Some(last))))
+        })
+    }
+
+    async fn count(&self, mut rows: Vec<[Key; 2]>) -> Result<Batch, NodeError> {
+        rows.retain(|[chunk, lease]| {
+            let is_skipped = self.task == Task::CountElsewhere
+                && self.node.reader().has_value(chunk.to_limbs()[0]);
+            !is_skipped && self.files.contains_key(lease)
+        });
+        let by_chunk = Vec::from_iter(rows.chunk_by(|[one, _], [other, _]| one == other));
+        let chunks = Vec::from_iter(by_chunk.iter().map(|rows| rows[0][0]));
+        let mut batch = Batch::default();
+        batch.totals.chunks = chunks.len() as u64;
+        for (rows, mut count) in by_chunk.into_iter().zip(self.counter.count(&chunks).await?) {
+            batch.totals.damaged += count.damaged as u64;
+            if self.task == Task::Repair && self.needs_repair(count) {
+                let repaired = Box::pin(self.store_again(rows[0][0])).await?;
+                batch.totals.restored += repaired.holders.saturating_sub(count.holders) as u64;
+                count = repaired;
+            }
+            let files = rows.iter().map(|[_, lease]| self.files[lease]);
+            batch.counts.extend(files.map(|file| (file, count)));
+        }
+        Ok(batch)
+    }
+
+    fn needs_repair(&self, count: HolderCount) -> bool {
+        let lacks_copies = count.holders < self.node.config().chunk_replicas || count.damaged > 0;
+        count.holders > 0 && count.lacking > 0 && lacks_copies
+    }
+
+    /// Sends a good copy of a chunk to its holders, and counts them again. That count shows any failure.
+    async fn store_again(&self, key: Key) -> Result<HolderCount, NodeError> {
+        let node = self.node;
+        if let Ok(Some(value)) = ChunkStore::get(node, key).await {
+            let options = PutOptions::default()
+                .ttl(node.files().replica_lifetime())
+                .min_copies(1)
+                .wait_for_all(true);
+            if let Err(error) = ChunkStore::put(node, value.content, &value.bytes, options).await {
+                tracing::debug!(%key, %error, "a chunk could not be stored again");
+            }
+        }
+        Ok(self.counter.count(&[key]).await?[0])
+    }
+
+    /// The copies of a file that has only one chunk.
+    fn copies_of(&self, key: Key, count: HolderCount) -> FileCopies {
+        let configured = self.node.config().chunk_replicas;
+        let wanted = (count.possible() + self.unreachable).min(configured).max(1);
+        let needed = match self.node.network_kind() {
+            NetworkKind::Own | NetworkKind::Private => wanted,
+            NetworkKind::Open => wanted / 2 + 1,
+        };
+        FileCopies {
+            key,
+            copies: count.holders.min(wanted),
+            wanted,
+            missing_chunks: u64::from(count.holders == 0),
+            is_under_replicated: count.holders < needed.max(2),
+        }
+    }
+}
+
+/// Up to `limit` pairs of a chunk and a lease after the pair `after`, of one lease or of all leases.
+fn read_rows(
+    meta: &Meta<'_>,
+    only: Option<LeaseId>,
+    after: Option<[Key; 2]>,
+    limit: usize,
+) -> Result<Vec<[Key; 2]>, StoreError> {
+    let swapped = |[first, second]: [Key; 2]| [second, first];
+    let mut rows = Vec::new();
+    while rows.len() < limit {
+        let after = rows.last().copied().or(after);
+        let size = PAGE_SIZE.min(limit);
+        let before = rows.len();
+        if let Some(lease) = only {
+            let page = RECORDS.list(meta, &[lease], after.map(swapped), size)?;
+            rows.extend(page.into_iter().map(|(row, ())| swapped(row)));
+        } else {
+            let page = BY_RECORD.list(meta, &[], after, size)?;
+            rows.extend(page.into_iter().map(|(row, ())| row));
+        }
+        if rows.len() < before + size {
+            break;
+        }
+    }
+    Ok(rows)
+}

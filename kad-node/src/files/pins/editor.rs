@@ -1,0 +1,292 @@
+//! Changes the pins of files, in the task that writes to the store.
+//!
+//! A member signs each change as an entry of the shared set, and applies that entry as it would apply
+//! the entry of a peer. So the entry, the rows and the lease of an upload share one commit.
+
+use kad_core::raw::Slot;
+use kad_core::{Key, Keypair, Kind, NodeId, Record, Rules};
+use kad_store::{Meta, Put, Store, StoreError};
+use serde::Serialize;
+
+use super::error::PinError;
+use crate::NodeError;
+use crate::files::state::State;
+use crate::files::tables::additions::{
+    self, ADDITIONS, AdditionId, AdditionPayload, RemovalPayload,
+};
+use crate::files::tables::leases::{self, LeaseId};
+use crate::files::tables::removals::Addition;
+use crate::files::tables::{self, FILES, NAMES, PAGE_SIZE, PINS, PinRow, Reason};
+use crate::members::NameOrId;
+use crate::members::shared_set::entry::{Author, Collection, SignedEntry};
+use crate::members::shared_set::quota;
+
+/// The additions that one entry replaces, and the additions that one entry removes. Both keep an
+/// entry with a short label below 2 KiB.
+const MAX_REPLACED: usize = 4;
+const MAX_REMOVED: usize = 16;
+
+/// Why an edit has ended early. Its earlier steps stay in effect.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::files) enum EditError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Pin(#[from] PinError),
+}
+
+pub(in crate::files) struct Editor<'a> {
+    store: &'a mut Store,
+    state: &'a State,
+    /// The key of the authority, for the pins of other members, and the rules of its network.
+    authority: Option<(&'a Keypair, &'a Rules)>,
+    /// The entries that were added to the shared set.
+    pub(super) entries: Vec<Record>,
+}
+
+impl<'a> Editor<'a> {
+    pub(in crate::files) const fn new(
+        store: &'a mut Store,
+        state: &'a State,
+        authority: Option<(&'a Keypair, &'a Rules)>,
+    ) -> Self {
+        Self {
+            store,
+            state,
+            authority,
+            entries: Vec::new(),
+        }
+    }
+
+    /// Reads or changes rows.
+    pub(super) fn meta<T>(
+        &mut self,
+        update: impl FnOnce(&mut Meta<'_>) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        self.store.update_meta(update)
+    }
+
+    /// The owner of this node's labelled pins.
+    pub(super) fn local_owner(&self) -> Option<NameOrId> {
+        let author = self.state.author.as_ref()?;
+        Some(author.name().clone().into())
+    }
+
+    /// Adds a pin in place of its known additions. A pin that exists keeps its date. `bytes` is the
+    /// size of the file, if this node has found the file.
+    pub(super) fn add(
+        &mut self,
+        file: Key,
+        pin: PinRow,
+        bytes: Option<u64>,
+    ) -> Result<(), EditError> {
+        let old = self.meta(|meta| PINS.get(meta, [pin.tag(), file]))?;
+        let same = old.filter(|old| old.seq == pin.seq);
+        let pin = PinRow {
+            since: same.map_or(pin.since, |old| old.since),
+            author: None,
+            ..pin
+        };
+        let known = self.meta(|meta| FILES.get(meta, [file]))?;
+        let bytes = known.and_then(|known| known.bytes).or(bytes);
+        let mut replaces = self.ids_of(file, &pin)?;
+        let nonce = Key::from_bytes(self.state.environment.random());
+        if let Some(author) = self.author_for(&pin)? {
+            replaces.truncate(MAX_REPLACED);
+            let payload = AdditionPayload {
+                nonce,
+                file,
+                reason: pin.reason,
+                since: pin.since,
+                seq: pin.seq,
+                bytes,
+                replaces,
+            };
+            return self.append(&author, Collection::Additions, &payload);
+        }
+        self.meta(|meta| {
+            let arrived = meta.now().as_secs();
+            let addition = Addition {
+                file,
+                pin,
+                bytes,
+                arrived,
+            };
+            additions::insert(meta, nonce, &addition)?;
+            for id in replaces {
+                additions::discard(meta, id)?;
+            }
+            Ok(())
+        })?;
+        self.state.unreported.lock().push(file);
+        Ok(())
+    }
+
+    /// Adds the pin of a file whose lease has all its records.
+    pub(super) fn add_with_lease(
+        &mut self,
+        file: Key,
+        pin: PinRow,
+        bytes: u64,
+        lease: LeaseId,
+    ) -> Result<(), EditError> {
+        // The pin comes first, as it may be refused.
+        self.add(file, pin, Some(bytes))?;
+        let is_member = self.state.is_member();
+        self.meta(|meta| {
+            tables::attach(meta, file, lease, Some(bytes))?;
+            if is_member {
+                tables::set_partial(meta, file, false)?;
+            }
+            Ok(())
+        })?;
+        Ok(())
+    }
+
+    /// Gives a value that the store has just pinned a pin without a label.
+    pub(in crate::files) fn add_value(&mut self, record: &Record) -> Result<(), EditError> {
+        let key = record.key();
+        let now = self.state.environment.now();
+        let pin = PinRow::new(Reason::Label(String::new()), self.local_owner(), now);
+        if self
+            .meta(|meta| PINS.get(meta, [pin.tag(), key]))?
+            .is_some()
+        {
+            return Ok(());
+        }
+        let lease = self.meta(|meta| {
+            let lease = leases::new_id(meta, key)?;
+            leases::add(meta, lease, key)?;
+            Ok(lease)
+        })?;
+        self.add_with_lease(key, pin, record.value().len() as u64, lease)
+    }
+
+    /// Removes pins so that they can be restored.
+    pub(super) fn remove(&mut self, pins: &[(Key, PinRow)]) -> Result<(), EditError> {
+        for pins in pins.chunk_by(|(_, one), (_, other)| one.owner == other.owner) {
+            let mut ids = Vec::new();
+            for (file, pin) in pins {
+                ids.extend(self.ids_of(*file, pin)?);
+            }
+            let Some(author) = self.author_for(&pins[0].1)? else {
+                for id in ids {
+                    let file = self.meta(|meta| additions::remove(meta, id))?;
+                    self.state.unreported.lock().extend(file);
+                }
+                continue;
+            };
+            for ids in ids.chunks(MAX_REMOVED) {
+                let payload = RemovalPayload {
+                    remove: ids.to_vec(),
+                };
+                self.append(&author, Collection::Removals, &payload)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes this member the owner of all pins that are not in the shared set: the pins from before
+    /// its membership, and the pins of another network. The store had the id `former`. Blocks.
+    pub(in crate::files) fn adopt(&mut self, former: Option<NodeId>) -> Result<(), EditError> {
+        let mut after = None;
+        loop {
+            let page = self.meta(|meta| ADDITIONS.list(meta, &[], after, PAGE_SIZE))?;
+            after = page.last().map(|(id, _)| *id);
+            for ([id], addition) in page {
+                if !self.store.contains(&Slot::new(id, Kind::Immutable))? {
+                    self.adopt_addition(AdditionId(id), addition, former)?;
+                }
+            }
+            self.entries.clear();
+            self.state.unreported.lock().clear();
+            self.store.flush()?;
+            if after.is_none() {
+                break;
+            }
+        }
+        // The names of members have no signed records.
+        self.meta(|meta| {
+            for (key, _) in NAMES.list_all(meta, &[])? {
+                NAMES.remove(meta, key);
+            }
+            Ok(())
+        })?;
+        Ok(())
+    }
+
+    /// The versions of another owner's name become files with that name as their label.
+    fn adopt_addition(
+        &mut self,
+        id: AdditionId,
+        Addition { file, pin, .. }: Addition,
+        former: Option<NodeId>,
+    ) -> Result<(), EditError> {
+        let owner = self.local_owner();
+        let was_own = pin.owner == owner
+            || former.is_some() && (pin.author == former || pin.owner == former.map(NameOrId::Id));
+        let adopted = match pin.name().filter(|_| !was_own) {
+            Some(name) => PinRow {
+                reason: Reason::Label(name.to_string()),
+                owner,
+                seq: None,
+                ..pin
+            },
+            None => PinRow { owner, ..pin },
+        };
+        self.add(file, adopted, None)?;
+        self.meta(|meta| {
+            additions::discard(meta, id)?;
+            let row = FILES.get(meta, [file])?;
+            tables::set_partial(meta, file, row.is_some_and(|row| row.is_partial))
+        })?;
+        Ok(())
+    }
+
+    fn ids_of(&mut self, file: Key, pin: &PinRow) -> Result<Vec<AdditionId>, StoreError> {
+        let additions = self.meta(|meta| additions::of_pin(meta, file, pin))?;
+        Ok(additions.into_iter().map(|(id, _)| id).collect())
+    }
+
+    /// The key that signs a change of this pin; `None` outside a network of members.
+    fn author_for(&self, pin: &PinRow) -> Result<Option<Author>, PinError> {
+        let (Some(own), Some(NameOrId::Name(owner))) = (&self.state.author, &pin.owner) else {
+            return Ok(None);
+        };
+        match self.authority {
+            _ if owner == own.name() => Ok(Some(own.clone())),
+            Some((key, rules)) => Ok(Some(Author::of_authority(key, owner.clone(), rules))),
+            None => Err(PinError::OtherOwner(owner.clone())),
+        }
+    }
+
+    /// Signs, stores and applies an entry.
+    fn append(
+        &mut self,
+        author: &Author,
+        collection: Collection,
+        payload: &impl Serialize,
+    ) -> Result<(), EditError> {
+        // This also fails if the batch has no space for the rows of the entry.
+        let has_space = self.meta(|meta| quota::has_space(meta, author.id(), Some(collection)))?;
+        if !has_space && collection == Collection::Additions {
+            return Err(PinError::TooMany.into());
+        }
+        let payload = serde_json::to_vec(payload).expect("a payload consists of numbers and text");
+        let signed = author.sign(collection, &payload, self.state.environment.now());
+        let record = signed.map_err(|error| PinError::Node(error.into()))?;
+        if !self.store.put(Put::new(&record))?.is_acknowledgement() {
+            return Err(PinError::Node(NodeError::NotPinned).into());
+        }
+        let value = record.value();
+        let entry = SignedEntry::parse(&value).expect("the entry was just signed");
+        let files = self.meta(|meta| {
+            quota::add(meta, author.id(), Some(collection))?;
+            additions::apply(meta, record.key(), &entry)
+        })?;
+        let mut unreported = self.state.unreported.lock();
+        unreported.extend(files.into_iter().flatten());
+        self.entries.push(record);
+        Ok(())
+    }
+}

@@ -1,0 +1,354 @@
+//! Outside a network of members, the signed records with which nodes publish and follow names.
+//!
+//! The pins of a name's owner are the truth, and its record follows them, also after a crash. A
+//! follower pins each version that it finds, and serves the newest version that it has completely.
+
+use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
+use kad_core::{Key, QueryError, UnixTime};
+use kad_net::WireAddress;
+use kad_store::{Meta, Store, StoreError};
+
+use super::editor::{EditError, Editor};
+use super::names::{Names, PREFIX, Version, version_of};
+use super::{PinError, Queue};
+use crate::files::Name;
+use crate::files::tables::{
+    self, INCOMPLETE, NAMES, NameRow, PinRow, Reason, additions, names as table,
+};
+use crate::members::NameOrId;
+use crate::{Change, MutableOptions, NodeError, PutOptions, WatchOptions};
+
+impl<A: WireAddress> Names<'_, A> {
+    /// The key of the record of a name, which belongs to this node unless it has another id.
+    pub(super) fn record_key(self, name: &Name) -> Key {
+        match name.owner() {
+            Some(NameOrId::Id(owner)) => name.key(*owner),
+            _ => name.key(self.pins.node.id()),
+        }
+    }
+
+    pub(super) async fn row(self, name: &Name) -> Result<Option<NameRow>, NodeError> {
+        let key = self.record_key(name);
+        let node = self.pins.node;
+        node.read_meta(move |meta| NAMES.get(meta, [key])).await
+    }
+
+    /// Reads the record of a name from its holders, and returns its version and its expiry.
+    pub(super) async fn read_record(self, name: &Name) -> Result<(Version, UnixTime), PinError> {
+        let exact = self.qualify(name)?;
+        let found = self.pins.node.read_mutable(self.record_key(&exact)).await?;
+        let Some(Change::Written(record)) = found else {
+            return Err(PinError::UnknownName(name.clone()));
+        };
+        let version = Version {
+            name: exact,
+            seq: record.seq,
+            key: file_of(&record.value).ok_or_else(|| PinError::NotAName(name.clone()))?,
+        };
+        Ok((version, record.expires))
+    }
+
+    /// The number of the record of this node's name, and its file unless it is a deletion. `None` among
+    /// members, and if no record is found.
+    pub(super) async fn published(
+        self,
+        name: &Name,
+    ) -> Result<Option<(u64, Option<Key>)>, NodeError> {
+        let node = self.pins.node;
+        if node.is_member() {
+            return Ok(None);
+        }
+        match node.read_mutable(self.record_key(name)).await {
+            Ok(Some(Change::Written(record))) => Ok(Some((record.seq, file_of(&record.value)))),
+            Ok(Some(change)) => Ok(Some((change.seq(), None))),
+            Ok(None) | Err(NodeError::Query(QueryError::NoContacts)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The step of an edit that makes the node publish the newest version of its name. It does nothing
+    /// among members.
+    pub(super) fn mark_unpublished(
+        self,
+        name: &Name,
+    ) -> impl FnOnce(&mut Editor<'_>) -> Result<(), EditError> + Send + use<A> {
+        let key = self.record_key(name);
+        let row = NameRow {
+            is_unpublished: true,
+            ..NameRow::new(name.clone())
+        };
+        let has_record = !self.pins.node.is_member();
+        move |editor| {
+            if has_record {
+                editor.meta(|meta| {
+                    // A signed record that becomes a name is listed by its versions.
+                    tables::unlist_signed(meta, key, Reason::Record(row.name.salt().to_owned()));
+                    NAMES.insert(meta, [key], &row);
+                    Ok(())
+                })?;
+            }
+            Ok(())
+        }
+    }
+
+    /// Points the record of this node's name to its newest version. It does nothing among members. The
+    /// caller holds the lock for naming.
+    pub(super) async fn write_record(
+        self,
+        version: &Version,
+        options: PutOptions,
+    ) -> Result<(), NodeError> {
+        let node = self.pins.node;
+        if node.is_member() {
+            return Ok(());
+        }
+        let name = &version.name;
+        let value = version.value();
+        let options = MutableOptions {
+            put: options.pin(true).ttl(node.rules().max_lifetime),
+            seq: Some(version.seq),
+            expected: None,
+        };
+        let write = || node.put_mutable(node.keypair(), name.salt().as_bytes(), &value, options);
+        if let Err(error) = write().await {
+            tracing::debug!(%name, %error, "a name could not be written; retrying");
+            tokio::time::sleep(2 * node.config().tuning.rewrite_interval).await;
+            write().await?;
+        }
+        self.set_row(name, Some(NameRow::new(name.clone()))).await
+    }
+
+    /// Stops publishing or following a name, and deletes the record of this node's own name. The caller
+    /// holds the lock for naming.
+    pub(super) async fn withdraw(self, name: &Name) -> Result<(), NodeError> {
+        let node = self.pins.node;
+        if !self.is_own(name) {
+            return self.set_row(name, None).await;
+        }
+        // Without a number, the deletion would have the clock as its version, and so would all later
+        // versions of the name.
+        let seq = match self.next_seq(name, None).await {
+            Ok(seq) => seq,
+            Err(NodeError::Query(_)) => {
+                let newest = self.versions(name).await?.into_iter().next();
+                let seq = newest.and_then(|(_, pin)| pin.seq).unwrap_or_default();
+                seq.saturating_add(1)
+            }
+            Err(error) => return Err(error),
+        };
+        self.pins.stop_renewing_record(name).await?;
+        self.set_row(name, None).await?;
+        let options = MutableOptions::default().seq(seq);
+        let deleted = node.delete_mutable(node.keypair(), name.salt().as_bytes(), options);
+        if let Err(error) = deleted.await {
+            tracing::warn!(%name, %error, "a removed name could not be deleted at other nodes, and will expire there");
+        }
+        Ok(())
+    }
+
+    /// Publishes or follows a name again whose versions were restored.
+    pub(super) async fn resume(self, name: &Name) -> Result<(), PinError> {
+        if self.pins.node.is_member() || self.row(name).await?.is_some() {
+            return Ok(());
+        }
+        if !self.is_own(name) {
+            return Ok(self.set_row(name, Some(NameRow::new(name.clone()))).await?);
+        }
+        if let Some((file, _)) = self.versions(name).await?.first() {
+            self.publish(name, *file).await?;
+        }
+        Ok(())
+    }
+
+    /// Begins to follow a name with its owner, and pins its current version.
+    pub(super) async fn mirror(self, name: &Name, keep: Option<u16>) -> Result<Version, PinError> {
+        let (found, expires) = self.read_record(name).await?;
+        let key = self.record_key(name);
+        let edited = self.pins.edit_and_share(Queue::Writes, move |editor| {
+            editor.meta(|meta| {
+                let known = NAMES.get(meta, [key])?;
+                let row = NameRow {
+                    follower_keep: keep,
+                    ..known.unwrap_or_else(|| NameRow::new(found.name.clone()))
+                };
+                tables::unlist_signed(meta, key, Reason::Record(row.name.salt().to_owned()));
+                NAMES.insert(meta, [key], &row);
+                Ok(())
+            })?;
+            add_found(editor, key, found, expires)
+        });
+        edited.await
+    }
+
+    /// Takes back the first version of a mirror, which could not be fetched.
+    pub(super) async fn stop_mirroring(self, version: &Version) -> Result<(), PinError> {
+        self.set_row(&version.name, None).await?;
+        let pin = PinRow::version(&version.name, version.seq, self.pins.node.now());
+        self.pins.discard(version.key, pin).await
+    }
+
+    /// Makes the pins and the record of a name agree.
+    pub(super) async fn update(self, name: &Name) -> Result<(), PinError> {
+        if self.is_own(name) {
+            return self.update_own(name).await;
+        }
+        let (found, expires) = self.read_record(name).await?;
+        let key = self.record_key(name);
+        let edited = self.pins.edit_and_share(Queue::Writes, move |editor| {
+            // A name that changes faster than its files arrive would never get a version.
+            let is_downloading = editor.meta(|meta| {
+                let Some(file) = fetched_version(meta, &found.name)? else {
+                    return Ok(false);
+                };
+                let attempts = INCOMPLETE.get(meta, [file])?;
+                Ok(attempts.is_some_and(|attempts| attempts.error.is_none()))
+            })?;
+            if !is_downloading {
+                add_found(editor, key, found, expires)?;
+            }
+            Ok(())
+        });
+        edited.await?;
+        self.settle(name).await
+    }
+
+    /// Publishes a version after an interrupted write, and pins the published version after the store
+    /// was restored from a backup.
+    async fn update_own(self, name: &Name) -> Result<(), PinError> {
+        let node = self.pins.node;
+        let _guard = node.files_state().naming.lock().await;
+        let newest = self.versions(name).await?.into_iter().next();
+        let Some((row, (file, pin))) = self.row(name).await?.zip(newest) else {
+            return Ok(());
+        };
+        let newest = version_of(name, file, &pin);
+        match self.published(name).await? {
+            Some((seq, Some(file))) if seq > newest.seq => {
+                let pin = PinRow::version(name, seq, node.now());
+                let add = move |editor: &mut Editor<'_>| editor.add(file, pin, None);
+                self.pins.edit_and_share(Queue::Writes, add).await?;
+            }
+            Some((seq, other)) if seq >= newest.seq && other != Some(file) => {}
+            Some((seq, _)) if seq == newest.seq && !row.is_unpublished => {}
+            _ => return Ok(self.write_record(&newest, PutOptions::default()).await?),
+        }
+        if row.is_unpublished {
+            self.set_row(name, Some(NameRow::new(name.clone()))).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the newest version of a followed name has never been complete.
+    pub(super) async fn is_fetching(self, name: &Name) -> Result<bool, NodeError> {
+        let name = name.clone();
+        let node = self.pins.node;
+        let file = node.read_meta(move |meta| fetched_version(meta, &name));
+        Ok(file.await?.is_some())
+    }
+
+    /// Unpins the versions of a followed name beyond its number to keep, once the newest version is
+    /// complete.
+    pub(super) async fn settle(self, name: &Name) -> Result<(), PinError> {
+        let Some(keep) = self.row(name).await?.and_then(|row| row.follower_keep) else {
+            return Ok(());
+        };
+        let name = name.clone();
+        let edited = self.pins.edit_and_share(Queue::Writes, move |editor| {
+            if editor.meta(|meta| fetched_version(meta, &name))?.is_some() {
+                return Ok(());
+            }
+            let versions = editor.meta(|meta| table::versions(meta, &name, &|_| false))?;
+            editor.remove(versions.get(usize::from(keep)..).unwrap_or_default())
+        });
+        edited.await
+    }
+
+    pub(super) fn watch_record(
+        self,
+        name: &Name,
+    ) -> Result<BoxStream<'static, Result<Option<Version>, NodeError>>, PinError> {
+        let name = self.qualify(name)?;
+        let key = self.record_key(&name);
+        let changes = self.pins.node.watch(key, WatchOptions::default());
+        let version = move |change: Change| match change {
+            Change::Written(record) => Some(Version {
+                name: name.clone(),
+                seq: record.seq,
+                key: file_of(&record.value)?,
+            }),
+            Change::Deleted { .. } | Change::Expired { .. } => None,
+        };
+        Ok(changes.map_ok(version).boxed())
+    }
+
+    /// Replaces or removes the row of a name, also on a full disk.
+    async fn set_row(self, name: &Name, row: Option<NameRow>) -> Result<(), NodeError> {
+        let node = self.pins.node;
+        let key = self.record_key(name);
+        let update = move |store: &mut Store| {
+            store.update_meta(|meta| {
+                match &row {
+                    Some(row) => NAMES.insert(meta, [key], row),
+                    None => NAMES.remove(meta, [key]),
+                }
+                Ok(())
+            })
+        };
+        node.storage().shrink(update).await?;
+        node.files_state().on_pin_changed(key);
+        Ok(())
+    }
+}
+
+/// Pins a version that was found in the record `key` of a followed name, unless a newer version is
+/// pinned. Returns the newest version.
+fn add_found(
+    editor: &mut Editor<'_>,
+    key: Key,
+    found: Version,
+    expires: UnixTime,
+) -> Result<Version, EditError> {
+    let Some(row) = editor.meta(|meta| NAMES.get(meta, [key]))? else {
+        return Err(PinError::NotPinned.into());
+    };
+    let now = editor.meta(|meta| Ok(meta.now()))?;
+    let versions = editor.meta(|meta| table::versions(meta, &found.name, &|_| false))?;
+    let mut pin = PinRow::version(&found.name, found.seq, now);
+    if let Some((file, newest)) = versions.first() {
+        // A holder cannot roll a name back, but a name whose deletion has expired begins again at
+        // version 1.
+        let is_newer = pin.seq > newest.seq;
+        let has_restarted = !is_newer && found.key != *file && row.expires <= now.as_secs();
+        if !is_newer && !has_restarted {
+            return Ok(version_of(&found.name, *file, newest));
+        }
+        pin.restarts = newest.restarts.saturating_add(has_restarted.into());
+    }
+    editor.add(found.key, pin, None)?;
+    editor.meta(|meta| {
+        let expires = expires.as_secs();
+        NAMES.insert(meta, [key], &NameRow { expires, ..row });
+        // The new version replaces a version that could not be fetched.
+        match versions.first() {
+            Some((file, pin)) if *file != found.key && !table::was_complete(meta, *file)? => {
+                additions::discard_pin(meta, *file, pin)
+            }
+            _ => Ok(()),
+        }
+    })?;
+    Ok(found)
+}
+
+/// The file of the newest version of a followed name, if it has never been complete.
+fn fetched_version(meta: &Meta<'_>, name: &Name) -> Result<Option<Key>, StoreError> {
+    match table::versions(meta, name, &|_| false)?.first() {
+        Some((file, _)) if !table::was_complete(meta, *file)? => Ok(Some(*file)),
+        _ => Ok(None),
+    }
+}
+
+/// The file to which the value of a record points.
+fn file_of(value: &[u8]) -> Option<Key> {
+    let text = str::from_utf8(value).ok()?;
+    text.strip_prefix(PREFIX)?.trim_end().parse().ok()
+}

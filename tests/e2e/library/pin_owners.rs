@@ -1,0 +1,344 @@
+//! Only its owner removes a pin, each removal can be undone, and space returns afterwards.
+
+use kad_node::files::pins::{PinError, PinFilter, PinState};
+use kad_node::files::{DEFAULT_UNDO_PERIOD, PutFileOptions};
+use kad_node::members::{MemberError, MemberOptions};
+use kad_node::testing;
+
+use super::family::{
+    DAY, LAPTOP, MAX_STORAGE, content, docs, docs_of, family, pass, wait_until_healthy,
+};
+use super::support::{CHUNK, HOUR, MINUTE, client, eventually, noise, pins, read, server};
+use crate::members::authority;
+
+#[test]
+fn a_bare_name_is_ones_own_or_the_only_one_and_only_its_owner_changes_it() {
+    testing::run(1, async |network| {
+        let [a, b, c] = family(&network, ["a", "b", "c"]).await;
+        let (_, of_a) = a.put_version(&content(0)).await.unwrap();
+        assert_eq!(c.node.names().resolve(&docs()).await.unwrap(), of_a);
+        let (_, of_b) = b.put_version(&content(1)).await.unwrap();
+        assert_eq!((&of_b.name, of_b.seq), (&docs_of("b"), 1));
+        assert_eq!(a.node.names().resolve(&docs()).await.unwrap(), of_a);
+        assert_eq!(a.node.names().resolve(&docs_of("b")).await.unwrap(), of_b);
+        let ambiguous = c.node.names().resolve(&docs()).await;
+        assert!(
+            matches!(ambiguous, Err(PinError::Ambiguous(names)) if names == [docs_of("a"), docs_of("b")])
+        );
+
+        let labelled = a.put("notes", &content(2)).await;
+        let names = c.node.names();
+        let with_authority = authority();
+        let with_authority = c.node.pins().authority(&with_authority).unwrap();
+        assert!(matches!(
+            names.remove(&docs()).await,
+            Err(PinError::NotPinned)
+        ));
+        assert!(matches!(
+            names.remove(&docs_of("a")).await,
+            Err(PinError::OtherOwner(_))
+        ));
+        assert!(matches!(
+            names.publish(&docs_of("a"), labelled).await,
+            Err(PinError::NotOwner(_))
+        ));
+        assert!(matches!(
+            names.prune(&docs_of("a"), of_a.key, 1).await,
+            Err(PinError::NotOwner(_))
+        ));
+        assert!(matches!(
+            with_authority.remove(labelled, None).await,
+            Err(PinError::OtherOwner(_))
+        ));
+        assert_eq!(pins(&b.node).await.len(), 3);
+
+        c.node
+            .members()
+            .revoke(&authority(), &a.name.clone().into())
+            .await
+            .unwrap();
+        assert_eq!(pins(&b.node).await.len(), 3, "a revocation removes no pin");
+        with_authority.remove(labelled, None).await.unwrap();
+        with_authority.names().remove(&docs_of("a")).await.unwrap();
+        assert_eq!(pins(&b.node).await.len(), 1);
+    });
+}
+
+#[test]
+fn an_empty_input_replaces_a_version_with_content_only_on_request() {
+    testing::run(1, async |network| {
+        let [a, _] = family(&network, ["a", "b"]).await;
+        assert_eq!(a.put_version(b"").await.unwrap().1.seq, 1);
+        let (_, version) = a.put_version(&content(0)).await.unwrap();
+        assert!(matches!(a.put_version(b"").await, Err(PinError::Empty(_))));
+        assert_eq!(a.node.names().resolve(&docs()).await.unwrap(), version);
+
+        let name = docs();
+        let names = a.node.names().allow_empty(true);
+        let put = names.put(&name, &b""[..], PutFileOptions::default(), |_| ());
+        assert_eq!(put.await.unwrap().1.seq, 3);
+    });
+}
+
+#[test]
+fn a_member_that_is_cut_off_for_weeks_never_has_all_copies() {
+    testing::run(1, async |network| {
+        let [a, b, _] = family(&network, ["a", "b", "c"]).await;
+        network.partition([&a.node]);
+        pass(&network, 15 * DAY).await;
+        assert!(matches!(
+            a.put_version(&content(0)).await,
+            Err(PinError::Put(_))
+        ));
+        let (stored, _) = b.put_version(&content(1)).await.unwrap();
+        assert!(!stored.copies.is_complete() && !b.is_healthy().await);
+    });
+}
+
+#[test]
+fn a_removal_can_be_undone_for_a_week_from_its_arrival_and_then_frees_its_space() {
+    testing::run(1, async |network| {
+        let [a, b, mut c] = family(&network, ["a", "b", "c"]).await;
+        let bytes = noise(0, 100 * CHUNK);
+        let key = a.put("photos", &bytes).await;
+        a.node.pins().remove(key, None).await.unwrap();
+        pass(&network, DEFAULT_UNDO_PERIOD - HOUR).await;
+        assert!(read(&b.node, key).await.is_err());
+        assert!(b.is_healthy().await);
+        let storage = b.node.stats().await.unwrap().storage;
+        assert!(
+            storage.expired_bytes > bytes.len() as u64
+                && storage.counted_bytes > storage.expired_bytes
+        );
+        assert!(matches!(
+            b.node.pins().restore(PinFilter::Key(key)).await,
+            Err(PinError::OtherOwner(_))
+        ));
+        let restored = a
+            .node
+            .pins()
+            .restore(PinFilter::Label("photos".to_owned()))
+            .await;
+        assert_eq!(restored.unwrap()[0].state, PinState::Pinned);
+        wait_until_healthy(&[a.clone(), b.clone(), c.clone()]).await;
+        assert!(read(&b.node, key).await.unwrap() == bytes);
+
+        network.crash(&c.node).await;
+        a.node.pins().remove(key, None).await.unwrap();
+        pass(&network, DEFAULT_UNDO_PERIOD + HOUR).await;
+        assert!(a.removed_pins().await.is_empty() && !a.has_chunk(&bytes[..CHUNK]));
+        assert!(matches!(
+            a.node.pins().restore(PinFilter::Key(key)).await,
+            Err(PinError::NotPinned)
+        ));
+
+        // The member that returns has the removal for its own week, and spreads nothing.
+        c.restart(&network).await;
+        pass(&network, DEFAULT_UNDO_PERIOD - HOUR).await;
+        assert!(a.used_bytes().await < bytes.len() as u64 / 4);
+        assert_eq!(c.removed_pins().await[0].key, key);
+        c.node.pins().add(key, None, |_| ()).await.unwrap();
+        wait_until_healthy(&[a.clone(), b, c]).await;
+        assert!(read(&a.node, key).await.unwrap() == bytes);
+    });
+}
+
+#[test]
+fn outside_a_network_of_members_a_removed_name_returns_with_its_versions() {
+    testing::run(1, async |network| {
+        let reader = network.start(server()).await.unwrap();
+        let node = network.start(client().undo_period(30 * DAY)).await.unwrap();
+        let name = docs();
+        for seed in 0..2 {
+            let bytes = content(seed);
+            let put = node
+                .names()
+                .put(&name, &bytes[..], PutFileOptions::default(), |_| ());
+            put.await.unwrap();
+        }
+        let removed = node.names().remove(&name).await.unwrap();
+        assert_eq!(removed.restorable_until, Some(node.now() + 30 * DAY));
+        pass(&network, 29 * DAY).await;
+        let node = network.restart(&node).await.unwrap();
+
+        assert_eq!(
+            node.pins()
+                .restore(PinFilter::Name(name.clone()))
+                .await
+                .unwrap()
+                .len(),
+            2
+        );
+        node.shutdown().await.unwrap();
+        let version = reader
+            .names()
+            .resolve(&name.with_owner(node.id()))
+            .await
+            .unwrap();
+        assert!(read(&reader, version.key).await.unwrap() == content(1));
+    });
+}
+
+#[test]
+fn waiting_data_counts_towards_the_limit_until_garbage_is_collected_on_that_node() {
+    testing::run(1, async |network| {
+        let [mut a, b] = family(&network, ["a", "b"]).await;
+        let [first, second] = [0, 1].map(|seed| noise(seed, MAX_STORAGE as usize / 2));
+        let key = a.put("first", &first).await;
+        pass(&network, DAY + HOUR).await;
+        a.node.pins().remove(key, None).await.unwrap();
+        network.sleep(MINUTE).await;
+        let options = PutFileOptions::default().size(second.len() as u64);
+        let refused = a
+            .node
+            .pins()
+            .put("second", &second[..], options, |_| ())
+            .await;
+        assert!(matches!(refused, Err(PinError::Put(_))), "{refused:?}");
+
+        network.partition([&a.node]);
+        a.restart(&network).await;
+        assert!(matches!(
+            a.node.pins().collect_garbage(false).await,
+            Err(PinError::MayLackPins)
+        ));
+        assert!(a.has_chunk(&first[..CHUNK]));
+        let collected = a.node.pins().collect_garbage(true).await.unwrap();
+        assert!(collected.freed_bytes > first.len() as u64 && collected.pins[0].key == key);
+        network.heal();
+        pass(&network, HOUR).await;
+        assert!(!a.has_chunk(&first[..CHUNK]) && b.has_chunk(&first[..CHUNK]));
+
+        b.node.pins().collect_garbage(false).await.unwrap();
+        a.put("second", &second).await;
+    });
+}
+
+#[test]
+fn a_file_that_is_removed_right_after_its_upload_waits_for_deletion_and_is_not_repaired() {
+    testing::run(1, async |network| {
+        let all = family(&network, ["a", "b", "c"]).await;
+        let [a, b, _] = &all;
+        let bytes = content(0);
+        let key = a.put("mistake", &bytes).await;
+        a.node.pins().remove(key, None).await.unwrap();
+        network.sleep(MINUTE).await;
+        assert!(b.node.stats().await.unwrap().storage.expired_bytes > bytes.len() as u64);
+        b.node.pins().collect_garbage(false).await.unwrap();
+        wait_until_healthy(&all).await;
+        assert!(a.has_chunk(&bytes[..CHUNK]) && !b.has_chunk(&bytes[..CHUNK]));
+
+        a.node.pins().restore(PinFilter::Key(key)).await.unwrap();
+        wait_until_healthy(&all).await;
+        assert!(b.has_chunk(&bytes[..CHUNK]));
+    });
+}
+
+#[test]
+fn a_member_that_runs_for_ten_minutes_a_night_frees_space() {
+    testing::run(1, async |network| {
+        let [_, mut nas] = family(&network, ["server", "nas"]).await;
+        let size = 100 * CHUNK;
+        for night in 0..14 {
+            nas.restart(&network).await;
+            let (_, version) = nas.put_version(&noise(night, size)).await.unwrap();
+            nas.node
+                .names()
+                .prune(&docs(), version.key, 1)
+                .await
+                .unwrap();
+            network.sleep(10 * MINUTE).await;
+            assert!(nas.used_bytes().await < 11 * size as u64, "night {night}");
+            nas.node.shutdown().await.unwrap();
+            pass(&network, DAY).await;
+        }
+    });
+}
+
+#[test]
+fn a_put_needs_space_only_for_its_new_chunks() {
+    testing::run(1, async |network| {
+        let [a, _] = family(&network, ["a", "b"]).await;
+        let name = docs();
+        let mut bytes = noise(0, MAX_STORAGE as usize * 6 / 10);
+        for first_byte in 0..2 {
+            bytes[0] = first_byte;
+            let options = PutFileOptions::default().size(bytes.len() as u64);
+            let put = a.node.names().put(&name, &bytes[..], options, |_| ());
+            put.await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn after_a_theft_the_pins_of_a_given_time_return_and_a_replacement_inherits_them() {
+    testing::run(1, async |network| {
+        let [a, b, laptop] = family(&network, ["a", "b", LAPTOP]).await;
+        let notes = laptop.put("notes", &content(0)).await;
+        let (_, real) = laptop.put_version(&content(1)).await.unwrap();
+        pass(&network, 2 * DAY).await;
+        let before = network.now();
+        pass(&network, HOUR).await;
+
+        // The thief's clock dates all changes before the theft.
+        network.set_clock_offset(&laptop.node, -2 * HOUR.as_secs() as i64);
+        laptop.node.pins().remove(notes, None).await.unwrap();
+        let (_, forged) = laptop.put_version(&content(2)).await.unwrap();
+        laptop
+            .node
+            .names()
+            .prune(&docs(), forged.key, 1)
+            .await
+            .unwrap();
+        pass(&network, 3 * DAY).await;
+
+        let authority = authority();
+        let pins_of_a = a.node.pins().authority(&authority).unwrap();
+        let early = pins_of_a.recover(&laptop.name, before, false).await;
+        assert!(matches!(early, Err(PinError::NotRevoked(_))));
+        let members = a.node.members();
+        members
+            .revoke_now(&authority, &laptop.name.clone().into())
+            .await
+            .unwrap();
+        let recovered = pins_of_a
+            .recover(&laptop.name, before, false)
+            .await
+            .unwrap();
+        assert_eq!((recovered.pins, recovered.restored), (2, 2));
+        assert_eq!(
+            Vec::from_iter(recovered.later.iter().map(|pin| pin.key)),
+            [forged.key]
+        );
+        wait_until_healthy(&[a.clone(), b.clone()]).await;
+        assert_eq!(b.node.names().resolve(&docs()).await.unwrap(), real);
+        assert!(read(&b.node, notes).await.unwrap() == content(0));
+        assert_eq!(pins(&b.node).await.len(), 3);
+        pins_of_a.recover(&laptop.name, before, true).await.unwrap();
+        assert_eq!(pins(&b.node).await.len(), 2);
+
+        let added = members
+            .add(&authority, laptop.name.clone(), MemberOptions::default())
+            .await;
+        assert!(matches!(added, Err(MemberError::HasPins(_))));
+        let heir = a.add_heir(&network, &laptop.name).await;
+        let (_, next) = heir.put_version(&content(3)).await.unwrap();
+        heir.node.pins().remove(notes, None).await.unwrap();
+        eventually("the next version is current", async || {
+            b.node.names().resolve(&docs()).await.unwrap() == next
+        })
+        .await;
+    });
+}
+
+#[test]
+fn a_known_name_is_read_without_waiting_for_a_peer() {
+    testing::run(1, async |network| {
+        let [a, b, c] = family(&network, ["a", "b", "c"]).await;
+        let (_, version) = a.put_version(&content(0)).await.unwrap();
+        network.crash(&c.node).await;
+        let began = network.elapsed();
+        assert_eq!(b.node.names().resolve(&docs()).await.unwrap(), version);
+        assert_eq!(network.elapsed(), began);
+    });
+}
