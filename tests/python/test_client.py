@@ -106,6 +106,19 @@ async def test_directories_have_the_key_of_the_command_and_keep_odd_names(a, b, 
     assert sorted(os.listdir(tmp_path / "copy")) == names
 
 
+async def test_a_directory_is_stored_without_excluded_entries_and_without_an_entry_that_fails(a, b, tmp_path):
+    (tmp_path / "kept").write_bytes(b"kept")
+    (tmp_path / "cache.tmp").write_bytes(b"excluded")
+    stored = await a.put_path(tmp_path, exclude=["*.tmp"])
+    assert [entry.name for entry in await b.ls(stored.reference)] == ["kept"]
+
+    # These files are longer than their stated size of 0 bytes, so they seem to have changed.
+    with pytest.raises(kad.PartialTree) as partial:
+        await a.put_path("/proc/sys/kernel/random", exclude=["[!p]*"])
+    assert list(partial.value.problems) == ["poolsize"]
+    await b.ls(partial.value.reference)
+
+
 async def test_pins_and_names(a, b, monkeypatch):
     monkeypatch.setattr("nautilus_kad._files.PAGE", 1)
     first, second = await a.put(b"1", name="docs"), await a.put(b"2", name="docs")

@@ -305,7 +305,7 @@ impl From<PinError> for Problem {
                 .with_hint(format!("a name of another node is {name}@OWNER_ID")),
             PinError::UnknownName(_) => Self::new(Code::NotFound, error),
             PinError::UnknownSharedName(_) => Self::new(Code::NotFound, error)
-                .with_hint("'kad-node pin ls' lists the names, and the keys of labelled files"),
+                .with_hint("'kad-node pin ls' lists the names, and with --removed the removed names"),
             PinError::NotAName(_) => Self::new(Code::WrongKind, error),
             PinError::OtherSecret(_) => Self::new(Code::WrongSecret, error).with_hint(
                 "give the saved secret with --secret-file, or in the header Kad-Secret; for \
@@ -327,12 +327,14 @@ impl From<PinError> for Problem {
             PinError::Empty(_) => Self::new(Code::Conflict, error).with_hint(EMPTY_REMEDY),
             PinError::NotRevoked(_) => Self::new(Code::Conflict, error)
                 .with_hint("revoke a stolen member first, with 'kad-node member revoke --force'"),
+            PinError::UnknownTime => Self::new(Code::Conflict, error)
+                .with_hint("give a past time in UTC, on a member that was online then"),
             PinError::TooMany => Self::new(Code::NoSpace, error).with_hint(
                 "give this member a new key: revoke it, and run 'kad-node member add --inherit'",
             ),
             PinError::MayLackPins => Self::new(Code::Conflict, error).with_hint(
-                "start another member, and wait until 'kad-node pin ls' shows all files as pinned; \
-                 --force may delete the last copy of a pinned chunk",
+                "'kad-node status' says why: no other member answers, a pinned file is unreadable, or the \
+                 disk has no space for new pins; --force may delete the last copy of a pinned chunk",
             ),
             PinError::Unconfirmed { ref file, ref source } | PinError::NotShared { ref file, ref source } => {
                 Self {

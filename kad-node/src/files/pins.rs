@@ -200,7 +200,8 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         if let Some(removal) = removed.first() {
             // The holders serve a removed file again only once they have its new pin.
             let (pin, _) = self.insert(key, given, removal.addition.bytes).await?;
-            self.wait_for_restored(&[key], &mut progress).await?;
+            self.wait_for_restored(&[(key, pin.clone())], &mut progress)
+                .await?;
             return self.get(key, &pin).await;
         }
         let mut bytes = None;

@@ -96,6 +96,12 @@ impl<A: WireAddress> SharedSet<'_, A> {
             .await
     }
 
+    /// Since when this node has followed the changes of other members; `None` if it has seen none.
+    #[cfg(feature = "files")]
+    pub(crate) async fn known_since(self) -> Result<Option<kad_core::UnixTime>, NodeError> {
+        self.node.read_meta(rows::first_arrival).await
+    }
+
     /// Changes when the collection has a new entry.
     pub(crate) fn changes(self, collection: Collection) -> watch::Receiver<()> {
         self.node.members_state().rows.changes[collection as usize].subscribe()

@@ -159,6 +159,13 @@ impl Store {
         Some(UnixTime::from_secs(rounded_up))
     }
 
+    /// The records whose bodies were missing when the store was opened, and that
+    /// [`scrub`](Self::scrub) has not reported yet.
+    #[must_use]
+    pub const fn lost_records(&self) -> usize {
+        self.scrub.lost.len()
+    }
+
     /// The slot after the position, or the first slot of the store.
     fn next_to_scrub(&self) -> Result<Option<(Slot, Entry)>, StoreError> {
         let first_after = |after| {

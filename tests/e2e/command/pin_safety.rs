@@ -180,6 +180,24 @@ fn a_lost_chunk_is_named_by_each_command_and_costs_only_its_files() {
 }
 
 #[test]
+fn a_member_that_starts_without_its_packs_is_healthy_only_once_it_has_them_again() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    let [a, b] = members(root, ["a", "b"]);
+    a.put(&noise(1, 1_000_000), &[]);
+    b.stop(Signal::SIGTERM);
+    let pack = root.join("b/records.redb.bodies/00000000");
+    fs::remove_file(&pack).unwrap();
+
+    let b = Daemon::with_data(&root.join("b"), Some(&a));
+    let status = b.run(&["status", "--wait", "--json"]).json();
+    assert!(
+        status["storage_disk_bytes"].as_u64() > Some(1_000_000),
+        "{status}"
+    );
+}
+
+#[test]
 fn a_thief_removes_only_the_pins_of_its_member_and_one_command_restores_them() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path();

@@ -154,6 +154,7 @@ fn growing_files_and_files_without_a_size_are_stored_completely() {
     fs::write(&log, &content).unwrap();
     daemon.signal(Signal::SIGCONT);
     let grown = outcome(growing);
+    assert_eq!(grown.status.code(), Some(1));
     assert!(
         grown.stderr.contains("changed while it was read") && get(grown.last_json()) == content,
         "{grown:?}"

@@ -51,12 +51,12 @@ pub(super) async fn start_all(network: &Network, names: &[&str]) -> Vec<Machine>
 impl Machine {
     /// Starts a member with an empty disk. Each generation of a name has another key.
     pub(super) async fn start(network: &Network, name: &str, generation: u32) -> Self {
-        let secret = blake3::hash(format!("{name} {generation}").as_bytes());
-        let keypair = Keypair::from_secret(secret.as_bytes());
-        let [family, member] = ["family", name].map(|name| name.parse::<MemberName>().unwrap());
-        let mut file = JoinFile::new(&authority(), family, member, keypair, name != LAPTOP);
-        file.parameters.max_value = CHUNK as u32;
-        Self::join(network, file).await
+        Self::join(network, join_file(name, generation), MAX_STORAGE).await
+    }
+
+    /// Starts a member with an empty disk of 100 GB.
+    pub(super) async fn start_large(network: &Network, name: &str) -> Self {
+        Self::join(network, join_file(name, 0), 100_000_000_000).await
     }
 
     /// Starts a replacement for a revoked member, which this member adds.
@@ -65,15 +65,15 @@ impl Machine {
         let options = MemberOptions::default().stores(stores).inherits(true);
         let members = self.node.members();
         let file = members.add(&authority(), name.clone(), options).await;
-        Self::join(network, file.unwrap()).await
+        Self::join(network, file.unwrap(), MAX_STORAGE).await
     }
 
-    async fn join(network: &Network, file: JoinFile) -> Self {
+    async fn join(network: &Network, file: JoinFile, max_storage: u64) -> Self {
         let disk = Arc::new(Counting::default());
         let name = file.certificate().name().clone();
         let builder = Node::builder().membership(file).store(disk.clone());
         let node = network
-            .start(builder.max_storage(MAX_STORAGE))
+            .start(builder.max_storage(max_storage))
             .await
             .unwrap();
         Self { name, node, disk }
@@ -184,6 +184,15 @@ impl Machine {
     pub(super) fn take_reads(&self) -> usize {
         self.disk.bodies_read.swap(0, Relaxed)
     }
+}
+
+fn join_file(name: &str, generation: u32) -> JoinFile {
+    let secret = blake3::hash(format!("{name} {generation}").as_bytes());
+    let keypair = Keypair::from_secret(secret.as_bytes());
+    let [family, member] = ["family", name].map(|name| name.parse::<MemberName>().unwrap());
+    let mut file = JoinFile::new(&authority(), family, member, keypair, name != LAPTOP);
+    file.parameters.max_value = CHUNK as u32;
+    file
 }
 
 /// Lets a long time pass. The machines run for its first minute and for its last ten minutes.

@@ -1,5 +1,8 @@
 //! Health covers each chunk of each pin, and no member is given up with the last good copy.
 
+use std::time::Instant;
+
+use futures::{StreamExt as _, stream};
 use kad_node::files::pins::{FileCopies, PinFilter, PinProblem};
 use kad_node::files::{ErasureCode, PutFileOptions};
 use kad_node::members::MemberError;
@@ -79,6 +82,55 @@ fn health_reads_no_chunk_and_names_the_files_that_lack_copies() {
             assert_eq!((copies.copies, copies.wanted), (2, 3));
         }
         assert_eq!(reads(), 0);
+    });
+}
+
+/// Prints the processor time of each check, for all members together. `KAD_PINS` sets the number of
+/// pins.
+#[test]
+#[ignore = "slow: .ci/long year"]
+#[expect(clippy::print_stdout, reason = "a figure of the documents")]
+fn the_health_of_many_pins_is_checked_without_reading_a_chunk() {
+    let pins = std::env::var("KAD_PINS").map_or(100_000_u64, |pins| pins.parse().unwrap());
+    testing::run(1, async |network| {
+        let mut all = Vec::new();
+        for name in ["a", "b", LAPTOP] {
+            all.push(Machine::start_large(&network, name).await);
+        }
+        wait_until_healthy(&all).await;
+        let writer = &all[0];
+        let put = |number: u64| async move {
+            let mut bytes = vec![0; 10 * CHUNK];
+            let mut random = blake3::Hasher::new();
+            random
+                .update(&number.to_le_bytes())
+                .finalize_xof()
+                .fill(&mut bytes);
+            writer.put("", &bytes).await;
+        };
+        stream::iter(0..pins).for_each_concurrent(16, put).await;
+        wait_until_healthy(&all).await;
+
+        let check = async |machine: &Machine, state: &str| {
+            let reads = || all.iter().map(Machine::take_reads).sum::<usize>();
+            reads();
+            let began = Instant::now();
+            let problems = pin_problems(&machine.node).await;
+            let (name, time) = (&machine.name, began.elapsed());
+            println!("{pins} pins of 10 chunks, {state}: {name} took {time:.2?}");
+            assert_eq!(reads(), 0);
+            problems
+        };
+        for machine in [&all[0], &all[2]] {
+            assert_eq!(check(machine, "healthy").await, [""; 0]);
+        }
+        network.crash(&all[1].node).await;
+        network.sleep(MINUTE).await;
+        let expected = format!("{pins} pinned files have too few copies");
+        for machine in [&all[0], &all[2]] {
+            let problems = check(machine, "degraded").await;
+            assert!(problems[0].starts_with(&expected), "{problems:?}");
+        }
     });
 }
 

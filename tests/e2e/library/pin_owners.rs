@@ -1,6 +1,8 @@
 //! Only its owner removes a pin, each removal can be undone, and space returns afterwards.
 
-use kad_node::files::pins::{PinError, PinFilter, PinState};
+use std::collections::BTreeSet;
+
+use kad_node::files::pins::{Pin, PinError, PinFilter, PinState};
 use kad_node::files::{DEFAULT_UNDO_PERIOD, PutFileOptions};
 use kad_node::members::{MemberError, MemberOptions};
 use kad_node::testing;
@@ -101,6 +103,7 @@ fn a_removal_can_be_undone_for_a_week_from_its_arrival_and_then_frees_its_space(
         let [a, b, mut c] = family(&network, ["a", "b", "c"]).await;
         let bytes = noise(0, 100 * CHUNK);
         let key = a.put("photos", &bytes).await;
+        network.sleep(MINUTE).await;
         a.node.pins().remove(key, None).await.unwrap();
         pass(&network, DEFAULT_UNDO_PERIOD - HOUR).await;
         assert!(read(&b.node, key).await.is_err());
@@ -215,12 +218,13 @@ fn waiting_data_counts_towards_the_limit_until_garbage_is_collected_on_that_node
 }
 
 #[test]
-fn a_file_that_is_removed_right_after_its_upload_waits_for_deletion_and_is_not_repaired() {
+fn a_file_that_is_removed_a_minute_after_its_upload_waits_for_deletion_and_is_not_repaired() {
     testing::run(1, async |network| {
         let all = family(&network, ["a", "b", "c"]).await;
         let [a, b, _] = &all;
         let bytes = content(0);
         let key = a.put("mistake", &bytes).await;
+        network.sleep(MINUTE).await;
         a.node.pins().remove(key, None).await.unwrap();
         network.sleep(MINUTE).await;
         assert!(b.node.stats().await.unwrap().storage.expired_bytes > bytes.len() as u64);
@@ -328,6 +332,74 @@ fn after_a_theft_the_pins_of_a_given_time_return_and_a_replacement_inherits_them
             b.node.names().resolve(&docs()).await.unwrap() == next
         })
         .await;
+    });
+}
+
+#[test]
+fn a_recovery_with_a_late_time_can_be_corrected_and_a_replacement_revives_no_forged_version() {
+    testing::run(1, async |network| {
+        let [a, b, laptop] = family(&network, ["a", "b", LAPTOP]).await;
+        let mut versions = Vec::new();
+        let mut times = Vec::new();
+        for seed in 0..4 {
+            versions.push(laptop.put_version(&content(seed)).await.unwrap().1.key);
+            network.sleep(MINUTE).await;
+            times.push(network.now());
+            network.sleep(MINUTE).await;
+        }
+        let [real, forged, dropped, last] = versions[..].try_into().unwrap();
+        laptop.node.pins().remove(dropped, None).await.unwrap();
+        let authority = authority();
+        let name = &laptop.name;
+        let members = a.node.members();
+        members
+            .revoke_now(&authority, &name.clone().into())
+            .await
+            .unwrap();
+        let pins_of_a = a.node.pins().authority(&authority).unwrap();
+        let current = async || a.node.names().resolve(&docs()).await.unwrap().key;
+        let keys = |pins: &[Pin]| BTreeSet::from_iter(pins.iter().map(|pin| pin.key));
+
+        pins_of_a.recover(name, times[1], false).await.unwrap();
+        assert_eq!(current().await, forged);
+        let corrected = pins_of_a.recover(name, times[0], false).await.unwrap();
+        assert_eq!(keys(&corrected.later), [forged, last].into());
+        assert_eq!(keys(&corrected.later_removed), [dropped].into());
+        assert_eq!(current().await, real);
+
+        // The restored pins keep their time of arrival when all removals are forgotten.
+        pins_of_a.collect_garbage(false).await.unwrap();
+        pins_of_a.recover(name, times[0], true).await.unwrap();
+        assert_eq!(keys(&pins(&b.node).await), [real].into());
+
+        let heir = a.add_heir(&network, name).await;
+        let revived = heir.node.pins().restore(PinFilter::Name(docs())).await;
+        assert!(matches!(revived, Err(PinError::NotPinned)));
+        let pins_of_heir = heir.node.pins().authority(&authority).unwrap();
+        for time in [times[0], network.now() + HOUR] {
+            let recovered = pins_of_heir.recover(name, time, true).await;
+            assert!(matches!(recovered, Err(PinError::UnknownTime)));
+        }
+        assert_eq!(current().await, real);
+    });
+}
+
+#[test]
+fn a_removed_file_that_all_members_have_deleted_stays_removed() {
+    testing::run(1, async |network| {
+        let [a, b, laptop] = family(&network, ["a", "b", LAPTOP]).await;
+        let key = laptop.put("gone", &content(0)).await;
+        network.sleep(MINUTE).await;
+        laptop.node.pins().remove(key, None).await.unwrap();
+        network.sleep(MINUTE).await;
+        for machine in [&a, &b] {
+            machine.node.pins().collect_garbage(false).await.unwrap();
+        }
+        let restored = laptop.node.pins().restore(PinFilter::Key(key)).await;
+        assert!(matches!(restored, Err(PinError::Get(_))), "{restored:?}");
+        assert_eq!(pins(&a.node).await, []);
+        wait_until_healthy(&[a.clone(), b, laptop]).await;
+        a.node.pins().collect_garbage(false).await.unwrap();
     });
 }
 

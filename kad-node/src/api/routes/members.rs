@@ -201,6 +201,15 @@ pub(super) async fn recover(
         pins: recovered.pins,
         restored: recovered.restored,
         later: recovered.later.into_iter().map(Into::into).collect(),
+        later_removed: recovered
+            .later_removed
+            .into_iter()
+            .map(Into::into)
+            .collect(),
+        warning: recovered.is_beyond_undo_period.then(|| {
+            "the time is before this node's undo period, and older removals stay in effect"
+                .to_owned()
+        }),
     }))
 }
 

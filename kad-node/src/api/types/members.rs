@@ -133,6 +133,10 @@ pub struct Recovered {
     pub restored: u64,
     /// The pins that the revoked key has added since.
     pub later: Vec<Pin>,
+    /// The pins that were added since, and were removed before this request. They stay removed.
+    pub later_removed: Vec<Pin>,
+    /// Why pins of the given time may be missing; otherwise null.
+    pub warning: Option<String>,
 }
 
 /// A member that was revoked.

@@ -71,7 +71,8 @@ Examples:
   kad-node member restore laptop --at 2d --remove-later
 
 Revoke the member first. Changes count from their arrival at this node, so run the command on a member that is always \
-online. It undoes the removals of the last 7 days by default, and lists the pins that were added after the given time.")]
+online. It undoes the removals of the last 7 days by default, and lists the pins that were added after the given time. \
+To correct the time, repeat the command.")]
     Restore {
         /// Name of the member
         #[arg(value_name = "NAME")]
@@ -271,6 +272,16 @@ async fn restore(member: &MemberName, query: RecoverQuery, args: &AuthorityArgs)
         .header(AUTHORITY_HEADER, Some(authority));
     let mut recovered: Recovered = request.json().await?;
     pin_list::sort(&mut recovered.later);
+    pin_list::sort(&mut recovered.later_removed);
+    if let Some(warning) = &recovered.warning {
+        warn(warning);
+    }
+    if recovered.later.iter().any(|pin| pin.since.0 < query.at.0) {
+        warn(
+            "some later pins have an earlier date; if this node was offline at that date, repeat the \
+             command on a member that was online, before any 'kad-node gc'",
+        );
+    }
     let mut text = format!(
         "{member} had {} at {}; restored {}",
         counted(recovered.pins, "pin"),
@@ -285,6 +296,14 @@ async fn restore(member: &MemberName, query: RecoverQuery, args: &AuthorityArgs)
             text += &format!("\nkept {later}, which --remove-later removes:\n");
         }
         text += &pin_list::table(&recovered.later);
+    }
+    if !recovered.later_removed.is_empty() {
+        text += &format!(
+            "\ndid not restore {} added and removed since; check them before 'kad-node gc', and repeat \
+             the command with a later time if need be:\n{}",
+            counted(recovered.later_removed.len() as u64, "pin"),
+            pin_list::table(&recovered.later_removed)
+        );
     }
     Ok(Output::new(recovered, text))
 }

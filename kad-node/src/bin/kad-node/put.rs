@@ -23,7 +23,7 @@ use tokio_util::io::ReaderStream;
 
 use crate::arguments::{CopiesArgs, JoinArgs};
 use crate::client::Client;
-use crate::failure::Failure;
+use crate::failure::{EXIT_FAILURE, Failure};
 use crate::format::{self, Columns, counted, until};
 use crate::input::{Input, Origin, parse_exclusion};
 use crate::output::{CommandResult, Output, notice, stdout, stdout_failure, warn};
@@ -47,7 +47,8 @@ A running node pins the file until 'kad-node pin rm' removes it. With --ttl, or 
 
 Exit status 0 needs more than half of the wanted copies of every chunk; fewer than all is a warning. A put that fails or \
 is interrupted gives its space back after about an hour. Entries of a directory that are unreadable, or that change \
-while they are read, do not end the put: it names them, and exits with 1.
+while they are read, do not end the put: it names them, and exits with 1. A single file that changes is stored as it \
+was read, also with exit status 1.
 
 With --encrypt, the printed key is KEY#SECRET. With --secret-file, one saved secret serves any number of files; all \
 versions of an encrypted name need the same secret. Any user with the secret can read a file; without it, the file is lost. \
@@ -185,7 +186,8 @@ impl Args {
             problems: &problems,
         };
         match Output::new(outcome, text).write().await {
-            Ok(()) => Ok(Output::default().with_status(problems.exit_status())),
+            Ok(()) if is_whole => Ok(Output::default()),
+            Ok(()) => Ok(Output::default().with_status(EXIT_FAILURE)),
             Err(error) if self.prints_secret() => Err(discard(client, stored, error).await),
             Err(error) => Err(stdout_failure(error)
                 .with_hint(format!("the file was stored with the key {}", stored.key))),
@@ -249,7 +251,7 @@ impl Args {
             return Ok(());
         }
         let message = format!(
-            "{} has no files, and the current version of {name} is not empty",
+            "{} has no readable files, and the current version of {name} is not empty",
             self.path.display()
         );
         Err(Failure::new(Code::Conflict, message).with_hint(EMPTY_REMEDY))

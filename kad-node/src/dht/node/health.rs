@@ -233,6 +233,8 @@ impl<A: WireAddress> Node<A> {
             }
         }
         let postponed = self.inner.policy.postponed();
+        // A comparison takes these records for present.
+        let lost = self.inner.storage.stats().lost;
         let (copies, is_complete) = self.compare().await?;
         let (stats, unreachable, is_leaving) = self
             .inner
@@ -246,7 +248,7 @@ impl<A: WireAddress> Node<A> {
         // The next nodes replace a full one. None replaces a node that refuses records because of a
         // peer's share.
         let is_full = is_complete && storage.free_bytes < MAX_RECORD as u64;
-        let left_to_fetch = if is_full { 0 } else { stats.left_to_fetch };
+        let left_to_fetch = lost + if is_full { 0 } else { stats.left_to_fetch };
 
         let store_fails = |error: Arc<StoreError>| Problem::StoreFails(error.to_string());
         let mut problems = Vec::from_iter(self.store_error().map(store_fails));

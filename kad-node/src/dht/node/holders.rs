@@ -30,6 +30,8 @@ pub(crate) struct HolderCount {
     pub(crate) damaged: usize,
     /// Nodes that lack a good copy, and would accept one.
     pub(crate) lacking: usize,
+    /// Nodes that lack a good copy, and have no space for one.
+    pub(crate) full: usize,
     /// Nodes that the lookup has found, but that have failed to answer.
     pub(crate) failed: usize,
 }
@@ -44,6 +46,7 @@ impl HolderCount {
         self.holders += usize::from(holding == Holding::Held);
         self.damaged += usize::from(holding == Holding::Damaged);
         self.lacking += usize::from(holding != Holding::Held && accepts_records);
+        self.full += usize::from(holding != Holding::Held && !accepts_records);
     }
 }
 

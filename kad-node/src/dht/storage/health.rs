@@ -53,6 +53,8 @@ pub struct StorageStats {
     /// Damaged records that were removed, so that the next comparison with other holders restores
     /// them.
     pub discarded: u64,
+    /// Records whose bodies were missing at the start, and that are not removed yet.
+    pub lost: u64,
     /// Bytes of the records that the scrub has checked for damage.
     pub scrubbed_bytes: u64,
     /// Records refused because the store had reached its limit.

@@ -118,6 +118,7 @@ impl Writer {
         };
         writer.begin_batch();
         writer.update_stats();
+        writer.count_lost();
         writer
     }
 

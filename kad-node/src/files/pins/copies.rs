@@ -33,7 +33,7 @@ pub struct FileCopies {
     /// The copies of the chunk with the fewest, up to `wanted`.
     pub copies: usize,
     /// The copies that this chunk should have: the configured number, or the number of storing nodes
-    /// if that is smaller. Full nodes do not count.
+    /// if that is smaller. Full nodes count only up to two copies.
     pub wanted: usize,
     /// The chunks without a copy. With any, the file is unreadable until its holders return, or its
     /// parity restores them.
@@ -281,7 +281,10 @@ impl<'a, A: WireAddress> Survey<'a, A> {
     /// The copies of a file that has only one chunk.
     fn copies_of(&self, key: Key, count: HolderCount) -> FileCopies {
         let configured = self.node.config().chunk_replicas;
-        let wanted = (count.possible() + self.unreachable).min(configured).max(1);
+        let least = if count.full > 0 { 2 } else { 1 };
+        let wanted = (count.possible() + self.unreachable)
+            .max(least)
+            .min(configured);
         let needed = match self.node.network_kind() {
             NetworkKind::Own | NetworkKind::Private => wanted,
             NetworkKind::Open => wanted / 2 + 1,

@@ -80,6 +80,22 @@ impl<'a> Editor<'a> {
         pin: PinRow,
         bytes: Option<u64>,
     ) -> Result<(), EditError> {
+        self.add_as_of(file, pin, bytes, None)
+    }
+
+    /// Adds a pin like an earlier addition, whose time of arrival the authority passes on.
+    pub(super) fn add_again(&mut self, earlier: Addition) -> Result<(), EditError> {
+        let arrived = self.authority.map(|_| earlier.arrived);
+        self.add_as_of(earlier.file, earlier.pin, earlier.bytes, arrived)
+    }
+
+    fn add_as_of(
+        &mut self,
+        file: Key,
+        pin: PinRow,
+        bytes: Option<u64>,
+        arrived: Option<u64>,
+    ) -> Result<(), EditError> {
         let old = self.meta(|meta| PINS.get(meta, [pin.tag(), file]))?;
         let same = old.filter(|old| old.seq == pin.seq);
         let pin = PinRow {
@@ -101,6 +117,7 @@ impl<'a> Editor<'a> {
                 seq: pin.seq,
                 bytes,
                 replaces,
+                arrived,
             };
             return self.append(&author, Collection::Additions, &payload);
         }
@@ -171,7 +188,7 @@ impl<'a> Editor<'a> {
             }
             let Some(author) = self.author_for(&pins[0].1)? else {
                 for id in ids {
-                    let file = self.meta(|meta| additions::remove(meta, id))?;
+                    let file = self.meta(|meta| additions::remove(meta, id, None))?;
                     self.state.unreported.lock().extend(file);
                 }
                 continue;
@@ -244,8 +261,7 @@ impl<'a> Editor<'a> {
     }
 
     fn ids_of(&mut self, file: Key, pin: &PinRow) -> Result<Vec<AdditionId>, StoreError> {
-        let additions = self.meta(|meta| additions::of_pin(meta, file, pin))?;
-        Ok(additions.into_iter().map(|(id, _)| id).collect())
+        self.meta(|meta| additions::ids_of_pin(meta, file, pin))
     }
 
     /// The key that signs a change of this pin; `None` outside a network of members.

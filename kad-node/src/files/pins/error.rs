@@ -67,6 +67,11 @@ pub enum PinError {
     /// No key of this member was revoked, so it has nothing to recover from.
     #[error("the member {0} was never revoked")]
     NotRevoked(MemberName),
+    /// The time of a recovery is in the future, or before this node has first met another member.
+    #[error(
+        "this node does not know the pins of that time, as it is in the future or before the node has joined"
+    )]
+    UnknownTime,
     /// The key of this member has added [`MAX_PINS_PER_KEY`] pins. It can still remove pins.
     #[error("pin limit reached ({MAX_PINS_PER_KEY} pins and versions for each key of a member)")]
     TooMany,

@@ -383,7 +383,9 @@ pub(super) fn describe<A: WireAddress>(
 
 /// A pin in the state [`PinState::Removed`].
 pub(super) fn describe_removal<A: WireAddress>(node: &Node<A>, removal: Removal) -> Pin {
-    let Removal { addition, removed } = removal;
+    let Removal {
+        addition, removed, ..
+    } = removal;
     let at = UnixTime::from_secs(removed);
     let until = at + node.files_state().undo_period;
     Pin {

@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kad_core::{Key, UnixTime};
+use kad_core::{Key, Keypair, UnixTime};
 use kad_net::WireAddress;
 use kad_store::{Meta, Store, StoreError};
 use tokio::time::{Instant, sleep};
 
 use super::{Pin, PinError, PinFilter, PinState, Pins, Queue, list, pinner};
-use crate::files::Progress;
+use crate::NodeError;
 use crate::files::tables::leases::Ending;
-use crate::files::tables::removals::{self, Addition};
+use crate::files::tables::removals::{self, Addition, Removal};
 use crate::files::tables::{PAGE_SIZE, PinRow, additions};
+use crate::files::{Name, Progress};
 use crate::members::{MemberName, NameOrId};
 
 /// The longest wait for the holders of restored files to serve them again, and the pause between two
@@ -31,8 +32,12 @@ pub struct Recovered {
     pub pins: u64,
     /// Of these, the pins that had been removed.
     pub restored: u64,
-    /// The other pins that a revoked key of the member has added, as they were before this call.
+    /// The pins that a revoked key of the member has added since, as they were before this call.
     pub later: Vec<Pin>,
+    /// The pins that were added since and were removed before this call. They stay removed.
+    pub later_removed: Vec<Pin>,
+    /// Whether the time is before the undo period, so that this node may have forgotten removals.
+    pub is_beyond_undo_period: bool,
 }
 
 /// The result of [`Pins::collect_garbage`].
@@ -49,28 +54,20 @@ impl<A: WireAddress> Pins<'_, A> {
     /// Undoes the removal of this node's selected pins, and returns them. That is possible for the
     /// [undo period](crate::Builder::undo_period). A restored name is published or followed again.
     ///
+    /// What an earlier key of this member or the authority has removed may be a thief's version. It is
+    /// restored only by [`PinFilter::Key`], or with the [authority](Self::authority).
+    ///
     /// # Errors
     /// [`PinError::NotPinned`] if there are no such pins, [`PinError::OtherOwner`], and otherwise as
-    /// for [`add`](Self::add). After [`PinError::Incomplete`] all pins are restored, but the holders of
-    /// a file have deleted it or do not answer.
+    /// for [`add`](Self::add). After [`PinError::Get`], the pins of a file that no member has stay
+    /// removed. After [`PinError::Incomplete`] the pins are restored, but the holders of some chunks
+    /// have deleted them or do not answer.
     ///
     /// # Cancel safety
     /// After dropping the future, some of the pins may be restored.
     pub async fn restore(self, filter: PinFilter) -> Result<Vec<Pin>, PinError> {
         self.refresh().await?;
-        let (removed, _) = self.removals(filter, None, usize::MAX).await?;
-        let additions = removed.into_iter().map(|removal| removal.addition);
-        let mut pins = Vec::new();
-        let mut refusal = PinError::NotPinned;
-        for addition in additions {
-            match self.check_owner(addition.pin.owner.as_ref()) {
-                Ok(()) => pins.push(addition),
-                Err(error) => refusal = error,
-            }
-        }
-        if pins.is_empty() {
-            return Err(refusal);
-        }
+        let pins = self.restorable(filter).await?;
         let mut names = BTreeMap::new();
         for Addition { pin, .. } in &pins {
             names.extend(pin.name().map(|name| (pin.tag(), name)));
@@ -78,42 +75,59 @@ impl<A: WireAddress> Pins<'_, A> {
         let mut added = pins.clone();
         for name in names.values() {
             // An older version by a valid key would replace the current version by a revoked key.
-            let current = self.names().versions(name).await?.into_iter().next();
-            let inherited = current.filter(|(_, pin)| self.is_by_revoked_key(pin));
-            added.extend(inherited.map(|(file, pin)| Addition {
-                file,
-                pin,
-                bytes: None,
-                arrived: 0,
-            }));
+            let current = self.current_addition(name).await?;
+            added.extend(current.filter(|current| self.is_by_revoked_key(&current.pin)));
         }
         self.add_again(added).await?;
 
-        let files = Vec::from_iter(pins.iter().map(|addition| addition.file));
-        let verified = self.wait_for_restored(&files, &mut |_| ()).await;
+        let pins = Vec::from_iter(pins.into_iter().map(|added| (added.file, added.pin)));
+        let verified = self.wait_for_restored(&pins, &mut |_| ()).await;
         for name in names.values() {
             Box::pin(self.names().resume(name)).await?;
         }
         verified?;
         let mut restored = Vec::new();
-        for Addition { file, pin, .. } in pins {
+        for (file, pin) in pins {
             restored.push(self.get(file, &pin).await?);
         }
         Ok(restored)
+    }
+
+    /// The removed additions that [`restore`](Self::restore) adds again; at least one.
+    async fn restorable(self, filter: PinFilter) -> Result<Vec<Addition>, PinError> {
+        let is_explicit = matches!(filter, PinFilter::Key(_)) || self.authority.is_some();
+        let (removed, _) = self.removals(filter, None, usize::MAX).await?;
+        let mut pins = Vec::new();
+        let mut refusal = PinError::NotPinned;
+        for Removal {
+            addition, remover, ..
+        } in removed
+        {
+            let is_wanted = is_explicit || remover.is_none_or(|id| id == self.node.id());
+            match self.check_owner(addition.pin.owner.as_ref()) {
+                Ok(()) => pins.extend(is_wanted.then_some(addition)),
+                Err(error) => refusal = error,
+            }
+        }
+        if pins.is_empty() {
+            return Err(refusal);
+        }
+        Ok(pins)
     }
 
     /// After the theft and the revocation of a member, pins again all that the member had at `time`.
     /// Additions and removals count from their arrival at this node, so the thief's clock has no
     /// effect. The versions of that time become newer than any version of the thief. With
     /// `removes_later`, the pins that the revoked key has added since are removed, and can be restored.
+    /// A further call corrects a time that was too early or too late.
     ///
-    /// The handle needs the [authority](Self::authority), unless this node has inherited the member's
-    /// name. Only removals within the [undo period](crate::Builder::undo_period) are undone. The call
-    /// does not wait for the files: [`Node::health`](crate::Node::health) reports any that are lost.
+    /// The handle needs the [authority](Self::authority). Only removals within the
+    /// [undo period](crate::Builder::undo_period) are undone. The call does not wait for the files:
+    /// [`Node::health`](crate::Node::health) reports any that are lost.
     ///
     /// # Errors
-    /// [`PinError::NotRevoked`], [`PinError::OtherOwner`], [`PinError::TooMany`], or
-    /// [`PinError::Node`] if the store fails.
+    /// [`PinError::NotRevoked`], [`PinError::UnknownTime`], [`PinError::OtherOwner`] without the
+    /// authority, [`PinError::TooMany`], or [`PinError::Node`] if the store fails.
     ///
     /// # Cancel safety
     /// After dropping the future, some of the pins may be restored. The call can be repeated.
@@ -123,49 +137,107 @@ impl<A: WireAddress> Pins<'_, A> {
         time: UnixTime,
         removes_later: bool,
     ) -> Result<Recovered, PinError> {
+        let node = self.node;
         self.refresh().await?;
-        let owner = NameOrId::from(member.clone());
-        if !self.node.members().was_revoked(member) {
+        if !node.members().was_revoked(member) {
             return Err(PinError::NotRevoked(member.clone()));
         }
-        if self.authority.is_none() {
-            self.check_owner(Some(&owner))?;
-        }
-        let history = move |meta: &Meta<'_>| History::read(meta, &owner, time.as_secs());
-        let History { then, mut now } = self.node.read_meta(history).await?;
-        let mut recovered = Recovered {
-            pins: then.len() as u64,
-            restored: 0,
-            later: Vec::new(),
+        let Some(authority) = self.authority.map(Keypair::node_id) else {
+            return Err(PinError::OtherOwner(member.clone()));
         };
-        let mut added = Vec::new();
-        for (row, addition) in then {
-            let present = now.remove(&row).unwrap_or_default();
-            recovered.restored += u64::from(present.is_empty());
+        let known_since = node.shared().known_since().await?;
+        let is_known = known_since.is_some_and(|since| since <= time);
+        if !is_known || time.as_secs() > node.now().as_secs() {
+            return Err(PinError::UnknownTime);
+        }
+        let owner = NameOrId::from(member.clone());
+        let history = move |meta: &Meta<'_>| History::read(meta, &owner, time.as_secs());
+        let History {
+            mut then,
+            mut now,
+            later_removed,
+        } = node.read_meta(history).await?;
+
+        let pins = then.len() as u64;
+        let mut restored = 0;
+        let mut added = BTreeSet::new();
+        for row in then.keys() {
+            let present = now.remove(row).unwrap_or_default();
+            restored += u64::from(present.is_empty());
             // A pin is signed again, so that its version counts as that of a valid key.
             if present.iter().all(|pin| self.is_by_revoked_key(pin)) {
-                added.push(addition);
+                added.insert(*row);
             }
         }
+        // The authority has signed the pins that an earlier call with a later time has restored.
+        let is_by_authority = |pin: &PinRow| pin.author == Some(authority);
         let mut later = Vec::new();
         for ([_, file], mut pins) in now {
-            if pins.iter().all(|pin| self.is_by_revoked_key(pin)) {
+            if pins
+                .iter()
+                .all(|pin| self.is_by_revoked_key(pin) || is_by_authority(pin))
+            {
                 later.extend(pins.pop().map(|pin| (file, pin)));
             }
         }
-        self.add_again(added).await?;
+        for (file, pin) in later.iter().filter(|(_, pin)| is_by_authority(pin)) {
+            added.extend(self.supersede(*file, pin, &mut then).await?);
+        }
+        then.retain(|row, _| added.contains(row));
+        self.add_again(then.into_values().collect()).await?;
 
-        let node = self.node.clone();
-        let rows = later.clone();
-        let described = self.node.read_meta(move |meta| {
-            let describe = |(file, pin)| list::describe(meta, &node, file, pin);
+        let (reader, rows) = (node.clone(), later.clone());
+        let described = node.read_meta(move |meta| {
+            let describe = |(file, pin)| list::describe(meta, &reader, file, pin);
             rows.into_iter().map(describe).collect()
         });
-        recovered.later = described.await?;
+        let describe_removal = |removal| list::describe_removal(node, removal);
+        let recovered = Recovered {
+            pins,
+            restored,
+            later: described.await?,
+            later_removed: later_removed.into_values().map(describe_removal).collect(),
+            is_beyond_undo_period: time + node.files_state().undo_period < node.now(),
+        };
         if removes_later {
             self.remove_all(later).await?;
         }
         Ok(recovered)
+    }
+
+    /// If a pin is the current version of its name, gives the newest version of that name in `pins` a
+    /// higher number, and returns the key of its row.
+    async fn supersede(
+        self,
+        file: Key,
+        pin: &PinRow,
+        pins: &mut BTreeMap<[Key; 2], Addition>,
+    ) -> Result<Option<[Key; 2]>, NodeError> {
+        let Some(name) = pin.name() else {
+            return Ok(None);
+        };
+        let current = self.current_addition(&name).await?;
+        if current.is_none_or(|current| current.file != file) {
+            return Ok(None);
+        }
+        let tag = pin.tag();
+        let versions = pins.iter_mut().filter(|([other, _], _)| *other == tag);
+        let newest = versions.max_by_key(|(_, addition)| addition.pin.seq);
+        Ok(newest.map(|(row, addition)| {
+            addition.pin.seq = pin.seq.map(|seq| seq.saturating_add(1));
+            *row
+        }))
+    }
+
+    /// The addition of the current version of a name with its owner.
+    async fn current_addition(self, name: &Name) -> Result<Option<Addition>, NodeError> {
+        let Some((file, pin)) = self.names().versions(name).await?.into_iter().next() else {
+            return Ok(None);
+        };
+        let all = self
+            .node
+            .read_meta(move |meta| additions::of_pin(meta, file, &pin));
+        Ok(all.await?.pop().map(|(_, addition)| addition))
     }
 
     /// Deletes all that waits for deletion on this node: expired records, and the chunks of removed
@@ -226,27 +298,36 @@ impl<A: WireAddress> Pins<'_, A> {
         Ok(Collected { freed_bytes, pins })
     }
 
-    /// Like [`wait_for_file`](Self::wait_for_file), and gives the other members time to serve the files again.
+    /// Like [`wait_for_file`](Self::wait_for_file), and gives the other members time to serve the files
+    /// again. Removes the pins of the files that no member has, as they would keep all members from
+    /// deleting anything.
     pub(super) async fn wait_for_restored(
         self,
-        files: &[Key],
+        pins: &[(Key, PinRow)],
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<(), PinError> {
+        let is_member = self.node.is_member();
         let deadline = Instant::now() + RESTORE_TIMEOUT;
         let mut result = Ok(());
-        for file in BTreeSet::from_iter(files) {
-            let mut verified = self.wait_for_file(*file, progress).await;
-            while self.node.is_member() && is_unavailable(&verified) && Instant::now() < deadline {
+        for file in BTreeSet::from_iter(pins.iter().map(|(file, _)| *file)) {
+            let mut verified = self.wait_for_file(file, progress).await;
+            while is_member && is_unavailable(&verified) && Instant::now() < deadline {
                 sleep(RESTORE_INTERVAL).await;
-                verified = self.wait_for_file(*file, progress).await;
+                verified = self.wait_for_file(file, progress).await;
             }
-            result = result.and(verified);
+            let is_gone = is_member && is_unavailable(&verified);
+            result = result.and(match verified {
+                Err(PinError::Get(error)) if is_gone => {
+                    let of_file = pins.iter().filter(|(other, _)| *other == file);
+                    self.remove_all(of_file.cloned().collect()).await?;
+                    Err(PinError::Get(error))
+                }
+                // The pin stays.
+                Err(PinError::Get(error)) => Err(PinError::Incomplete(error)),
+                verified => verified,
+            });
         }
-        result.map_err(|error| match error {
-            // The pin stays.
-            PinError::Get(error) => PinError::Incomplete(error),
-            error => error,
-        })
+        result
     }
 
     async fn add_again(self, additions: Vec<Addition>) -> Result<(), PinError> {
@@ -254,7 +335,7 @@ impl<A: WireAddress> Pins<'_, A> {
             let page = page.to_vec();
             let edited = self.edit_and_share(Queue::Writes, move |editor| {
                 page.into_iter()
-                    .try_for_each(|added| editor.add(added.file, added.pin, added.bytes))
+                    .try_for_each(|added| editor.add_again(added))
             });
             edited.await?;
         }
@@ -278,6 +359,8 @@ struct History {
     then: BTreeMap<[Key; 2], Addition>,
     /// The additions of each present pin.
     now: BTreeMap<[Key; 2], Vec<PinRow>>,
+    /// The latest removal of each pin that was added since, and is not present.
+    later_removed: BTreeMap<[Key; 2], Removal>,
 }
 
 impl History {
@@ -291,16 +374,24 @@ impl History {
                 .or_default()
                 .push(addition.pin.clone());
         }
-        let removed = removals::find(meta, |removal| {
+        let mut removed = removals::find(meta, |removal| {
             removal.removed > time && removal.addition.pin.owner.as_ref() == Some(owner)
         })?;
-        all.extend(removed.into_iter().map(|removal| removal.addition));
+        all.extend(removed.iter().map(|removal| removal.addition.clone()));
         all.retain(|addition| addition.arrived <= time);
         all.sort_by_key(|addition| (addition.arrived, addition.pin.seq));
-        let then = all.into_iter().map(|addition| (row(&addition), addition));
+        let then = BTreeMap::from_iter(all.into_iter().map(|addition| (row(&addition), addition)));
+
+        removed.sort_by_key(|removal| removal.removed);
+        let later_removed = removed
+            .into_iter()
+            .map(|removal| (row(&removal.addition), removal))
+            .filter(|(row, _)| !then.contains_key(row) && !now.contains_key(row))
+            .collect();
         Ok(Self {
-            then: then.collect(),
+            then,
             now,
+            later_removed,
         })
     }
 }

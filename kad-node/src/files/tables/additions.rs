@@ -8,7 +8,7 @@
 //! Among members, additions and removals are entries of the shared set, and the id of an addition is
 //! the key of its entry. Other nodes change their tables directly.
 
-use kad_core::Key;
+use kad_core::{Key, NodeId};
 use kad_store::{Meta, StoreError};
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +30,7 @@ const BY_PIN: Table<2> = Table::new("added/");
 
 /// The ids that the entries of a member have removed, each with that member. It also has additions
 /// that have not arrived yet.
-const REMOVED: Table<2> = Table::new("removed/");
+const REMOVED: Table<2, Remover> = Table::new("removed/");
 
 /// The tags of the names that this member follows, each with whether the member keeps full copies of
 /// the versions.
@@ -50,6 +50,9 @@ pub(crate) struct AdditionPayload {
     pub(crate) bytes: Option<u64>,
     /// Earlier additions of the same pin, which this entry removes.
     pub(crate) replaces: Vec<AdditionId>,
+    /// When the original of a restored addition had arrived. Only the authority is believed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) arrived: Option<u64>,
 }
 
 /// The payload of an entry of [`Collection::Removals`], as JSON.
@@ -61,6 +64,10 @@ pub(crate) struct RemovalPayload {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AdditionId(#[serde(with = "as_text")] pub(crate) Key);
 
+/// The key that has signed a removal.
+#[derive(Serialize, Deserialize)]
+struct Remover(#[serde(with = "as_text")] NodeId);
+
 /// Applies the verified entry `id`, and returns the files whose pins have changed. Idempotent. `None`
 /// if this release cannot read the payload.
 pub(crate) fn apply(
@@ -68,17 +75,18 @@ pub(crate) fn apply(
     id: Key,
     entry: &SignedEntry<'_>,
 ) -> Result<Option<Vec<Key>>, StoreError> {
-    let owner = NameOrId::from(entry.owner().clone());
     if entry.collection == Some(Collection::Removals) {
         let Ok(RemovalPayload { remove }) = serde_json::from_slice(entry.payload) else {
             return Ok(None);
         };
-        return remove_of(meta, &owner, &remove).map(Some);
+        return remove_of(meta, entry, &remove).map(Some);
     }
     let payload = serde_json::from_slice(entry.payload).ok();
     let Some(payload) = payload.filter(is_well_formed) else {
         return Ok(None);
     };
+    let owner = NameOrId::from(entry.owner().clone());
+    let original_arrival = payload.arrived.filter(|_| entry.is_by_authority());
     let addition = Addition {
         file: payload.file,
         pin: PinRow {
@@ -90,14 +98,14 @@ pub(crate) fn apply(
             restarts: 0,
         },
         bytes: payload.bytes,
-        arrived: meta.now().as_secs(),
+        arrived: original_arrival.unwrap_or_else(|| meta.now().as_secs()),
     };
-    if REMOVED.get(meta, [id, owner_key(Some(&owner))])?.is_some() {
-        removals::insert(meta, id, addition)?;
+    if let Some(Remover(remover)) = REMOVED.get(meta, [id, owner_key(Some(&owner))])? {
+        removals::insert(meta, id, addition, Some(remover))?;
     } else if ADDITIONS.get(meta, [id])?.is_none() {
         insert(meta, id, &addition)?;
     }
-    let mut files = remove_of(meta, &owner, &payload.replaces)?;
+    let mut files = remove_of(meta, entry, &payload.replaces)?;
     files.push(payload.file);
     Ok(Some(files))
 }
@@ -130,17 +138,19 @@ fn is_of(meta: &Meta<'_>, id: AdditionId, owner: &NameOrId) -> Result<bool, Stor
     Ok(addition.is_some_and(|addition| addition.pin.owner.as_ref() == Some(owner)))
 }
 
-/// Removes the additions of a member, also those that arrive later. Returns their files.
+/// Removes additions of the owner of an entry, also those that arrive later. Returns their files.
 fn remove_of(
     meta: &mut Meta<'_>,
-    owner: &NameOrId,
+    entry: &SignedEntry<'_>,
     ids: &[AdditionId],
 ) -> Result<Vec<Key>, StoreError> {
+    let owner = NameOrId::from(entry.owner().clone());
+    let remover = entry.author();
     let mut files = Vec::new();
     for &id in ids {
-        REMOVED.insert(meta, [id.0, owner_key(Some(owner))], &());
-        if is_of(meta, id, owner)? {
-            files.extend(remove(meta, id)?);
+        REMOVED.insert(meta, [id.0, owner_key(Some(&owner))], &Remover(remover));
+        if is_of(meta, id, &owner)? {
+            files.extend(remove(meta, id, Some(remover))?);
         }
     }
     Ok(files)
@@ -155,9 +165,13 @@ pub(crate) fn insert(meta: &mut Meta<'_>, id: Key, addition: &Addition) -> Resul
 }
 
 /// Removes an addition so that it can be restored. Returns its file.
-pub(crate) fn remove(meta: &mut Meta<'_>, id: AdditionId) -> Result<Option<Key>, StoreError> {
+pub(crate) fn remove(
+    meta: &mut Meta<'_>,
+    id: AdditionId,
+    remover: Option<NodeId>,
+) -> Result<Option<Key>, StoreError> {
     if let Some(addition) = ADDITIONS.get(meta, [id.0])? {
-        removals::insert(meta, id.0, addition)?;
+        removals::insert(meta, id.0, addition, remover)?;
     }
     discard(meta, id)
 }
@@ -175,13 +189,23 @@ pub(crate) fn discard(meta: &mut Meta<'_>, id: AdditionId) -> Result<Option<Key>
 
 /// Discards all additions of a pin.
 pub(crate) fn discard_pin(meta: &mut Meta<'_>, file: Key, pin: &PinRow) -> Result<(), StoreError> {
-    for (id, _) in of_pin(meta, file, pin)? {
+    for id in ids_of_pin(meta, file, pin)? {
         discard(meta, id)?;
     }
     Ok(())
 }
 
-/// The additions of a pin. The last one describes the pin. Each addition replaces the additions
+/// The ids of all additions of a pin.
+pub(crate) fn ids_of_pin(
+    meta: &Meta<'_>,
+    file: Key,
+    pin: &PinRow,
+) -> Result<Vec<AdditionId>, StoreError> {
+    let rows = BY_PIN.list_all(meta, &[pin_id(file, pin)])?.into_iter();
+    Ok(rows.map(|([_, id], ())| AdditionId(id)).collect())
+}
+
+/// A page of the additions of a pin. The last one describes the pin. Each addition replaces the additions
 /// that its author has seen, so a pin has several only after concurrent edits.
 pub(crate) fn of_pin(
     meta: &Meta<'_>,

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kad_core::{Key, UnixTime};
+use kad_core::{Key, NodeId, UnixTime};
 use kad_store::{Meta, StoreError};
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,8 @@ pub(crate) struct Addition {
     pub(crate) pin: PinRow,
     /// The size of the file; `None` if the author has not seen the file.
     pub(crate) bytes: Option<u64>,
-    /// When this node got the addition, as Unix time in seconds.
+    /// When this node got the addition, as Unix time in seconds. An addition that the authority has
+    /// restored has the time of the original.
     pub(crate) arrived: u64,
 }
 
@@ -37,17 +38,33 @@ pub(crate) struct Removal {
     pub(crate) addition: Addition,
     /// When this node learned of the removal, as Unix time in seconds.
     pub(crate) removed: u64,
+    /// The key that has signed the removal in a network of members.
+    #[serde(with = "as_text::option")]
+    pub(crate) remover: Option<NodeId>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct FileKey(#[serde(with = "as_text")] Key);
 
 /// Remembers an addition that is removed now.
-pub(super) fn insert(meta: &mut Meta<'_>, id: Key, addition: Addition) -> Result<(), StoreError> {
+pub(super) fn insert(
+    meta: &mut Meta<'_>,
+    id: Key,
+    addition: Addition,
+    remover: Option<NodeId>,
+) -> Result<(), StoreError> {
     let file = addition.file;
     if REMOVALS.get(meta, [file, id])?.is_none() {
         let removed = meta.now().as_secs();
-        REMOVALS.insert(meta, [file, id], &Removal { addition, removed });
+        REMOVALS.insert(
+            meta,
+            [file, id],
+            &Removal {
+                addition,
+                removed,
+                remover,
+            },
+        );
         BY_TIME.insert(
             meta,
             [Key::from_limbs([removed, 0, 0, 0]), id],
@@ -73,10 +90,14 @@ pub(crate) fn next_file(meta: &Meta<'_>, after: Option<Key>) -> Result<Option<Ke
 pub(crate) fn of_file(meta: &Meta<'_>, file: Key) -> Result<Vec<Removal>, StoreError> {
     let rows = REMOVALS.list_all(meta, &[file])?;
     let mut all = Vec::from_iter(rows.into_iter().map(|(_, removal)| removal));
-    all.sort_by_cached_key(|Removal { addition, removed }| {
-        let age = std::cmp::Reverse((*removed, addition.arrived, addition.pin.seq));
-        (addition.pin.tag(), age)
-    });
+    all.sort_by_cached_key(
+        |Removal {
+             addition, removed, ..
+         }| {
+            let age = std::cmp::Reverse((*removed, addition.arrived, addition.pin.seq));
+            (addition.pin.tag(), age)
+        },
+    );
     all.dedup_by_key(|removal| removal.addition.pin.tag());
     let mut missing = Vec::new();
     for removal in all {

@@ -159,6 +159,12 @@ impl<'a> SignedEntry<'a> {
         self.certificate.name()
     }
 
+    /// Whether the author of a valid entry is the authority, which alone certifies its own key.
+    #[cfg(feature = "files")]
+    pub(crate) fn is_by_authority(&self) -> bool {
+        self.certificate.is_signed_by(&self.certificate.key())
+    }
+
     /// Whether a key that the authority has certified has signed the entry for this network.
     pub(in crate::members) fn is_valid(
         &self,

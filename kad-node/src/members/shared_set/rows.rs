@@ -25,6 +25,9 @@ const UNREAD: &[u8] = b"shared/unread/";
 /// [`PinList`].
 const HAS_UNREAD_PINS: &str = "shared/unread-pins";
 
+/// A row with the Unix time in seconds at which the first entry of another key has arrived.
+const FIRST_ARRIVAL: &[u8] = b"shared/first-arrival";
+
 /// Unread entries that are applied in one commit; at most 200 KiB.
 const UNREAD_PER_COMMIT: usize = 64;
 
@@ -112,6 +115,9 @@ impl SharedRows {
                 return Ok(false);
             }
             quota::add(meta, entry.author(), entry.collection)?;
+            if entry.author() != file.certificate().id() && meta.get(FIRST_ARRIVAL)?.is_none() {
+                meta.insert(FIRST_ARRIVAL, meta.now().as_secs().to_be_bytes().to_vec());
+            }
             let is_read = self.derive_rows(meta, key, &value)?;
             if !is_read {
                 meta.insert([UNREAD, &key.to_bytes()].concat(), value.to_vec());
@@ -210,11 +216,19 @@ pub(crate) fn list(meta: &Meta<'_>, collection: Collection) -> Result<Vec<Bytes>
     }
 }
 
+/// When the first entry of another key has arrived. All older entries count as arrived since then.
+#[cfg(feature = "files")]
+pub(super) fn first_arrival(meta: &Meta<'_>) -> Result<Option<kad_core::UnixTime>, StoreError> {
+    let row = meta.get(FIRST_ARRIVAL)?;
+    let seconds = row.and_then(|row| row.first_chunk().copied().map(u64::from_be_bytes));
+    Ok(seconds.map(kad_core::UnixTime::from_secs))
+}
+
 /// Removes the rows that this module has derived from the entries of another network. Blocks.
 pub(in crate::members) fn remove_all(store: &mut Store) -> Result<(), StoreError> {
     let prefixes = Collection::EACH.map(prefix);
     let prefixes = prefixes.iter().map(Vec::as_slice);
-    for prefix in prefixes.chain([UNREAD, quota::PREFIX]) {
+    for prefix in prefixes.chain([UNREAD, FIRST_ARRIVAL, quota::PREFIX]) {
         let mut is_done = false;
         while !is_done {
             is_done = store.update_meta(|meta| {

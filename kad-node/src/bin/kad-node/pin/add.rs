@@ -32,7 +32,8 @@ Examples:
   kad-node pin add --follow docs@OWNER_ID
   kad-node pin add docs
 
-Without options, the command first restores the matching pins of 'kad-node pin ls --removed', with their labels and versions.
+Without options, the command first restores the matching pins of 'kad-node pin ls --removed', with their labels and versions. \
+What an earlier key of this member or the authority has removed is restored only by its key.
 
 Exit status 0 without --background: the node, or its network of members, has the whole file. After Ctrl-C, the node continues the download. An \
 encrypted file is pinned without its secret.")]

@@ -22,7 +22,8 @@ Examples:
 
 Each holder reads its copies from its own disk, so only the chunks that need a repair cross the network.
 
-Exit status 0: each chunk of each file now has all its copies, and these are intact. Otherwise the command lists the files.")]
+Exit status 0: each chunk of each file now has all its copies, and these are intact; a full node need hold no third \
+copy. Otherwise the command lists the files.")]
 pub(crate) struct Args {
     /// The files to verify [default: all pinned files]
     #[arg(value_name = "KEY|LABEL|NAME")]

@@ -100,7 +100,13 @@ impl Writer {
                 self.discard(slot);
             }
         }
+        self.count_lost();
         Ok(())
+    }
+
+    pub(super) fn count_lost(&self) {
+        let lost = self.store.lost_records() as u64;
+        self.health.count(|stats| stats.lost = lost);
     }
 
     /// Whether the store works. A failed store is checked again once its delay is over.

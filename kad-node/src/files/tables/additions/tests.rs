@@ -46,6 +46,7 @@ impl Edit {
         let (collection, payload) = match self.add.clone() {
             Some((file, label, since)) => {
                 let addition = AdditionPayload {
+                    arrived: None,
                     nonce: Key::default(),
                     file: key(file),
                     reason: Reason::Label(label),
