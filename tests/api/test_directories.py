@@ -114,8 +114,14 @@ def test_a_hostile_archive_is_refused_by_name(network: Network, work: Path, name
             archive.writestr("overlapping too", bytes(MIB))
             archive.getinfo("overlapping too").header_offset = archive.getinfo(name).header_offset
     key = node.put(content.getvalue())
-    assert name in node.command("get", key, "--extract", work / "copy", status=1)["detail"]
-    assert list(work.iterdir()) == []
+    result = node.command("get", key, "--extract", work / "copy", status=1)
+    if name == "understated":
+        # The fault shows only in the content of this entry, so the other entry is restored.
+        assert [name in problem["detail"] for problem in result["problems"]] == [True]
+        assert os.listdir(work) == ["copy"] and os.listdir(work / "copy") == ["link"]
+    else:
+        assert name in result["detail"]
+        assert list(work.iterdir()) == []
     refused = node.request("GET", f"/v1/files/{key}/{name}")
     assert refused.problem() == (502, "malformed") and name in refused.body.decode()
 

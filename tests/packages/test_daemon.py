@@ -25,7 +25,7 @@ def test_a_running_node_joins_with_its_files_and_keeps_reporting_to_systemd(tmp_
 
         # The second file is that of a member that was revoked and added again.
         for file in ("../first.join", "../second.join"):
-            added = server.json("member", "add", "home", "--out", file)
+            added = server.json("member", "add", "home", "--inherit", "--out", file)
             home.kad("network", "join", file)
             assert b"STOPPING=1" not in reports_before(b"READY=1")
             assert added["id"] in home.kad("status", "--alive", "--json")

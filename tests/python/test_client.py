@@ -1,12 +1,14 @@
 """The calls of the Python package against real daemons."""
 
 import asyncio
+import io
 import json
 import os
 import pickle
 import signal
 import socket
 import subprocess
+import zipfile
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
@@ -106,17 +108,24 @@ async def test_directories_have_the_key_of_the_command_and_keep_odd_names(a, b, 
     assert sorted(os.listdir(tmp_path / "copy")) == names
 
 
-async def test_a_directory_is_stored_without_excluded_entries_and_without_an_entry_that_fails(a, b, tmp_path):
+async def test_a_directory_is_stored_without_its_excluded_entries(a, b, tmp_path):
     (tmp_path / "kept").write_bytes(b"kept")
     (tmp_path / "cache.tmp").write_bytes(b"excluded")
     stored = await a.put_path(tmp_path, exclude=["*.tmp"])
     assert [entry.name for entry in await b.ls(stored.reference)] == ["kept"]
 
-    # These files are longer than their stated size of 0 bytes, so they seem to have changed.
+
+async def test_a_directory_is_restored_without_its_bad_entry(a, tmp_path):
+    content = io.BytesIO()
+    with zipfile.ZipFile(content, "w", zipfile.ZIP_DEFLATED) as archive:
+        archive.writestr("bad", bytes(1000))
+        archive.writestr("good", b"good")
+        archive.getinfo("bad").file_size = 10
+    stored = await a.put(content.getvalue())
     with pytest.raises(kad.PartialTree) as partial:
-        await a.put_path("/proc/sys/kernel/random", exclude=["[!p]*"])
-    assert list(partial.value.problems) == ["poolsize"]
-    await b.ls(partial.value.reference)
+        await a.extract(stored.key, tmp_path / "copy")
+    assert [Path(path).name for path in partial.value.problems] == ["bad"]
+    assert os.listdir(tmp_path / "copy") == ["good"]
 
 
 async def test_pins_and_names(a, b, monkeypatch):

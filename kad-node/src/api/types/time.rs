@@ -5,6 +5,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use kad_core::UnixTime;
 use serde::{Deserialize, Serialize};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// The last second of the year 9999, where RFC 3339 ends.
 const LAST_SECOND: u64 = 253_402_300_799;
@@ -38,12 +40,10 @@ impl TryFrom<String> for Timestamp {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let time = humantime::parse_rfc3339(&text).ok();
-        let since_epoch = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let time =
+            OffsetDateTime::parse(&text, &Rfc3339).map_err(|_| "expected a time as in RFC 3339")?;
         Ok(Self(UnixTime::from_secs(
-            since_epoch
-                .ok_or("expected a time as in RFC 3339")?
-                .as_secs(),
+            time.unix_timestamp().max(0).unsigned_abs(),
         )))
     }
 }
