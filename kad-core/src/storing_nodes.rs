@@ -27,6 +27,8 @@ pub(crate) struct StoringNodes<A> {
     nodes: Vec<StoringNode<A>>,
     /// The number of storing nodes that a peer counts, and that peer.
     reported: Option<(usize, NodeId)>,
+    /// The number of nodes that were removed in this run. A peer may still count them.
+    removed: usize,
     /// Whether a node at the address of another node says nothing about that other node.
     pub(crate) share_addresses: bool,
 }
@@ -37,6 +39,7 @@ impl<A: Address> StoringNodes<A> {
         Self {
             nodes,
             reported: None,
+            removed: 0,
             share_addresses: false,
         }
     }
@@ -48,6 +51,11 @@ impl<A: Address> StoringNodes<A> {
     /// The number of storing nodes that a peer has reported, and that peer.
     pub(crate) const fn reported(&self) -> Option<(usize, NodeId)> {
         self.reported
+    }
+
+    /// The number of other nodes that this node has met, including the removed nodes.
+    pub(crate) const fn count_met(&self) -> usize {
+        self.nodes.len().saturating_add(self.removed)
     }
 
     pub(crate) const fn set_reported(&mut self, count: usize, peer: NodeId) {
@@ -103,6 +111,7 @@ impl<A: Address> StoringNodes<A> {
 
     fn remove(&mut self, is_gone: impl Fn(&StoringNode<A>) -> bool) -> bool {
         let removed = self.nodes.extract_if(.., |node| is_gone(node)).count();
+        self.removed = self.removed.saturating_add(removed);
         if let Some((count, _)) = &mut self.reported {
             *count = count.saturating_sub(removed);
         }

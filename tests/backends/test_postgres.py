@@ -60,6 +60,21 @@ def test_a_hanging_database_delays_neither_reads_nor_shutdown(postgres, hosts):
     assert value == b"value" and reading < 1 and noticing < 5 and recovering < 5 and stopping < 10
 
 
+def test_one_slow_commit_delays_the_put_of_a_sole_node(postgres, hosts):
+    node = hosts.alone(postgres.url())
+    # A rollback does not reset a sequence, so only the first commit with a record is slow.
+    postgres.sql("""
+        CREATE SEQUENCE kad.commits;
+        GRANT USAGE ON kad.commits TO kad;
+        CREATE FUNCTION kad.delay() RETURNS trigger LANGUAGE plpgsql AS $$
+            BEGIN PERFORM pg_sleep(14) WHERE nextval('kad.commits') = 1; RETURN NEW; END $$;
+        CREATE TRIGGER delay BEFORE INSERT ON kad.entries FOR EACH ROW EXECUTE FUNCTION kad.delay();
+    """)
+    key, seconds = timed(node.put, b"value")
+    assert seconds > 10, "the commit has reached its time limit"
+    assert read(node, key) == b"value" and pins(node) == {key}
+
+
 def test_a_store_in_use_or_of_another_identity_is_refused(postgres, hosts, kad_node):
     node = hosts.alone(postgres.url())
     assert "in use" in hosts.refused(postgres.url())

@@ -150,7 +150,7 @@ impl<A: Address> Kademlia<A> {
         self.start(Some(id), task, lookup);
     }
 
-    fn single(&self, contact: Contact<A>, request: Request) -> Task<A> {
+    pub(super) fn single(&self, contact: Contact<A>, request: Request) -> Task<A> {
         Task::Single(SingleRequest::new(self.local_id(), contact, request))
     }
 

@@ -165,7 +165,7 @@ impl<A: Address> Kademlia<A> {
             }
             (Deferred::Fetch, StoreReply::Fetched { records, .. }) => Response::Fetched { records },
             (Deferred::Space, StoreReply::Space(free)) => {
-                let storing_nodes = u8::try_from(self.count_storing_nodes()).unwrap_or(u8::MAX);
+                let storing_nodes = u8::try_from(self.count_for_peers()).unwrap_or(u8::MAX);
                 Response::Space(Space {
                     free,
                     storing_nodes,

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::Seed;
-use crate::raw::{Event, NetworkKind, Rejection, Response, StoringNode};
+use crate::raw::{Event, NetworkKind, Rejection, Request, Response, StoringNode};
 use crate::storing_nodes::StoringNodes;
 use crate::{Address, Contact, Duration, NodeId, Verdict};
 
@@ -73,20 +73,48 @@ impl<A: Address> Kademlia<A> {
             .count()
     }
 
-    /// The number of storing nodes, this one included. A node that stores nothing is not notified
-    /// when a machine leaves, and a new client has met no machine that is down, so both rely on the
-    /// report of a peer that answers.
+    /// The number of storing nodes, this one included.
     pub(super) fn count_storing_nodes(&self) -> usize {
+        self.count_for_peers() + self.count_unmet()
+    }
+
+    /// The number of storing nodes that this node reports. It omits the nodes that only a peer has
+    /// met, or two nodes would keep each other's number up for good.
+    pub(super) fn count_for_peers(&self) -> usize {
         if self.config.network_kind == NetworkKind::Private {
             return self.count_present();
         }
-        let relies_on_peers = self.client_mode || !self.config.stores;
-        match self.storing_nodes.reported() {
-            Some((count, peer)) if relies_on_peers && self.is_answering(peer) => {
-                count.max(self.count_answering())
-            }
+        match self.count_of_peers() {
+            Some(count) if self.relies_on_peers() => count.max(self.count_answering()),
             _ => self.storing_nodes().len() + usize::from(self.holder_id().is_some()),
         }
+    }
+
+    /// The number of storing nodes that a peer counts, and that this storing node has never met: they
+    /// have been down since this node was set up.
+    fn count_unmet(&self) -> usize {
+        if !self.may_have_unmet_nodes() {
+            return 0;
+        }
+        let met = self.storing_nodes.count_met() + usize::from(self.holder_id().is_some());
+        self.count_of_peers().unwrap_or(0).saturating_sub(met)
+    }
+
+    /// Whether this node counts from its own list, and absent nodes count.
+    fn may_have_unmet_nodes(&self) -> bool {
+        self.config.network_kind == NetworkKind::Own && !self.relies_on_peers()
+    }
+
+    /// The greatest number of storing nodes that an answering peer has reported.
+    fn count_of_peers(&self) -> Option<usize> {
+        let (count, peer) = self.storing_nodes.reported()?;
+        self.is_answering(peer).then_some(count)
+    }
+
+    /// A node that stores nothing is not notified when a machine leaves, and a new client has met no
+    /// machine that is down, so both take the number of storing nodes from a peer.
+    fn relies_on_peers(&self) -> bool {
+        self.client_mode || !self.config.stores
     }
 
     /// Learns from a response whether its peer stores records.
@@ -162,6 +190,22 @@ impl<A: Address> Kademlia<A> {
         if self.count_answering() < self.config.k {
             let all = self.storing_nodes().iter();
             self.probe_all(all.map(|node| node.contact.clone()).collect());
+            self.ask_for_counts();
+        }
+    }
+
+    /// Asks the answering storing nodes how many nodes they count, unless one of them has said so.
+    /// A repair asks too, but only once this node has records.
+    fn ask_for_counts(&mut self) {
+        if !self.may_have_unmet_nodes() || self.count_of_peers().is_some() {
+            return;
+        }
+        let all = self.storing_nodes().iter();
+        let answering = all.filter(|node| self.is_answering(node.contact.id));
+        let contacts: Vec<_> = answering.map(|node| node.contact.clone()).collect();
+        for contact in contacts {
+            let task = self.single(contact, Request::Space);
+            self.start(None, task, None);
         }
     }
 

@@ -7,9 +7,8 @@
 //! The machines are suspended for most of each day. `KAD_HISTORY_SEEDS=7-9` selects the seeds.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::{Arc, Mutex};
-use std::thread;
+use std::{panic, thread};
 
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::{PinError, PinFilter};
@@ -33,7 +32,8 @@ const COPIES: usize = 3;
 #[test]
 #[ignore = "the gate runs it"]
 fn three_histories_of_members_keep_each_acknowledged_version() {
-    run_all(1..4);
+    // Seed 9 cuts a writer off for more than a week.
+    run_all([2, 3, 9].into_iter());
 }
 
 #[test]
@@ -41,18 +41,20 @@ fn three_histories_of_members_keep_each_acknowledged_version() {
 fn many_histories_of_members_keep_each_acknowledged_version() {
     let seeds = std::env::var("KAD_HISTORY_SEEDS").unwrap_or_else(|_| "4-103".to_owned());
     let (first, last) = seeds.split_once('-').unwrap_or((&seeds, &seeds));
-    run_all(first.parse().unwrap()..last.parse::<u64>().unwrap() + 1);
+    run_all(first.parse().unwrap()..=last.parse().unwrap());
 }
 
 /// Runs three seeds at a time.
-fn run_all(seeds: Range<u64>) {
+fn run_all(seeds: impl Iterator<Item = u64> + Send) {
     let seeds = Mutex::new(seeds);
     let next = || seeds.lock().unwrap().next();
+    let failed = Mutex::new(Vec::new());
     let run = || {
         while let Some(seed) = next() {
-            testing::run(seed, async |network| {
-                Box::pin(History::new(seed, network).await.run()).await;
-            });
+            let history = async |network| Box::pin(History::new(seed, network).await.run()).await;
+            if panic::catch_unwind(|| testing::run(seed, history)).is_err() {
+                failed.lock().unwrap().push(seed);
+            }
         }
     };
     thread::scope(|scope| {
@@ -60,6 +62,8 @@ fn run_all(seeds: Range<u64>) {
             scope.spawn(run);
         }
     });
+    let failed = failed.into_inner().unwrap();
+    assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
 }
 
 /// A fault that loses no data.
@@ -194,6 +198,9 @@ impl History {
 
     async fn begin_fault(&mut self) {
         let running = self.running();
+        if running == [OPERATOR] {
+            return;
+        }
         let other = running[1 + self.below(running.len() - 1)];
         let is_calm = self.disturbances.is_empty();
         let disturbance = match self.below(24) {
@@ -340,6 +347,8 @@ impl History {
         }
         self.image = None;
         self.machines[index] = operator.add_heir(&self.network, &name).await;
+        // A machine counts from its first contact, so the operator stays until it has joined.
+        self.network.sleep(MINUTE).await;
     }
 
     async fn night(&mut self) {
@@ -372,6 +381,9 @@ impl History {
             input.clear();
         }
         let machine = self.machines[writer].clone();
+        if !machine.node.is_storing() {
+            machine.node.count_storing_nodes().await.unwrap();
+        }
         let stored = match machine.put_version(&input).await {
             Ok((stored, _)) => stored,
             Err(PinError::NotShared { file, .. }) => {
@@ -388,6 +400,8 @@ impl History {
         let is_good = !input.is_empty() && stored.copies.copies >= COPIES;
         if is_good {
             self.promised.insert(stored.key, writer);
+        } else {
+            self.log((writer, input.len(), &stored.copies));
         }
         if let keep @ 1.. = self.below(4) {
             let name = docs();

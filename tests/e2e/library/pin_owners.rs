@@ -8,7 +8,7 @@ use kad_node::members::{MemberError, MemberOptions};
 use kad_node::testing;
 
 use super::family::{
-    DAY, LAPTOP, MAX_STORAGE, content, docs, docs_of, family, pass, wait_until_healthy,
+    DAY, LAPTOP, MAX_STORAGE, Machine, content, docs, docs_of, family, pass, wait_until_healthy,
 };
 use super::support::{CHUNK, HOUR, MINUTE, client, eventually, noise, pins, read, server};
 use crate::members::authority;
@@ -94,6 +94,25 @@ fn a_member_that_is_cut_off_for_weeks_never_has_all_copies() {
         ));
         let (stored, _) = b.put_version(&content(1)).await.unwrap();
         assert!(!stored.copies.is_complete() && !b.is_healthy().await);
+    });
+}
+
+#[test]
+fn a_new_member_counts_a_machine_that_was_down_when_it_joined() {
+    testing::run(1, async |network| {
+        let [a, b] = family(&network, ["a", "b"]).await;
+        network.crash(&b.node).await;
+        let new = Machine::start(&network, "new", 0).await;
+        network.sleep(MINUTE).await;
+        let (stored, _) = new.put_version(&content(0)).await.unwrap();
+        assert_eq!((stored.copies.copies, stored.copies.wanted), (2, 3));
+
+        let members = a.node.members();
+        let revocation = members.revoke_now(&authority(), &b.name.into()).await;
+        revocation.unwrap();
+        network.sleep(2 * HOUR).await;
+        let (stored, _) = new.put_version(&content(1)).await.unwrap();
+        assert_eq!((stored.copies.copies, stored.copies.wanted), (2, 2));
     });
 }
 
