@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from hosts import Hosts, is_alive, log, read
+from hosts import Hosts, is_alive, log, pins, read
 from network import timed
 from processes import SECONDS, until
 from proxy import Proxy
@@ -67,7 +67,7 @@ def test_one_slow_commit_delays_the_put_of_a_sole_node(postgres, hosts):
         CREATE SEQUENCE kad.commits;
         GRANT USAGE ON kad.commits TO kad;
         CREATE FUNCTION kad.delay() RETURNS trigger LANGUAGE plpgsql AS $$
-            BEGIN PERFORM pg_sleep(14) WHERE nextval('kad.commits') = 1; RETURN NEW; END $$;
+            BEGIN PERFORM pg_sleep(12) WHERE nextval('kad.commits') = 1; RETURN NEW; END $$;
         CREATE TRIGGER delay BEFORE INSERT ON kad.entries FOR EACH ROW EXECUTE FUNCTION kad.delay();
     """)
     key, seconds = timed(node.put, b"value")
