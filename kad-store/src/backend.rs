@@ -289,7 +289,8 @@ pub trait AsyncBackend: Send + Sync + 'static {
 /// A [`Backend`] that runs an [`AsyncBackend`] in a tokio runtime while the calling thread waits.
 ///
 /// A call is cancelled at its [time limit](Backend#time-limits), and fails with
-/// [`StoreError::Timeout`]. The runtime must have its timers enabled.
+/// [`StoreError::Timeout`]. If the runtime shuts down first, the call fails with
+/// [`StoreError::Closed`]. The runtime must have its timers enabled.
 #[cfg(feature = "tokio")]
 #[derive(Debug, Clone)]
 pub struct Blocking<B> {
@@ -314,10 +315,23 @@ impl<B: AsyncBackend> Blocking<B> {
         limit: std::time::Duration,
         call: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let limited = async { tokio::time::timeout(limit, call).await };
-        self.runtime
-            .block_on(limited)
-            .unwrap_or(Err(StoreError::Timeout))
+        // A timer panics if it is polled after its runtime has shut down. The runtime cancels its
+        // tasks first, so the timer runs in a task, which is polled before the call.
+        let mut timer = self
+            .runtime
+            .spawn(async move { tokio::time::sleep(limit).await });
+        let result = self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                ended = &mut timer => match ended {
+                    Ok(()) => Err(StoreError::Timeout),
+                    Err(_) => Err(StoreError::Closed),
+                },
+                result = call => result,
+            }
+        });
+        timer.abort();
+        result
     }
 }
 

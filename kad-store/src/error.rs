@@ -129,7 +129,8 @@ pub enum StoreError {
     /// changed.
     #[error("the store is an incomplete copy; delete it, and copy again")]
     IncompleteCopy,
-    /// The [`Store`](crate::Store) of this reader was dropped.
+    /// The [`Store`](crate::Store) of this reader was dropped, or the runtime of an asynchronous
+    /// backend has shut down.
     #[error("the store is closed")]
     Closed,
     /// The database belongs to an `ObjectBackend`, but was opened without it. It was not changed.

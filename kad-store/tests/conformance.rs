@@ -49,6 +49,15 @@ mod remote {
             Self { backend, socket }
         }
 
+        /// A database that never answers, and the socket that receives its requests.
+        async fn silent() -> (Self, std::net::UdpSocket) {
+            let remote = Self::new().await;
+            let server = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+            let address = server.local_addr().unwrap();
+            remote.socket.connect(address).await.unwrap();
+            (remote, server)
+        }
+
         async fn round_trip(&self) -> Result<(), StoreError> {
             self.socket.send(b"?").await?;
             self.socket.recv(&mut [0]).await?;
@@ -90,18 +99,23 @@ mod remote {
 
     #[tokio::test]
     async fn a_call_without_an_answer_is_cancelled_at_its_time_limit() {
-        let backend = Remote::new().await;
-        let silent = Remote::new().await;
-        let silent_address = silent.socket.local_addr().unwrap();
-        silent
-            .socket
-            .connect(backend.socket.local_addr().unwrap())
-            .await
-            .unwrap();
-        backend.socket.connect(silent_address).await.unwrap();
+        let (backend, _server) = Remote::silent().await;
         let backend = Blocking::new(backend);
         let version = tokio::task::spawn_blocking(move || backend.version());
         assert!(matches!(version.await.unwrap(), Err(StoreError::Timeout)));
+    }
+
+    #[test]
+    fn a_call_that_outlives_its_runtime_fails_without_a_panic() {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let (backend, server) = runtime.block_on(Remote::silent());
+        let backend = runtime.block_on(async { Blocking::new(backend) });
+        let call = std::thread::spawn(move || (backend.version(), backend));
+        server.recv(&mut [0]).unwrap();
+        drop(runtime);
+        let (version, backend) = call.join().unwrap();
+        assert!(version.is_err());
+        assert!(matches!(backend.version(), Err(StoreError::Closed)));
     }
 
     #[tokio::test]
