@@ -21,8 +21,8 @@ use crate::{Address, Contact, Duration, Instant, NodeId, holders};
 const OUTAGE_FAILURES: u32 = 16;
 
 impl<A: Address> Kademlia<A> {
-    /// Updates the routing table for the sender of a request. An unknown server enters it after it
-    /// has answered a PING.
+    /// Updates the routing table for the sender of a request. An unknown server enters it, and a
+    /// contact that has failed is used again, after it has answered a PING.
     pub(super) fn on_sender(&mut self, from: &Contact<A>, client_mode: bool) {
         if self.liveness.is_down(from, self.now.monotonic) {
             // The peer has returned. An earlier PING would delay the next one, and then mark the
@@ -32,9 +32,12 @@ impl<A: Address> Kademlia<A> {
             }
         }
         self.liveness.mark_alive(from, self.now.monotonic);
+        // Lookups skip a contact that has failed, until it answers again.
+        let known = self.table.get(from.id);
+        let has_failed = known.is_some_and(|entry| entry.contact == from && entry.failures > 0);
         if client_mode {
             self.on_client_request(from);
-        } else if self.table.would_accept(from) {
+        } else if has_failed || self.table.would_accept(from) {
             self.requests.set_client_mode(from.id, false);
             self.probe(from.clone());
         }

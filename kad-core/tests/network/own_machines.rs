@@ -307,6 +307,26 @@ fn a_machine_that_returns_gets_the_next_put_whenever_it_was_last_pinged() {
     }
 }
 
+#[test]
+fn a_machine_that_returns_between_its_two_pings_gets_the_next_put() {
+    let mut world = machines(1, 3);
+    world.kill(1);
+    let contact = world.contact(1);
+    let pong = world.ask::<outcome::Pong<_>>(0, Command::Ping { contact });
+    assert!(pong.0.is_err());
+    let entry = world.nodes[0].machine.machine().table().get(world.id(1));
+    assert_eq!(entry.map(|entry| entry.failures), Some(1));
+    // The second PING is lost too, but has not timed out yet.
+    world.run_for(SECOND / 4);
+
+    world.nodes[1].alive = true;
+    let contact = world.contact(0);
+    let pong = world.ask::<outcome::Pong<_>>(1, Command::Ping { contact });
+    assert!(pong.0.is_ok());
+    world.run_for(SECOND / 2);
+    assert_eq!(next_put(&mut world, 0), (3, 3));
+}
+
 /// Reads 60 values of 60,000 bytes through a new client, six at a time. Returns the values that
 /// each machine has sent.
 fn read_large_values(world: &mut Simulation, prepare: impl Fn(&mut Simulation)) -> Vec<u64> {
