@@ -109,8 +109,6 @@ def take_over(postgres, program: str, schema: str, faults: list[str]) -> float:
             assert status == (-signal.SIGKILL if fault == "kill" else 1)
             exits.append(seconds)
         assert {key: read(node, key) for key in values} == values
-    writers = postgres.sql(f"SELECT writer FROM commits WHERE store = '{schema}' ORDER BY position").split()
-    assert [int(writer) for writer, _ in itertools.groupby(writers)] == list(range(len(faults) + 1))
     return max(exits)
 
 
@@ -129,6 +127,10 @@ def test_a_replaced_daemon_never_commits_and_exits(postgres, kad_node):
             stores.append(pool.submit(take_over, postgres, kad_node, f"store_{number}", faults))
             time.sleep(0.75)
     slowest = max(store.result() for store in stores)
+    # Starting psql stalls this process and so all proxies, which is why it comes after the last takeover.
+    for number in range(len(stores)):
+        writers = postgres.sql(f"SELECT writer FROM commits WHERE store = 'store_{number}' ORDER BY position").split()
+        assert [int(writer) for writer, _ in itertools.groupby(writers)] == list(range(len(faults) + 1))
     print(f"the slowest of the replaced daemons exited after {slowest:.1f} s")
     assert slowest < 5
 

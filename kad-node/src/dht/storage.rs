@@ -99,8 +99,8 @@ impl Storage {
     }
 
     /// Reports a failed read, and lets the writer check the store.
-    pub(super) fn on_read_error(&self, error: StoreError) {
-        self.health.on_error(&Arc::new(error));
+    pub(super) fn on_read_error(&self, error: &Arc<StoreError>) {
+        self.health.on_error(error);
         // If the queue is full, the waiting writes check the store as well.
         let _ = self.send(Write::Check);
     }
@@ -114,6 +114,11 @@ impl Storage {
     /// since.
     pub(super) fn is_unresponsive(&self) -> bool {
         self.health.is_unresponsive()
+    }
+
+    /// Whether a call of the backend has timed out, and the store has not recovered since.
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.health.has_timed_out()
     }
 
     /// Whether the store has failed to renew its claim for so long that another node may run with

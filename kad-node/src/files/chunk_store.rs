@@ -194,14 +194,18 @@ pub(super) async fn put_with_retries<C: ChunkStore>(
 }
 
 /// [`ChunkStore::get`] with up to [`CHUNK_ATTEMPTS`] attempts, if the error is transient. If
-/// `must_exist`, as for a value that a tree names, `None` is retried too.
+/// `must_exist`, as for a value that a tree names, `None` is retried too. So is a failed local read,
+/// as a peer may answer the next attempt.
 pub(super) async fn get_with_retries(
     chunks: &impl ChunkStore,
     key: Key,
     must_exist: bool,
     retry_delay: Duration,
 ) -> Result<Option<Value>, NodeError> {
-    let is_missing = |found: &Option<Value>| must_exist && found.is_none();
+    let is_missing = |result: &Result<Option<Value>, NodeError>| match result {
+        Ok(found) => must_exist && found.is_none(),
+        Err(error) => matches!(error, NodeError::Store(_)),
+    };
     retry(retry_delay, || chunks.get(key), is_missing)
         .instrument(tracing::debug_span!("get", %key))
         .await
@@ -210,11 +214,11 @@ pub(super) async fn get_with_retries(
 async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
     mut delay: Duration,
     attempt: impl Fn() -> F,
-    is_missing: impl Fn(&T) -> bool,
+    is_missing: impl Fn(&Result<T, NodeError>) -> bool,
 ) -> Result<T, NodeError> {
     for _ in 1..CHUNK_ATTEMPTS {
         match attempt().await {
-            Ok(result) if is_missing(&result) => tracing::debug!("a chunk was not found; retrying"),
+            result if is_missing(&result) => tracing::debug!("a chunk was not found; retrying"),
             Err(error) if is_transient(&error) => {
                 tracing::debug!(%error, "a chunk failed; retrying");
             }

@@ -267,11 +267,7 @@ impl Shards<'_> {
             Ok(Some(value)) => value,
             Ok(None) => return Ok(()),
             // Other shards may restore this one. Without peers, they are in the local store.
-            Err(error)
-                if !self.stripe.parity.is_empty()
-                    && (is_transient(&error)
-                        || matches!(error, NodeError::Query(QueryError::NoContacts))) =>
-            {
+            Err(error) if !self.stripe.parity.is_empty() && spares_other_shards(&error) => {
                 self.last_error = Some((key, error));
                 return Ok(());
             }
@@ -335,4 +331,13 @@ impl Shards<'_> {
             offset: self.stripe.data[0].offset,
         }
     }
+}
+
+/// Whether other shards may be readable after the read of one shard has failed with this error.
+fn spares_other_shards(error: &NodeError) -> bool {
+    let is_local = matches!(
+        error,
+        NodeError::Query(QueryError::NoContacts) | NodeError::Store(_) | NodeError::Panicked(_)
+    );
+    is_local || is_transient(error)
 }

@@ -68,6 +68,7 @@ impl<A: WireAddress> SharedSet<'_, A> {
                 NodeError::Query(
                     QueryError::NoContacts | QueryError::Unanswered | QueryError::NotAdmitted,
                 )
+                | NodeError::Store(_)
                 | NodeError::StoreFull,
             ) => Ok(1),
             Err(error) => Err(error),

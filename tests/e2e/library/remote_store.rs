@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::PinState;
 use kad_node::{
-    Builder, HealthState, Key, Keypair, ModePolicy, NetworkKind, Node, PutOptions, SpawnError,
-    WireAddress as _,
+    Builder, HealthState, Key, Keypair, ModePolicy, MutableOptions, NetworkKind, Node, NodeError,
+    PutOptions, SpawnError, WireAddress as _,
 };
 use kad_store::{Backend as _, Change, Commit, Limits, Store, StoreError, TAKEOVER_DELAY, Table};
 use tokio::io::AsyncWriteExt as _;
@@ -169,6 +169,46 @@ async fn a_slow_disk_fails_no_put_and_does_not_hide_the_only_copy() {
             .count(),
         1
     );
+}
+
+#[tokio::test]
+async fn a_slow_database_delays_the_read_of_the_only_copy() {
+    let database = Remote::default();
+    let node = on(&database).spawn().await.unwrap();
+    let key = put(&node, "value").await;
+    database.set_fault(Some(Fault::Hangs));
+    let stall = async {
+        eventually("a call is overdue", async || node.store_error().is_some()).await;
+        sleep(SECOND).await;
+        database.set_fault(None);
+    };
+    let ((), found) = tokio::join!(stall, node.get(key));
+    assert_eq!(found.unwrap().unwrap().bytes, "value");
+}
+
+#[tokio::test]
+async fn a_failing_database_is_not_reported_as_a_missing_record_or_a_missing_peer() {
+    let database = Remote::default();
+    let node = on(&database).spawn().await.unwrap();
+    let value = put(&node, "value").await;
+    let owner = Keypair::from_secret(&[2; 32]);
+    let record = node.put_mutable(&owner, b"name", "value", MutableOptions::default());
+    record.await.unwrap();
+    database.set_fault(Some(Fault::Refuses));
+    let check = async || {
+        let found = node.get(value).await;
+        assert!(matches!(found, Err(NodeError::Store(_))), "{found:?}");
+        let found = node.get_mutable(&owner.public(), b"name").await;
+        assert!(matches!(found, Err(NodeError::Store(_))), "{found:?}");
+    };
+    check().await;
+    let stored = node.put("other", PutOptions::default()).await;
+    assert!(matches!(stored, Err(NodeError::Store(_))), "{stored:?}");
+
+    let peer = on_loopback().peer_record(false).spawn().await.unwrap();
+    node.ping(peer.local().clone()).await.unwrap();
+    check().await;
+    assert!(node.get(Key::from_bytes([7; 32])).await.unwrap().is_none());
 }
 
 #[tokio::test]

@@ -33,10 +33,11 @@ use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 
-use self::reads::{MAX_READS, Query, Reading};
+use self::reads::{Answer, MAX_READS, Query, Reading};
 use super::join_state::{RecentContacts, TableState};
 use super::rpc::{Incoming, Rpc, VerifiedResponse};
 use crate::dht::environment::Clock;
+use crate::dht::error::NodeError;
 use crate::dht::storage::Storage;
 use crate::dht::tasks::{TaskGuard, Tasks};
 
@@ -62,7 +63,7 @@ pub(crate) enum DriverCommand<A> {
     /// Start a query; the answer is the event that ends it.
     Query {
         command: Command<A>,
-        answer: oneshot::Sender<Event<A>>,
+        answer: Answer<A>,
         /// Takes the answers of peers to a [`Command::Query`].
         peer_answers: Option<mpsc::Sender<(Contact<A>, CallAnswer)>>,
     },
@@ -87,6 +88,8 @@ enum Completion<A> {
     Request(RequestId, Result<VerifiedResponse<A>, Failure>),
     /// The local read of a query is slow.
     SlowRead(QueryId, StoreId, Reading),
+    /// The local read of a query has failed.
+    FailedRead(QueryId, StoreId, NodeError),
     /// Any other result, which the state machine gets unchanged.
     Input(Input<A>),
 }
@@ -222,6 +225,9 @@ impl<T: Transport> Driver<T> {
             Completion::Request(id, result) => (id, result),
             Completion::SlowRead(query, id, reading) => {
                 return self.on_slow_read(query, id, reading);
+            }
+            Completion::FailedRead(query, id, error) => {
+                return self.on_failed_read(query, id, error);
             }
             Completion::Input(input) => return self.feed(input),
         };

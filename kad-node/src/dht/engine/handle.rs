@@ -99,7 +99,7 @@ impl<A: Clone> DriverHandle<A> {
     }
 
     /// Runs a command, and returns its outcome and its id in events. While the node starts, a
-    /// command that fails for lack of contacts is repeated once there is one.
+    /// command that fails for lack of contacts or in the store is repeated once there is a contact.
     pub(crate) async fn query<T: Outcome<A>>(
         &self,
         command: Command<A>,
@@ -107,13 +107,13 @@ impl<A: Clone> DriverHandle<A> {
         let Some(startup) = self.startup.as_ref().filter(|startup| !startup.is_over()) else {
             return self.query_in_turn(command).await;
         };
-        match self.query_in_turn(command.clone()).await {
-            Err(NodeError::Query(QueryError::NoContacts)) => {}
+        let error = match self.query_in_turn(command.clone()).await {
+            Err(error @ (NodeError::Query(QueryError::NoContacts) | NodeError::Store(_))) => error,
             ended => return ended,
-        }
+        };
         match timeout(FIRST_CONTACT_TIMEOUT, startup.clone().first_contact()).await {
             Ok(true) => self.query_in_turn(command).await,
-            Ok(false) | Err(_) => Err(QueryError::NoContacts.into()),
+            Ok(false) | Err(_) => Err(error),
         }
     }
 
@@ -150,7 +150,7 @@ impl<A: Clone> DriverHandle<A> {
         };
         let outcome = outcome.await;
         guard.is_running = false;
-        if let (Some(observer), Ok(event)) = (self.observer.get(), &outcome) {
+        if let (Some(observer), Ok(Ok(event))) = (self.observer.get(), &outcome) {
             match event {
                 Event::Closest(ended) => observer("lookup", ended.stats),
                 Event::Located(ended) => observer("lookup", ended.stats),
@@ -225,9 +225,10 @@ fn inspection<A, T: Send + 'static>(
 
 /// The outcome in the event that ended a query; a driver that has stopped sends none.
 fn outcome_of<A, T: Outcome<A>>(
-    event: Option<Event<A>>,
+    answer: Option<Result<Event<A>, NodeError>>,
 ) -> Result<(QueryId, T, QueryStats), NodeError> {
-    let finished = event.and_then(Event::finished).ok_or(NodeError::Stopped)?;
+    let event = answer.ok_or(NodeError::Stopped)??;
+    let finished = event.finished().ok_or(NodeError::Stopped)?;
     Ok((finished.query, finished.result?, finished.stats))
 }
 

@@ -151,7 +151,7 @@ impl HoldingsServer {
         let by_key = match checked.await.ok()? {
             Ok(by_key) => by_key,
             Err(error) => {
-                self.storage.on_read_error(error);
+                self.storage.on_read_error(&Arc::new(error));
                 return None;
             }
         };

@@ -318,6 +318,7 @@ impl<A: WireAddress> Node<A> {
             let (query, outcome::StoredMany { placements }, stats) = match result {
                 Ok(result) => result,
                 Err(error) => {
+                    let error = self.write_error(error);
                     for (position, record) in batch {
                         let failed = take(pending, position).finish(Err(error.clone())).await;
                         reporter.add(position, record.key(), failed)?;

@@ -281,17 +281,21 @@ impl<A: WireAddress> Node<A> {
                     .max(options.min_copies.unwrap_or(1))
             },
         };
-        let (query, stored, stats) = match self.inner.engine.query(command).await {
-            // A storing node needs no peer for a write while it has space.
-            Err(NodeError::Query(QueryError::NoContacts))
-                if self.is_storing()
-                    && self.inner.storage.stats().free_bytes < MAX_RECORD as u64 =>
-            {
-                return Err(NodeError::StoreFull);
-            }
-            result => result?,
-        };
+        let written = self.inner.engine.query(command).await;
+        let (query, stored, stats) = written.map_err(|error| self.write_error(error))?;
         Ok(self.write_outcome(record, options, stored, query, stats))
+    }
+
+    /// The cause of a failed write. A storing node needs no peer, unless its store fails or is full.
+    pub(super) fn write_error(&self, error: NodeError) -> NodeError {
+        if !matches!(error, NodeError::Query(QueryError::NoContacts)) || !self.is_storing() {
+            return error;
+        }
+        let storage = &self.inner.storage;
+        if storage.stats().free_bytes < MAX_RECORD as u64 {
+            return NodeError::StoreFull;
+        }
+        storage.error().map_or(error, NodeError::Store)
     }
 
     pub(super) fn write_outcome(

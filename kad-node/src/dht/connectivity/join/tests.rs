@@ -76,7 +76,7 @@ impl Fixture {
                     result: Ok(outcome::Bootstrapped { contacts }),
                     stats: QueryStats::default(),
                 };
-                answer.send(Event::Bootstrapped(finished)).unwrap();
+                answer.send(Ok(Event::Bootstrapped(finished))).unwrap();
             }
             _ => panic!("not a bootstrap query"),
         }
@@ -166,7 +166,7 @@ async fn a_new_relay_ends_the_pause_between_attempts() {
             result: Err(kad_core::QueryError::Unanswered),
             stats: QueryStats::default(),
         };
-        answer.send(Event::Bootstrapped(failed)).unwrap();
+        answer.send(Ok(Event::Bootstrapped(failed))).unwrap();
     }
     let relay = Contact::new(kad_core::NodeId::default(), ([10, 0, 0, 3], 4000).into());
     fixture

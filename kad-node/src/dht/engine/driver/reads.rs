@@ -4,7 +4,8 @@
 //! The state machine asks no peer before the local store has answered. So if the local read of an
 //! immutable value is slow, the driver reports a failure, and the query goes on. If no peer has the
 //! value, the driver repeats the query with the result of the slow read: a slow disk must not make
-//! the only copy look absent.
+//! the only copy look absent. Neither must a failed read: if no peer has the record, the caller gets
+//! the error of the store.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,12 +17,14 @@ use kad_core::raw::{
 };
 use kad_core::{Contact, Kind, QueryError, QueryId, UnixTime};
 use kad_net::Transport;
+use kad_store::StoreError;
 use kad_store::answer::{self, Damage};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 use tokio::time::timeout;
 
 use super::{Completion, Driver};
+use crate::dht::error::NodeError;
 use crate::dht::storage::Storage;
 
 /// Reads that run at once; further reads wait. The application shares tokio's 512 blocking threads
@@ -32,23 +35,28 @@ pub(super) const MAX_READS: usize = 64;
 const SLOW_READ: Duration = Duration::from_millis(500);
 
 /// A running read of the store.
-pub(super) type Reading = JoinHandle<StoreReply>;
+pub(super) type Reading = JoinHandle<Result<StoreReply, NodeError>>;
+
+/// Takes the event that ends a query, or the error of its local read.
+pub(crate) type Answer<A> = oneshot::Sender<Result<Event<A>, NodeError>>;
 
 /// A running query of the application.
 pub(super) struct Query<A> {
-    pub(super) answer: oneshot::Sender<Event<A>>,
+    pub(super) answer: Answer<A>,
     peer_answers: Option<mpsc::Sender<(Contact<A>, CallAnswer)>>,
     /// The command, if the query may go on without its local read.
     repeatable: Option<Command<A>>,
     /// The local read without which the query has gone on.
     slow_read: Option<Reading>,
+    /// The error with which the local read has failed.
+    read_error: Option<NodeError>,
 }
 
 impl<T: Transport> Driver<T> {
     pub(super) fn start_query(
         &mut self,
         command: Command<T::Address>,
-        answer: oneshot::Sender<Event<T::Address>>,
+        answer: Answer<T::Address>,
         peer_answers: Option<mpsc::Sender<(Contact<T::Address>, CallAnswer)>>,
     ) {
         let is_value = matches!(
@@ -67,6 +75,7 @@ impl<T: Transport> Driver<T> {
                 peer_answers,
                 repeatable,
                 slow_read: None,
+                read_error: None,
             },
         );
     }
@@ -83,16 +92,24 @@ impl<T: Transport> Driver<T> {
         let Some(mut query) = self.queries.remove(&id) else {
             return;
         };
-        let is_found = matches!(&event, Event::Found(ended) if ended.result.as_ref().is_ok_and(|found| !found.records.is_empty()));
-        match query.repeatable.take() {
-            Some(command) if query.slow_read.is_some() && !is_found => {
-                // The remaining outputs do not belong to the repeated query.
-                self.drain(self.parts.clock.now(), None);
-                self.run_query(command, query);
-            }
-            // The caller may have dropped the future.
-            _ => drop(query.answer.send(event)),
+        let is_missing = match &event {
+            Event::Found(ended) => ended.result.iter().all(|found| found.holders.is_empty()),
+            _ => false,
+        };
+        if is_missing
+            && query.slow_read.is_some()
+            && let Some(command) = query.repeatable.take()
+        {
+            // The remaining outputs do not belong to the repeated query.
+            self.drain(self.parts.clock.now(), None);
+            return self.run_query(command, query);
         }
+        let answer = match query.read_error {
+            Some(error) if is_missing => Err(error),
+            _ => Ok(event),
+        };
+        // The caller may have dropped the future.
+        drop(query.answer.send(answer));
     }
 
     /// Passes the answer of a peer to the caller of a query. If the caller has too many unread
@@ -131,6 +148,14 @@ impl<T: Transport> Driver<T> {
         self.feed(Input::Store { id, reply });
     }
 
+    pub(super) fn on_failed_read(&mut self, query: QueryId, id: StoreId, error: NodeError) {
+        if let Some(query) = self.queries.get_mut(&query) {
+            query.read_error = Some(error);
+        }
+        let reply = StoreReply::Failed;
+        self.feed(Input::Store { id, reply });
+    }
+
     /// Answers an operation that only reads. `started` is the query whose start has caused the
     /// operation.
     pub(super) fn read(
@@ -140,38 +165,42 @@ impl<T: Transport> Driver<T> {
         now: UnixTime,
         started: Option<QueryId>,
     ) {
-        let mut earlier = None;
-        let mut repeatable = None;
-        if let (StoreOp::Get { .. }, Some(query)) =
-            (&op, started.and_then(|id| self.queries.get_mut(&id)))
-        {
-            earlier = query.slow_read.take();
-            repeatable = started.filter(|_| query.repeatable.is_some());
-        }
-        let mut reading = earlier.unwrap_or_else(|| self.start_reading(op, now));
+        let started = started.filter(|_| matches!(op, StoreOp::Get { .. }));
+        let query = started.and_then(|id| self.queries.get_mut(&id));
+        let is_repeatable = query
+            .as_ref()
+            .is_some_and(|query| query.repeatable.is_some());
+        let earlier = query.and_then(|query| query.slow_read.take());
+        let mut reading = earlier.unwrap_or_else(|| self.start_reading(op, now, is_repeatable));
         let completions = self.completions.clone();
         tokio::spawn(async move {
-            let done = |reply: Result<_, _>| {
-                Completion::Input(Input::Store {
-                    id,
-                    reply: reply.unwrap_or(StoreReply::Failed),
-                })
+            let done = |ended: Result<Result<StoreReply, NodeError>, JoinError>| {
+                let result =
+                    ended.unwrap_or_else(|error| Err(NodeError::Panicked(error.to_string())));
+                match (result, started) {
+                    (Err(error), Some(query)) => Completion::FailedRead(query, id, error),
+                    (result, _) => Completion::Input(Input::Store {
+                        id,
+                        reply: result.unwrap_or(StoreReply::Failed),
+                    }),
+                }
             };
-            let completion = match repeatable {
-                Some(query) => match timeout(SLOW_READ, &mut reading).await {
-                    Ok(reply) => done(reply),
+            let completion = match started {
+                Some(query) if is_repeatable => match timeout(SLOW_READ, &mut reading).await {
+                    Ok(ended) => done(ended),
                     Err(_) => Completion::SlowRead(query, id, reading),
                 },
-                None => done(reading.await),
+                _ => done(reading.await),
             };
             // The driver may have stopped.
             let _ = completions.send(completion).await;
         });
     }
 
-    /// Reads on a blocking thread. The read fails if it panics, or if it is slow while the store is
-    /// unresponsive.
-    fn start_reading(&self, op: StoreOp, now: UnixTime) -> Reading {
+    /// Reads on a blocking thread. A slow read fails while the store is unresponsive, so that its
+    /// query can ask the peers. A repeatable query asks them anyway, so its read fails only once a
+    /// call of the store has reached its time limit.
+    fn start_reading(&self, op: StoreOp, now: UnixTime, is_repeatable: bool) -> Reading {
         let reader = self.parts.reader.clone();
         let storage = self.parts.storage.clone();
         let rules = self.parts.rpc.codec.rules().clone();
@@ -209,15 +238,22 @@ impl<T: Transport> Driver<T> {
             loop {
                 match timeout(SLOW_READ, &mut read).await {
                     Ok(Ok(Ok(reply))) => match validator {
-                        Some(policy) => return policy.filter_local_read(reply).await,
-                        None => return reply,
+                        Some(policy) => return Ok(policy.filter_local_read(reply).await),
+                        None => return Ok(reply),
                     },
-                    Ok(Ok(Err(error))) => storage.on_read_error(error),
-                    Ok(Err(error)) => tracing::error!(%error, "the store could not be read"),
-                    Err(_) if storage.is_unresponsive() => {}
-                    Err(_) => continue,
+                    Ok(Ok(Err(error))) => {
+                        let error = Arc::new(error);
+                        storage.on_read_error(&error);
+                        return Err(NodeError::Store(error));
+                    }
+                    Ok(Err(error)) => {
+                        tracing::error!(%error, "the store could not be read");
+                        return Err(error);
+                    }
+                    Err(_) if is_repeatable && !storage.has_timed_out() => {}
+                    Err(_) if storage.is_unresponsive() => return Err(StoreError::Timeout.into()),
+                    Err(_) => {}
                 }
-                return StoreReply::Failed;
             }
         })
     }
