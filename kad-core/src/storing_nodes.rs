@@ -6,11 +6,14 @@
 
 use alloc::vec::Vec;
 
-use crate::{Address, Contact, NodeId, UnixTime};
+use crate::{Address, Contact, Duration, Instant, NodeId, Now, UnixTime};
 
 /// Most storing nodes that are remembered; the one that answered longest ago is dropped first.
 /// Beyond k, their number has no effect.
 pub const MAX_STORING_NODES: usize = 2 * crate::raw::MAX_CLOSER;
+
+/// For this time after a removal, a peer may not have learnt of it yet.
+const REMOVAL_DELAY: Duration = Duration::from_secs(60);
 
 /// One of the operator's own machines that stores records for others.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,8 +30,9 @@ pub(crate) struct StoringNodes<A> {
     nodes: Vec<StoringNode<A>>,
     /// The number of storing nodes that a peer counts, and that peer.
     reported: Option<(usize, NodeId)>,
-    /// The number of nodes that were removed in this run. A peer may still count them.
-    removed: usize,
+    /// The number of nodes that were removed lately. A peer may count them until `removed_until`.
+    removed: u16,
+    removed_until: Instant,
     /// Whether a node at the address of another node says nothing about that other node.
     pub(crate) share_addresses: bool,
 }
@@ -40,6 +44,7 @@ impl<A: Address> StoringNodes<A> {
             nodes,
             reported: None,
             removed: 0,
+            removed_until: Instant::ZERO,
             share_addresses: false,
         }
     }
@@ -53,9 +58,18 @@ impl<A: Address> StoringNodes<A> {
         self.reported
     }
 
-    /// The number of other nodes that this node has met, including the removed nodes.
-    pub(crate) const fn count_met(&self) -> usize {
-        self.nodes.len().saturating_add(self.removed)
+    /// The number of other nodes that this node has met, and that a peer may count.
+    pub(crate) fn count_met(&self, now: Instant) -> usize {
+        self.nodes.len() + self.count_removed(now)
+    }
+
+    /// Older removals do not count, or each would hide a node that only a peer has met.
+    fn count_removed(&self, now: Instant) -> usize {
+        if now < self.removed_until {
+            self.removed.into()
+        } else {
+            0
+        }
     }
 
     pub(crate) const fn set_reported(&mut self, count: usize, peer: NodeId) {
@@ -64,19 +78,14 @@ impl<A: Address> StoringNodes<A> {
 
     /// A peer has answered. `is_storing` says whether its response shows that it stores records.
     /// Returns whether the list of contacts has changed.
-    pub(crate) fn on_response(
-        &mut self,
-        from: &Contact<A>,
-        is_storing: bool,
-        now: UnixTime,
-    ) -> bool {
+    pub(crate) fn on_response(&mut self, from: &Contact<A>, is_storing: bool, now: Now) -> bool {
         let is_replaced = |node: &StoringNode<A>| {
             node.contact.id != from.id && node.contact.address.overlaps(&from.address)
         };
-        let has_replaced = !self.share_addresses && self.remove(is_replaced);
+        let has_replaced = !self.share_addresses && self.remove(now.monotonic, is_replaced);
         let seen = StoringNode {
             contact: from.clone(),
-            last_seen: now,
+            last_seen: now.unix,
         };
         if let Some(known) = self
             .nodes
@@ -99,22 +108,26 @@ impl<A: Address> StoringNodes<A> {
     }
 
     /// Removes a node, and returns whether it was known.
-    pub(crate) fn forget(&mut self, id: NodeId) -> bool {
-        self.remove(|node| node.contact.id == id)
+    pub(crate) fn forget(&mut self, id: NodeId, now: Instant) -> bool {
+        self.remove(now, |node| node.contact.id == id)
     }
 
     /// Removes the nodes that have not answered after this time, and returns whether there were
     /// any.
-    pub(crate) fn expire(&mut self, time: UnixTime) -> bool {
-        self.remove(|node| node.last_seen <= time)
+    pub(crate) fn expire(&mut self, time: UnixTime, now: Instant) -> bool {
+        self.remove(now, |node| node.last_seen <= time)
     }
 
-    fn remove(&mut self, is_gone: impl Fn(&StoringNode<A>) -> bool) -> bool {
+    fn remove(&mut self, now: Instant, is_gone: impl Fn(&StoringNode<A>) -> bool) -> bool {
         let removed = self.nodes.extract_if(.., |node| is_gone(node)).count();
-        self.removed = self.removed.saturating_add(removed);
+        if removed == 0 {
+            return false;
+        }
+        self.removed = u16::try_from(self.count_removed(now) + removed).unwrap_or(u16::MAX);
+        self.removed_until = now + REMOVAL_DELAY;
         if let Some((count, _)) = &mut self.reported {
             *count = count.saturating_sub(removed);
         }
-        removed > 0
+        true
     }
 }

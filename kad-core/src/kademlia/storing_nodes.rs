@@ -53,6 +53,17 @@ impl<A: Address> Kademlia<A> {
         self.absent_nodes().filter(move |_| matters)
     }
 
+    /// The number of [`unreachable_nodes`](Self::unreachable_nodes), together with the absent
+    /// machines that only a peer has met.
+    #[must_use]
+    pub fn count_unreachable_nodes(&self) -> usize {
+        let present = self.count_present();
+        if present >= self.config.k {
+            return 0;
+        }
+        self.count_storing_nodes().saturating_sub(present)
+    }
+
     fn absent_nodes(&self) -> impl Iterator<Item = &StoringNode<A>> {
         let all = self.storing_nodes().iter();
         all.filter(|node| !self.is_answering(node.contact.id))
@@ -96,7 +107,8 @@ impl<A: Address> Kademlia<A> {
         if !self.may_have_unmet_nodes() {
             return 0;
         }
-        let met = self.storing_nodes.count_met() + usize::from(self.holder_id().is_some());
+        let others = self.storing_nodes.count_met(self.now.monotonic);
+        let met = others + usize::from(self.holder_id().is_some());
         self.count_of_peers().unwrap_or(0).saturating_sub(met)
     }
 
@@ -133,10 +145,7 @@ impl<A: Address> Kademlia<A> {
             Response::Space(_) | Response::Compared { .. } => true,
             _ => false,
         };
-        if self
-            .storing_nodes
-            .on_response(from, is_storing, self.now.unix)
-        {
+        if self.storing_nodes.on_response(from, is_storing, self.now) {
             self.emit(Event::StoringNodesChanged);
         }
         if let Response::Space(space) = response {
@@ -173,7 +182,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn forget(&mut self, id: NodeId) {
-        if self.storing_nodes.forget(id) {
+        if self.storing_nodes.forget(id, self.now.monotonic) {
             self.emit(Event::StoringNodesChanged);
         }
     }
@@ -183,7 +192,8 @@ impl<A: Address> Kademlia<A> {
     /// also forgets the nodes that have been absent for long.
     pub(super) fn check_storing_nodes(&mut self) {
         let last_seen = self.now.unix - FORGET_AFTER_IN_PRIVATE_NETWORK;
-        if self.config.network_kind == NetworkKind::Private && self.storing_nodes.expire(last_seen)
+        if self.config.network_kind == NetworkKind::Private
+            && self.storing_nodes.expire(last_seen, self.now.monotonic)
         {
             self.emit(Event::StoringNodesChanged);
         }
@@ -194,10 +204,12 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Asks the answering storing nodes how many nodes they count, unless one of them has said so.
-    /// A repair asks too, but only once this node has records.
+    /// Asks the answering storing nodes how many nodes they count, until none of them counts more
+    /// than this node has met. A repair asks too, but seldom, and only once this node has records.
     fn ask_for_counts(&mut self) {
-        if !self.may_have_unmet_nodes() || self.count_of_peers().is_some() {
+        let own = self.count_for_peers();
+        let is_settled = self.count_of_peers().is_some_and(|count| count <= own);
+        if !self.may_have_unmet_nodes() || is_settled {
             return;
         }
         let all = self.storing_nodes().iter();

@@ -138,9 +138,20 @@ impl Api {
         Ok(())
     }
 
+    /// Prepares the write of a record, and returns its [options](Self::put_options).
+    async fn write_options(
+        &self,
+        query: &WriteQuery,
+        renewed_ttl: Duration,
+    ) -> Result<PutOptions, Problem> {
+        let options = self.put_options(query, renewed_ttl)?;
+        self.prepare_write().await?;
+        Ok(options)
+    }
+
     /// The options of a write, which is pinned unless it has a lifetime. `renewed_ttl` is the
     /// default lifetime of a pinned write.
-    async fn write_options(
+    fn put_options(
         &self,
         query: &WriteQuery,
         renewed_ttl: Duration,
@@ -149,7 +160,6 @@ impl Api {
         if query.renew {
             self.check_lasting()?;
         }
-        self.prepare_write().await?;
         // The response counts the copies, so all holders are awaited.
         let options = PutOptions::default()
             .wait_for_all(true)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kad_core::raw::{ID_BYTES, ReplicaClass};
+use kad_core::raw::{ID_BYTES, NetworkKind, ReplicaClass};
 use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, QueryError, UnixTime};
 use kad_net::WireAddress;
@@ -102,6 +102,11 @@ impl<'a, A: WireAddress> Files<'a, A> {
     ) -> Result<StoredFile<A>, PutFileError> {
         if options.put.ttl > self.node.rules().max_lifetime {
             return Err(PutFileError::LifetimeTooLong);
+        }
+        if self.node.network_kind() == NetworkKind::Own && !self.node.is_storing() {
+            // If the node cannot join or has stopped, the first chunk reports that.
+            let _ = self.node.joined().await;
+            let _ = self.node.count_storing_nodes().await;
         }
         options
             .parity

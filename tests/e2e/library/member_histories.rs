@@ -381,9 +381,6 @@ impl History {
             input.clear();
         }
         let machine = self.machines[writer].clone();
-        if !machine.node.is_storing() {
-            machine.node.count_storing_nodes().await.unwrap();
-        }
         let stored = match machine.put_version(&input).await {
             Ok((stored, _)) => stored,
             Err(PinError::NotShared { file, .. }) => {

@@ -106,13 +106,53 @@ fn a_new_member_counts_a_machine_that_was_down_when_it_joined() {
         network.sleep(MINUTE).await;
         let (stored, _) = new.put_version(&content(0)).await.unwrap();
         assert_eq!((stored.copies.copies, stored.copies.wanted), (2, 3));
+        assert!(!new.is_healthy().await);
 
+        // A machine that comes and goes does not hide the machine that is down.
+        let visitor = Machine::start(&network, "visitor", 0).await;
+        network.sleep(MINUTE).await;
+        let members = a.node.members();
+        let revocation = members.revoke_now(&authority(), &visitor.name.into()).await;
+        revocation.unwrap();
+        network.sleep(2 * MINUTE).await;
+        let (stored, _) = new.put_version(&content(1)).await.unwrap();
+        assert_eq!((stored.copies.copies, stored.copies.wanted), (2, 3));
+
+        let revocation = members.revoke_now(&authority(), &b.name.into()).await;
+        revocation.unwrap();
+        network.sleep(MINUTE).await;
+        let (stored, _) = new.put_version(&content(2)).await.unwrap();
+        assert_eq!((stored.copies.copies, stored.copies.wanted), (2, 2));
+        assert!(new.is_healthy().await);
+    });
+}
+
+#[test]
+fn two_new_members_stop_counting_a_revoked_machine_that_they_have_never_met() {
+    testing::run(1, async |network| {
+        let [a, b] = family(&network, ["a", "b"]).await;
+        network.crash(&b.node).await;
+        let new = family(&network, ["c", "d"]).await;
+        network.sleep(MINUTE).await;
         let members = a.node.members();
         let revocation = members.revoke_now(&authority(), &b.name.into()).await;
         revocation.unwrap();
-        network.sleep(2 * HOUR).await;
-        let (stored, _) = new.put_version(&content(1)).await.unwrap();
-        assert_eq!((stored.copies.copies, stored.copies.wanted), (2, 2));
+        network.sleep(MINUTE).await;
+        for machine in new {
+            let (stored, _) = machine.put_version(&content(0)).await.unwrap();
+            assert_eq!((stored.copies.copies, stored.copies.wanted), (3, 3));
+        }
+    });
+}
+
+#[test]
+fn a_laptop_counts_a_machine_that_was_down_when_it_joined() {
+    testing::run(1, async |network| {
+        let [_a, _b, c] = family(&network, ["a", "b", "c"]).await;
+        network.crash(&c.node).await;
+        let laptop = Machine::start(&network, LAPTOP, 0).await;
+        let (stored, _) = laptop.put_version(b"one chunk").await.unwrap();
+        assert_eq!((stored.copies.copies, stored.copies.wanted), (2, 3));
     });
 }
 

@@ -62,7 +62,10 @@ pub(super) async fn put(
         renew: query.local || name.is_some() || query.label.is_some(),
         min_copies: query.min_copies,
     };
-    let put = api.write_options(&write, DEFAULT_LIFETIME).await?;
+    let put = api.put_options(&write, DEFAULT_LIFETIME)?;
+    // A node that is still joining would count too few storing nodes. If joining fails, the put
+    // decides.
+    let _ = api.node.joined().await;
 
     let mut body = body.into_data_stream();
     let queues = &api.shared.queues;

@@ -177,6 +177,7 @@ impl Api {
                      server, or run 'kad-node forget {id}' if it is gone for good"
                 );
             }
+            Problem::Unmet(_) => "run 'kad-node status' on the other machines for details",
             _ => "keep all nodes running, and wait with 'kad-node status --wait'",
         };
         remedy.to_owned()

@@ -70,6 +70,8 @@ pub enum Problem<A> {
     Postponed,
     /// One of the operator's machines does not answer, and no other one can replace it.
     Unreachable(StoringNode<A>),
+    /// Peers count this number of further machines that do not answer. This node has never met them.
+    Unmet(u64),
     /// The node has no records and no peers. It may be a first node that was set up again, and that
     /// its network has not contacted yet.
     Alone,
@@ -185,6 +187,11 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
                     contact.id, contact.address
                 )
             }
+            Self::Unmet(1) => f.write_str("1 node that only other nodes have met does not answer"),
+            Self::Unmet(nodes) => write!(
+                f,
+                "{nodes} nodes that only other nodes have met do not answer"
+            ),
             Self::Alone => f.write_str("the node has no peers"),
             Self::Incomplete => f.write_str("the comparison with the other nodes is not complete"),
         }
@@ -236,14 +243,21 @@ impl<A: WireAddress> Node<A> {
         // A comparison takes these records for present.
         let lost = self.inner.storage.stats().lost;
         let (copies, is_complete) = self.compare().await?;
-        let (stats, unreachable, is_leaving) = self
+        let (stats, unreachable, absent, is_leaving) = self
             .inner
             .engine
             .inspect(|machine| {
                 let unreachable: Vec<_> = machine.unreachable_nodes().cloned().collect();
-                (machine.stats(), unreachable, machine.is_leaving())
+                let absent = machine.count_unreachable_nodes();
+                (machine.stats(), unreachable, absent, machine.is_leaving())
             })
             .await?;
+        // If this node has stopped storing, it may itself be the machine that its peers miss.
+        let unmet = if self.is_storing() && !is_leaving {
+            absent.saturating_sub(unreachable.len()) as u64
+        } else {
+            0
+        };
         let storage = self.inner.storage.stats();
         // The next nodes replace a full one. None replaces a node that refuses records because of a
         // peer's share.
@@ -269,6 +283,7 @@ impl<A: WireAddress> Node<A> {
         let is_alone = stats.contacts == 0 && !self.is_standalone();
         let has_later_problem = left_to_fetch > 0
             || !unreachable.is_empty()
+            || unmet > 0
             || is_alone
             || !matches!(last_resort, Ok(None));
         for application in &self.inner.applications {
@@ -284,6 +299,7 @@ impl<A: WireAddress> Node<A> {
             problems.push(Problem::Postponed);
         }
         problems.extend(unreachable.into_iter().map(Problem::Unreachable));
+        problems.extend(unless_zero(unmet, Problem::Unmet));
         if problems.is_empty() && is_alone {
             problems.push(Problem::Alone);
         }

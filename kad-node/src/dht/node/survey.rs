@@ -1,7 +1,7 @@
 //! Asks the closest peers for their free space, and for their numbers of storing nodes.
 
 use futures::future::join_all;
-use kad_core::raw::{NetworkKind, Space};
+use kad_core::raw::{Kademlia, NetworkKind, Space};
 
 use super::Node;
 use crate::NodeError;
@@ -9,8 +9,8 @@ use crate::NodeError;
 impl<A: kad_net::WireAddress> Node<A> {
     /// Asks the k closest contacts how many storing nodes they count. Among one's own machines, a
     /// client that has just started should call this before it writes: it knows only the nodes that
-    /// answer, and would want too few copies while machines are down. Contacts that fail are
-    /// ignored. Does nothing in the other kinds of network.
+    /// answer, and would want too few copies while machines are down. The put of a file calls it by
+    /// itself. Contacts that fail are ignored. Does nothing in the other kinds of network.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
@@ -24,19 +24,12 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// The number of storing machines that do not answer, and that no other machine can replace.
     #[cfg(feature = "files")]
     pub(crate) async fn count_unreachable(&self) -> Result<usize, NodeError> {
-        let mut reported = 0;
-        // A node that stores nothing may not have met all storing nodes, so it asks them.
-        if self.network_kind() == NetworkKind::Own && !self.is_storing() {
-            let answers = Vec::from_iter(self.survey().await?.into_iter().flatten());
-            let storing = answers.iter().map(|space| usize::from(space.storing_nodes));
-            let storing = storing.max().unwrap_or(0);
-            if storing < self.inner.config.k {
-                reported = storing.saturating_sub(answers.len());
-            }
+        // A node that stores nothing keeps no count of its own.
+        if !self.is_storing() {
+            self.count_storing_nodes().await?;
         }
         let engine = &self.inner.engine;
-        let known = engine.inspect(|machine| machine.unreachable_nodes().count());
-        Ok(known.await?.max(reported))
+        engine.inspect(Kademlia::count_unreachable_nodes).await
     }
 
     /// The answers of the k closest contacts.
