@@ -1,7 +1,7 @@
 //! Asks the closest peers for their free space, and for their numbers of storing nodes.
 
 use futures::future::join_all;
-use kad_core::raw::{Kademlia, NetworkKind, Space};
+use kad_core::raw::{NetworkKind, Space};
 
 use super::Node;
 use crate::NodeError;
@@ -29,7 +29,9 @@ impl<A: kad_net::WireAddress> Node<A> {
             self.count_storing_nodes().await?;
         }
         let engine = &self.inner.engine;
-        engine.inspect(Kademlia::count_unreachable_nodes).await
+        engine
+            .inspect(kad_core::raw::Kademlia::count_unreachable_nodes)
+            .await
     }
 
     /// The answers of the k closest contacts.
