@@ -202,11 +202,11 @@ pub(super) async fn get_with_retries(
     must_exist: bool,
     retry_delay: Duration,
 ) -> Result<Option<Value>, NodeError> {
-    let is_missing = |result: &Result<Option<Value>, NodeError>| match result {
+    let is_unavailable = |result: &Result<Option<Value>, NodeError>| match result {
         Ok(found) => must_exist && found.is_none(),
         Err(error) => matches!(error, NodeError::Store(_)),
     };
-    retry(retry_delay, || chunks.get(key), is_missing)
+    retry(retry_delay, || chunks.get(key), is_unavailable)
         .instrument(tracing::debug_span!("get", %key))
         .await
 }
@@ -214,11 +214,13 @@ pub(super) async fn get_with_retries(
 async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
     mut delay: Duration,
     attempt: impl Fn() -> F,
-    is_missing: impl Fn(&Result<T, NodeError>) -> bool,
+    is_unavailable: impl Fn(&Result<T, NodeError>) -> bool,
 ) -> Result<T, NodeError> {
     for _ in 1..CHUNK_ATTEMPTS {
         match attempt().await {
-            result if is_missing(&result) => tracing::debug!("a chunk was not found; retrying"),
+            result if is_unavailable(&result) => {
+                tracing::debug!("a chunk is unavailable; retrying");
+            }
             Err(error) if is_transient(&error) => {
                 tracing::debug!(%error, "a chunk failed; retrying");
             }

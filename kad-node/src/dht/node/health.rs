@@ -187,10 +187,12 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
                     contact.id, contact.address
                 )
             }
-            Self::Unmet(1) => f.write_str("1 node that only other nodes have met does not answer"),
+            Self::Unmet(1) => {
+                f.write_str("other nodes report 1 further machine that does not answer")
+            }
             Self::Unmet(nodes) => write!(
                 f,
-                "{nodes} nodes that only other nodes have met do not answer"
+                "other nodes report {nodes} further machines that do not answer"
             ),
             Self::Alone => f.write_str("the node has no peers"),
             Self::Incomplete => f.write_str("the comparison with the other nodes is not complete"),
