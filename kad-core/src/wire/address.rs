@@ -7,7 +7,6 @@
 //!
 //! Kinds from 2 on are for later releases. They have a length, so that this release can skip them.
 
-use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::body::{BodyReader, BodyWriter};
@@ -64,7 +63,7 @@ impl EncodeAddress for SocketAddr {
     }
 
     fn decode(body: &mut BodyReader<'_>, scope: Scope) -> Result<Option<Self>, DecodeError> {
-        Ok(read_sockets(body, scope)?.first().copied())
+        Ok(read_sockets(body, scope)?.next())
     }
 }
 
@@ -162,14 +161,14 @@ pub fn write_sockets(body: &mut BodyWriter, sockets: &[SocketAddr]) -> Result<()
 pub fn read_sockets(
     body: &mut BodyReader<'_>,
     scope: Scope,
-) -> Result<Vec<SocketAddr>, DecodeError> {
+) -> Result<impl Iterator<Item = SocketAddr> + use<>, DecodeError> {
     let count = body.count("sockets", MAX_SOCKETS, MIN_SOCKET_BYTES)?;
-    let mut sockets = Vec::with_capacity(count);
-    for _ in 0..count {
-        sockets.extend(read_known_socket(body)?);
+    let mut sockets = [None; MAX_SOCKETS];
+    for socket in sockets.iter_mut().take(count) {
+        *socket = read_known_socket(body)?;
     }
-    sockets.retain(|&socket| scope == Scope::Any || is_global(socket));
-    Ok(sockets)
+    let is_in_scope = move |&socket: &SocketAddr| scope == Scope::Any || is_global(socket);
+    Ok(sockets.into_iter().flatten().filter(is_in_scope))
 }
 
 /// Writes an address within [`MAX_ADDRESS_BYTES`].

@@ -14,33 +14,44 @@ use crate::transport::WireAddress;
 use crate::wire::body::{BodyReader, BodyWriter};
 use crate::wire::{DecodeError, EncodeAddress, EncodeError, Scope, read_sockets, write_sockets};
 
-/// One to four socket addresses of one node, shared and cheap to clone.
+/// One to four socket addresses of one node, cheap to clone.
 ///
 /// Always in canonical form, so that equal addresses compare equal: sorted (IPv4 first), without
 /// repetitions, IPv4-mapped IPv6 addresses as IPv4, flow labels and scope ids zero. So link-local
 /// IPv6 addresses cannot be dialled. Port zero and unspecified addresses are dropped.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct QuicAddress(Arc<[SocketAddr]>);
+pub struct QuicAddress(Sockets);
+
+/// The sockets of an address. A lookup decodes hundreds of contacts, and most have one socket,
+/// which needs no allocation.
+#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+enum Sockets {
+    One(SocketAddr),
+    /// At least two sockets.
+    Many(Arc<[SocketAddr]>),
+}
 
 impl QuicAddress {
     /// Creates an address from any number of socket addresses; `None` if none of them is usable. It
     /// keeps the first four in canonical order.
     #[must_use]
     pub fn new(sockets: &[SocketAddr]) -> Option<Self> {
-        if let [one] = sockets {
-            return usable(one).then(|| Self(Arc::new([canonical(*one)])));
-        }
         // Bounds the sorting, whatever the caller passes.
-        let mut list: Vec<SocketAddr> = sockets
-            .iter()
-            .take(4 * Self::MAX_SOCKETS)
-            .filter(|socket| usable(socket))
-            .map(|socket| canonical(*socket))
-            .collect();
+        Self::collect(sockets.iter().take(4 * Self::MAX_SOCKETS).copied())
+    }
+
+    fn collect(sockets: impl Iterator<Item = SocketAddr>) -> Option<Self> {
+        let mut sockets = sockets.filter(usable).map(canonical);
+        let first = sockets.next()?;
+        let mut list: Vec<_> = sockets.filter(|socket| *socket != first).collect();
+        if list.is_empty() {
+            return Some(Self(Sockets::One(first)));
+        }
+        list.push(first);
         list.sort_unstable();
         list.dedup();
         list.truncate(Self::MAX_SOCKETS);
-        (!list.is_empty()).then(|| Self(list.into()))
+        Some(Self(Sockets::Many(list.into())))
     }
 
     /// The placeholder for a member that is known only through a relay.
@@ -52,21 +63,21 @@ impl QuicAddress {
     /// such a contact reach the member by its id, but the address cannot be dialled.
     #[must_use]
     pub fn is_relayed(&self) -> bool {
-        self.0.iter().all(|socket| is_virtual(socket.ip()))
+        self.sockets().iter().all(|socket| is_virtual(socket.ip()))
     }
 
     /// The order in which they are dialled: address families alternate (RFC 8305, section 4),
     /// beginning with `first`.
     pub(crate) fn dial_order(&self, first: Family) -> Vec<SocketAddr> {
         let is_first = |socket: &SocketAddr| Family::of(socket.ip()) == first;
-        let (first, second): (Vec<_>, Vec<_>) = self.0.iter().copied().partition(is_first);
-        let pairs = (0..self.0.len()).flat_map(|i| [first.get(i), second.get(i)]);
+        let (first, second): (Vec<_>, Vec<_>) = self.sockets().iter().copied().partition(is_first);
+        let pairs = (0..self.sockets().len()).flat_map(|i| [first.get(i), second.get(i)]);
         pairs.flatten().copied().collect()
     }
 
     /// The first socket address of this family.
     pub(crate) fn socket_of(&self, family: Family) -> Option<SocketAddr> {
-        self.0
+        self.sockets()
             .iter()
             .copied()
             .find(|address| Family::of(address.ip()) == family)
@@ -76,30 +87,32 @@ impl QuicAddress {
 impl Address for QuicAddress {
     /// The groups of the first socket address.
     fn groups(&self) -> Option<AddressGroups> {
-        AddressGroups::of_ip(self.0.first()?.ip())
+        AddressGroups::of_ip(self.sockets().first()?.ip())
     }
 
     /// The groups of all socket addresses, as all are dialled.
     fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
-        std::array::from_fn(|i| AddressGroups::of_ip(self.0.get(i)?.ip()))
+        std::array::from_fn(|i| AddressGroups::of_ip(self.sockets().get(i)?.ip()))
     }
 
     fn hosts(&self) -> impl Iterator<Item = IpAddr> {
-        self.0.iter().map(SocketAddr::ip)
+        self.sockets().iter().map(SocketAddr::ip)
     }
 
     fn overlaps(&self, other: &Self) -> bool {
-        self.0.iter().any(|socket| other.0.contains(socket))
+        self.sockets()
+            .iter()
+            .any(|socket| other.sockets().contains(socket))
     }
 }
 
 impl EncodeAddress for QuicAddress {
     fn encode(&self, body: &mut BodyWriter) -> Result<(), EncodeError> {
-        write_sockets(body, &self.0)
+        write_sockets(body, self.sockets())
     }
 
     fn decode(body: &mut BodyReader<'_>, scope: Scope) -> Result<Option<Self>, DecodeError> {
-        read_sockets(body, scope).map(|sockets| Self::new(&sockets))
+        read_sockets(body, scope).map(Self::collect)
     }
 }
 
@@ -109,14 +122,17 @@ impl WireAddress for QuicAddress {
     }
 
     fn sockets(&self) -> &[SocketAddr] {
-        &self.0
+        match &self.0 {
+            Sockets::One(socket) => std::slice::from_ref(socket),
+            Sockets::Many(sockets) => sockets,
+        }
     }
 }
 
 impl From<SocketAddr> for QuicAddress {
     /// Does not check the address, only brings it into canonical form.
     fn from(socket: SocketAddr) -> Self {
-        Self(Arc::new([canonical(socket)]))
+        Self(Sockets::One(canonical(socket)))
     }
 }
 
@@ -127,7 +143,7 @@ impl fmt::Display for QuicAddress {
         if self.is_relayed() {
             return f.write_str("a relayed address");
         }
-        for (i, socket) in self.0.iter().enumerate() {
+        for (i, socket) in self.sockets().iter().enumerate() {
             if i > 0 {
                 f.write_str(",")?;
             }
@@ -193,7 +209,7 @@ mod tests {
         assert_eq!(one.to_string(), "127.0.0.1:1,[::1]:2");
         assert_eq!(one.to_string().parse(), Ok(one.clone()));
         assert_eq!(QuicAddress::from_sockets(one.sockets()), Some(one));
-        assert_eq!(size_of::<QuicAddress>(), 16);
+        assert_eq!(size_of::<QuicAddress>(), size_of::<SocketAddr>());
     }
 
     #[test]

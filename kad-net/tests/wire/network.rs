@@ -34,7 +34,7 @@ impl EncodeAddress for Sockets {
     }
 
     fn decode(body: &mut BodyReader<'_>, scope: Scope) -> Result<Option<Self>, DecodeError> {
-        let sockets = read_sockets(body, scope)?;
+        let sockets: Vec<_> = read_sockets(body, scope)?.collect();
         Ok((!sockets.is_empty()).then_some(Self(sockets)))
     }
 }

@@ -29,7 +29,8 @@ const MAX_ADDRESSES: usize = 3;
 /// the default number of parallel requests.
 const MAX_UNRESPONSIVE: u32 = 8;
 
-/// A known node. With its id, it takes 64 bytes and an address, as there may be a million of them.
+/// A known node. With its id and one socket address, it takes 80 bytes, as there may be a million
+/// of them.
 #[derive(Debug)]
 pub(super) struct KnownNode<A> {
     pub(super) address: A,

@@ -376,12 +376,12 @@ fn invented_nodes_cost_a_limited_number_of_requests() {
 }
 
 #[test]
-fn a_known_node_takes_at_most_64_bytes() {
+fn a_known_node_with_one_socket_takes_at_most_80_bytes() {
     let entry = size_of::<(
         NodeId,
         super::crawler::KnownNode<kad_net::quic::QuicAddress>,
     )>();
-    assert!(entry <= 64, "{entry} bytes");
+    assert!(entry <= 80, "{entry} bytes");
 }
 
 #[test]
