@@ -20,6 +20,11 @@ use crate::summary::MAX_PREFIX_BITS;
 use crate::table::{ClosestScratch, RoutingTable};
 use crate::{Address, Distance, Key};
 
+/// Samples from which the check of results takes the estimate for exact. If the check allows for
+/// the error of all estimates, 50 % of malicious peers hide 5.7 % of the targets instead of 4.4 %
+/// (`kad-sim run adversaries --small --seeds 6`).
+const RELIABLE_SAMPLES: u32 = 3;
+
 /// The evidence of a node about the size of the network.
 pub(crate) struct Density<'a, A> {
     samples: &'a Samples,
@@ -90,6 +95,10 @@ impl<'a, A: Address> Density<'a, A> {
     /// If the local estimate is twice the sampled one, the network has grown, and the second
     /// distance uses the local one. Otherwise colluding peers look as dense as honest ones: 30 % of
     /// such peers hid 2.7 % of the targets from lookups, against 1.3 % with this rule.
+    ///
+    /// With fewer than [`RELIABLE_SAMPLES`], the error of the estimate is as large as the chance in
+    /// a single result. The second distance then uses a size halfway to the lower end of the
+    /// interval, which approximates the sum of both variances.
     pub(crate) fn radii(&self, results: usize) -> (Distance, Distance) {
         let Some(size) = self.estimate() else {
             return (Distance::ZERO, Distance::ZERO);
@@ -97,10 +106,11 @@ impl<'a, A: Address> Density<'a, A> {
         let grown = self
             .local()
             .filter(|local| local.nodes > size.nodes.saturating_mul(2));
-        (
-            size.radius(results as u64),
-            grown.unwrap_or(size).radius(results as u64),
-        )
+        let mut assumed = grown.unwrap_or(size);
+        if size.samples < RELIABLE_SAMPLES {
+            assumed.nodes = assumed.low.midpoint(assumed.nodes);
+        }
+        (size.radius(results as u64), assumed.radius(results as u64))
     }
 
     /// The prefix of a key that k/2 to k nodes are expected to share.

@@ -12,7 +12,7 @@
 //!
 //! A lookup is done when the k closest candidates that have neither failed nor been abandoned have
 //! answered, and with several disjoint paths also the closest of each path, unless
-//! `lookup/paths.rs` opens another one. Without any result, it still waits for overdue responses.
+//! `lookup/paths.rs` opens further paths. Without any result, it still waits for overdue responses.
 //!
 //! Its query may end sooner: with enough records (`query/find_value.rs`), once a peer is located
 //! (`query/find_node.rs`), or on a timeout (`kademlia/queries.rs`). It may also end later: a read
@@ -133,6 +133,8 @@ pub(crate) struct Lookup<A> {
     /// The progress of each path.
     paths: Vec<PathState>,
     check: PathCheck<A>,
+    /// Whether only one request may be in flight, until that request has ended or is late.
+    is_asking_one: bool,
 }
 
 /// The progress of one path.
@@ -164,6 +166,7 @@ impl<A: Address> Lookup<A> {
             ),
             paths: alloc::vec![PathState::default()],
             check: PathCheck::new(),
+            is_asking_one: false,
         };
         for seed in seeds {
             if config.max_paths > 1 {
@@ -185,6 +188,18 @@ impl<A: Address> Lookup<A> {
     /// Sets [`LookupConfig::is_sequential`].
     pub(crate) const fn set_sequential(&mut self, is_sequential: bool) {
         self.config.is_sequential = is_sequential;
+    }
+
+    /// Sends the first request alone if the closest seed is within the result radius, and so likely
+    /// holds the records of the target. The fastest of up to alpha such seeds gets the request.
+    pub(crate) fn ask_one_first(&mut self) {
+        let closest = self.closest().next();
+        self.is_asking_one = closest.is_some_and(|closest| closest <= self.config.result_radius);
+    }
+
+    /// Whether the lookup sends no further request until its first has ended or is late.
+    pub(crate) const fn is_asking_one(&self) -> bool {
+        self.is_asking_one
     }
 
     /// The key that is looked up.
@@ -282,8 +297,8 @@ impl<A: Address> Lookup<A> {
     pub(crate) fn next(&mut self) -> Step<A> {
         loop {
             match self.step() {
-                // The new path has candidates to ask.
-                Step::Done if self.try_open_path() => {}
+                // The new paths have candidates to ask.
+                Step::Done if self.try_open_paths() => {}
                 Step::Done if self.results().next().is_none() && self.is_response_overdue() => {
                     return Step::Wait;
                 }
@@ -341,7 +356,12 @@ impl<A: Address> Lookup<A> {
         };
         let ready = closest()
             .filter(|candidate| candidate.state == State::New && self.may_send_to(candidate));
-        let ready = ready.take(self.config.choices);
+        let choices = if self.is_asking_one {
+            self.config.parallelism
+        } else {
+            self.config.choices
+        };
+        let ready = ready.take(choices);
         if let Some(best) = ready.min_by_key(|candidate| self.estimated_cost(candidate)) {
             return self.shortlist.contact(best).map_or(Step::Wait, Step::Ask);
         }
@@ -500,6 +520,7 @@ impl<A: Address> Lookup<A> {
             && candidate.state == State::Waiting
         {
             candidate.state = State::Late;
+            self.is_asking_one = false;
             let path = &mut self.paths[usize::from(candidate.path)];
             path.pending = path.pending.saturating_sub(1);
         }
@@ -550,6 +571,10 @@ impl<A: Address> Lookup<A> {
     /// [`LookupConfig::parallelism_near`] within the radius.
     fn may_send_to(&self, candidate: &Candidate<A>) -> bool {
         let path = self.paths[usize::from(candidate.path)];
+        let is_near = candidate.distance <= self.config.result_radius;
+        if self.is_asking_one {
+            return path.pending == 0 && is_near;
+        }
         if self.config.is_sequential {
             return path.pending == 0
                 && self.shortlist.count(&[State::Late, State::Abandoned])
@@ -560,7 +585,6 @@ impl<A: Address> Lookup<A> {
         } else {
             self.config.parallelism_far
         };
-        let is_near = candidate.distance <= self.config.result_radius;
         path.pending < limit || (is_near && path.pending < self.config.parallelism_near)
     }
 
@@ -597,6 +621,7 @@ impl<A: Address> Lookup<A> {
         }
         candidate.state = state;
         let ended = (candidate.path, candidate.hint);
+        self.is_asking_one = false;
         if state != State::Deferred {
             self.shortlist.resume();
         }

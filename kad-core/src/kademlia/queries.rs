@@ -193,7 +193,11 @@ impl<A: Address> Kademlia<A> {
             quorum: self.config.read_quorum(),
             kind: self.config.network_kind,
         });
-        (task, self.lookup_with(key, config, Vec::new()))
+        let mut lookup = self.lookup_with(key, config, Vec::new());
+        if read == Read::First {
+            lookup.ask_one_first();
+        }
+        (task, lookup)
     }
 
     /// Starts a query: of the application if it has an id, else of this node.

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::lookup::Referrers;
+use crate::lookup::{Lookup, Referrers};
 use crate::outcome::RequestOutcome;
 use crate::query::Query;
 use crate::raw::{
@@ -48,14 +48,21 @@ impl<A: Address> Kademlia<A> {
         if query.is_none() && !is_in_use() {
             deadlines = deadlines.failing_after(config.initial);
         }
+        // Only a lookup can ask another peer instead.
+        let lookup = query.and_then(|query| self.queries.get(query)?.lookup.as_ref());
+        if lookup.is_some_and(Lookup::is_asking_one) {
+            // A dead peer delays the whole query, and a needless hedge costs only the requests that
+            // were saved. So the deadline allows neither for a handshake nor for a lost packet.
+            let rtt = known.as_ref().and_then(|entry| entry.rtt);
+            let rtt = rtt.unwrap_or_else(|| self.timeouts.median_rtt(config));
+            deadlines.hedge = deadlines.hedge.min(rtt + config.hedge_floor);
+        }
         let is_large_read = query
             .and_then(|query| self.queries.get(query))
             .is_some_and(Query::is_large_read);
         if now < self.uplink_busy_until || is_large_read {
             deadlines = deadlines.with_queue_delay();
         }
-        // Only a lookup can ask another peer instead.
-        let lookup = query.and_then(|query| self.queries.get(query)?.lookup.as_ref());
         let was_unresponsive = lookup.is_some() && self.liveness.is_unresponsive(&contact, now);
         if was_unresponsive {
             deadlines = deadlines.for_unresponsive();

@@ -2,10 +2,10 @@
 //!
 //! Malicious nodes that return only each other lead a lookup into a network of their own, which is
 //! sparser than the real one: if one node in five is malicious, their k closest nodes reach five
-//! times as far. So if the results of a lookup are too sparse, it starts another path, from
-//! contacts of the table that were not asked yet, which uses only what the peers on that path
-//! return. A result that is n times too sparse is accepted once n consecutive paths have found no
-//! closer node: then many nodes are dead, or the network has shrunk.
+//! times as far. So if the results of a lookup are n times too sparse, it starts n further paths at
+//! once, from contacts of the table that were not asked yet. Each path uses only what the peers on
+//! that path return. The result is accepted if no path finds a closer node: then many nodes are
+//! dead, or the network has shrunk. Otherwise the new result is checked in the same way.
 //!
 //! A lookup with a plausible result costs nothing more. This does not detect malicious nodes that
 //! are as dense near the target as the honest ones: `density/sybil_defence.rs` does.
@@ -23,8 +23,6 @@ pub(super) struct PathCheck<A> {
     pub(super) seeds: Vec<Seed<A>>,
     /// The distance of the last result when all paths had ended.
     end: Option<Distance>,
-    /// Consecutive paths that did not change it.
-    agreeing: usize,
 }
 
 impl<A> PathCheck<A> {
@@ -32,7 +30,6 @@ impl<A> PathCheck<A> {
         Self {
             seeds: Vec::new(),
             end: None,
-            agreeing: 0,
         }
     }
 }
@@ -45,21 +42,21 @@ impl<A: Address> Lookup<A> {
         self
     }
 
-    /// Opens another path if all have ended with an implausible result and a contact is left to
-    /// start from. Returns whether it did.
-    pub(super) fn try_open_path(&mut self) -> bool {
+    /// Opens further paths if all have ended with a new result that is implausible, and contacts
+    /// are left to start from. Returns whether it did.
+    pub(super) fn try_open_paths(&mut self) -> bool {
         let max_paths = self.config.max_paths.min(MAX_PATHS);
-        if self.paths.len() >= max_paths {
+        let remaining = max_paths.saturating_sub(self.paths.len());
+        if remaining == 0 {
             return false;
         }
         let end = self.answered().last().map(|last| last.distance);
         if end == self.check.end {
-            self.check.agreeing += 1;
-        } else {
-            self.check.end = end;
-            self.check.agreeing = 0;
+            return false;
         }
-        self.check.agreeing < self.sparsity() && self.start_path(max_paths - self.paths.len())
+        self.check.end = end;
+        let count = self.sparsity().min(remaining);
+        count > 0 && self.start_paths(count, remaining)
     }
 
     /// How many times as far as expected the results reach; 0 if chance explains the distance.
@@ -84,35 +81,27 @@ impl<A: Address> Lookup<A> {
         usize::try_from(end.div_ceil(expected)).unwrap_or(usize::MAX)
     }
 
-    /// Starts a new path with its share of the contacts that were not asked yet, from near to far.
-    /// `paths` is the number of paths that may still be opened.
-    fn start_path(&mut self, paths: usize) -> bool {
+    /// Starts up to `count` paths, and returns whether it has started any. The contacts that were
+    /// not asked yet are divided evenly among the `remaining` paths that may still be opened.
+    fn start_paths(&mut self, count: usize, remaining: usize) -> bool {
         // Contacts that malicious nodes returned must not fill the shortlist.
         self.shortlist.trim(2 * self.config.results);
-        let path = self.paths.len() as u8;
         let is_new = |seed: &&Seed<A>| {
             let candidate = self.shortlist.get(seed.contact.id);
             candidate.is_none_or(|candidate| candidate.state == State::New)
         };
-        let seeds: Vec<_> = self
-            .check
-            .seeds
-            .iter()
-            .filter(is_new)
-            .step_by(paths)
-            .cloned()
-            .collect();
-        if seeds.is_empty() {
-            return false;
-        }
-        for seed in seeds {
-            match self.shortlist.get_mut(seed.contact.id) {
-                Some(candidate) => candidate.path = path,
-                None => self.add_seed(seed, path),
+        let seeds: Vec<_> = self.check.seeds.iter().filter(is_new).cloned().collect();
+        for first in 0..count.min(seeds.len()) {
+            let path = self.paths.len() as u8;
+            self.paths.push(PathState::default());
+            for seed in seeds[first..].iter().step_by(remaining) {
+                match self.shortlist.get_mut(seed.contact.id) {
+                    Some(candidate) => candidate.path = path,
+                    None => self.add_seed(seed.clone(), path),
+                }
             }
         }
         self.shortlist.settle();
-        self.paths.push(PathState::default());
-        true
+        !seeds.is_empty()
     }
 }

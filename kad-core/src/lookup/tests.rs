@@ -343,6 +343,49 @@ fn a_result_that_is_n_times_too_sparse_needs_n_agreeing_paths() {
 }
 
 #[test]
+fn further_paths_run_at_once_from_different_contacts() {
+    let mut lookup = with_path_check(MAX_PATHS);
+    let mut waiting = asked(&mut lookup);
+    while lookup.paths.len() == 1 {
+        for id in waiting {
+            lookup.on_response(&far(id), [200, 202, 204, 206].map(far).into_iter());
+        }
+        waiting = asked(&mut lookup);
+    }
+    let path_of = |id: &u64| lookup.shortlist.get(far(*id).id).unwrap().path;
+    let paths: BTreeSet<u8> = waiting.iter().map(path_of).collect();
+    assert_eq!(paths, BTreeSet::from([1, 2, 3, 4]));
+}
+
+/// A lookup that asks one seed first, with a result radius of 10.
+fn asking_one(seeds: core::ops::Range<u64>) -> Lookup<u32> {
+    let mut lookup = lookup(20, nodes(seeds));
+    lookup.config.result_radius = Distance::from_limbs([0, 0, 0, 10]);
+    lookup.ask_one_first();
+    lookup
+}
+
+#[test]
+fn a_likely_holder_is_asked_alone_until_it_answers_fails_or_is_late() {
+    let ends: [fn(&mut Lookup<u32>); 3] = [
+        |lookup| answer(lookup, 1, 0..0),
+        |lookup| lookup.on_failure(node(1).id),
+        |lookup| lookup.on_late(node(1).id),
+    ];
+    for end in ends {
+        let mut lookup = asking_one(1..30);
+        assert_eq!(asked(&mut lookup), [1]);
+        end(&mut lookup);
+        assert_eq!(asked(&mut lookup), [2, 3, 4]);
+    }
+}
+
+#[test]
+fn without_a_likely_holder_alpha_are_asked_at_once() {
+    assert_eq!(asked(&mut asking_one(11..30)), [11, 12, 13]);
+}
+
+#[test]
 fn dead_nodes_explain_a_sparse_result_only_up_to_half_of_k() {
     let mut lookup = with_path_check(MAX_PATHS);
     for id in asked(&mut lookup) {

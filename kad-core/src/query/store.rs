@@ -6,6 +6,8 @@
 //!
 //! While the lookup makes progress it sends FIND_NODE. Near the key it sends STORE at once: the
 //! response to a STORE names closer contacts too, so most holders cost one request and not two.
+//! If this node is likely a holder, it writes its copy at the same time, so that the write waits
+//! for all disks once.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -145,6 +147,33 @@ impl<A: Address> StoreTask<A> {
             && !self.suspects_cluster(lookup)
     }
 
+    /// Whether the local copy is written before the closest nodes have answered.
+    fn writes_locally_now(&self, lookup: &Lookup<A>) -> bool {
+        // With `expected`, the closest nodes decide first.
+        if self.local != LocalOp::NotStarted || self.expected.is_some() {
+            return false;
+        }
+        match self.reason {
+            // The query may end early, and the pin must exist by then.
+            StoreReason::Publish { pin: true } => true,
+            StoreReason::Publish { pin: false } => {
+                self.replicas.len() > 0
+                    && !self.defence.is_probing()
+                    && self.is_likely_holder(lookup)
+            }
+            StoreReason::Republish | StoreReason::Repair => false,
+        }
+    }
+
+    /// Whether this node is among the closest known nodes. A routing table is complete near its own
+    /// id, so the lookup rarely finds enough closer nodes to make the local copy a surplus.
+    fn is_likely_holder(&self, lookup: &Lookup<A>) -> bool {
+        self.policy.holder_id.is_some_and(|holder_id| {
+            let own = holder_id.distance(lookup.target());
+            lookup.closest().filter(|other| *other < own).count() < self.wanted
+        })
+    }
+
     /// The k closest are known: those that do not have the record get it, the local store included.
     fn complete(&mut self, lookup: &Lookup<A>, idle: bool) -> QueryAction<A> {
         if let Some(contact) = lookup
@@ -174,7 +203,11 @@ impl<A: Address> StoreTask<A> {
         // The nodes that replaced a late one may have refused the record.
         let is_overdue = lookup.is_response_overdue() || self.replicas.is_response_overdue();
         let needs_late_peer = is_overdue && self.replicas.holders().count() < self.wanted;
-        if !idle || needs_late_peer || [self.local, self.schedule].contains(&LocalOp::Pending) {
+        // The application does not wait for the next due time: without it, the record is merely
+        // republished early.
+        let awaits_schedule =
+            self.schedule == LocalOp::Pending && self.reason == StoreReason::Republish;
+        if !idle || needs_late_peer || self.local == LocalOp::Pending || awaits_schedule {
             return QueryAction::Wait;
         }
         let is_pinned =
@@ -279,9 +312,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         let Some(lookup) = lookup else {
             return QueryAction::finish_if(idle);
         };
-        // The pinned copy is written at once, before an early end of the query. With `expected` the
-        // closest nodes decide first.
-        if self.pins() && self.local == LocalOp::NotStarted && self.expected.is_none() {
+        if self.writes_locally_now(lookup) {
             return self.put_locally();
         }
         match lookup.next() {

@@ -85,6 +85,8 @@ fn a_client_of_the_rule_reads_and_holds_nothing_and_a_refused_peer_is_not_served
     }
     medium.kill(4);
     assert!(is_served(&mut medium, 3));
+    // The node does not know that it is a client, and fetches records in the repair after its join.
+    medium.run(MINUTE);
     let record = medium.immutable(b"value");
     medium.put(0, &record, PutOptions::default()).unwrap();
     medium.run(MINUTE);

@@ -43,14 +43,14 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
         }
     }
     let mut elapsed = Duration::ZERO;
-    for requester in 0..200 {
+    for round in 0..10 * 200 {
         let target = world.rng.key();
-        let (outcome, stats) = world.ask(requester, Command::FindNode { target });
+        let (outcome, stats) = world.ask(round % 200, Command::FindNode { target });
         assert!(matches!(outcome, Ok(outcome::Closest(closest)) if closest.len() == 8));
         elapsed += stats.elapsed;
     }
     eprintln!(
-        "share {share}: {fast} of {all} far contacts are fast, {swaps} swaps, 200 lookups took \
+        "share {share}: {fast} of {all} far contacts are fast, {swaps} swaps, 2,000 lookups took \
          {elapsed:?}"
     );
     (100 * fast / all, elapsed, swaps)

@@ -395,7 +395,8 @@ async fn a_pinned_put_reads_no_chunk_few_rows_and_its_entries_in_batches() {
     );
     // The last step of an upload reads the index nodes, to renew their chunks by key.
     assert!(bodies as u64 <= file.indexes);
-    assert!(rows < 50 && entries <= count(None));
+    // Entries are read once for each commit, and once for each of these index nodes.
+    assert!(rows < 50 && entries <= count(None) + bodies);
 }
 
 #[tokio::test]

@@ -38,6 +38,8 @@ struct Harness {
     /// Until then, the uplink reports every 10 s that the queue advances.
     shared_until: Instant,
     pings: Vec<NodeId>,
+    /// How long an operation of the local store takes. It always fails.
+    local_disk: Duration,
     ended: BTreeMap<QueryId, Event<u32>>,
 }
 
@@ -63,6 +65,7 @@ impl Harness {
             free: Instant::ZERO,
             shared_until: Instant::ZERO,
             pings: Vec::new(),
+            local_disk: Duration::ZERO,
             ended: BTreeMap::new(),
         };
         for _ in 0..10 {
@@ -180,8 +183,8 @@ impl Harness {
                 }
                 Output::Store { id, .. } => {
                     let reply = StoreReply::Failed;
-                    self.coming
-                        .insert((self.now.monotonic, id.0), Input::Store { id, reply });
+                    let at = self.now.monotonic + self.local_disk;
+                    self.coming.insert((at, id.0), Input::Store { id, reply });
                 }
                 _ => {}
             }
@@ -500,4 +503,57 @@ fn a_store_waits_for_a_shared_uplink_only_while_its_queue_advances() {
             advances
         );
     }
+}
+
+/// A harness in which every peer returns `record(b"one")` after 1 ms at its disk.
+fn with_holders() -> Harness {
+    let mut harness = Harness::new();
+    let disk = Duration::from_millis(1);
+    harness.disks = (1..=CONTACTS).map(|n| (contact(n).id, disk)).collect();
+    harness
+}
+
+fn get(harness: &mut Harness) -> QueryStats {
+    let (found, stats) = harness.run::<outcome::Found<_>>(Command::FindValue {
+        key: record(b"one").key(),
+        kind: Kind::Immutable,
+        read: Read::First,
+    });
+    assert_eq!(found.unwrap().records, [record(b"one")]);
+    stats
+}
+
+#[test]
+fn a_get_sends_one_request_if_the_table_has_a_holder() {
+    assert_eq!(get(&mut with_holders()).requests, 1);
+}
+
+#[test]
+fn a_get_hedges_its_only_request_early_although_the_connection_may_be_closed() {
+    let mut harness = with_holders();
+    // After a slow start, requests to contacts without a recent round trip are hedged late.
+    for _ in 0..100 {
+        harness.machine.timeouts.sample(80 * ROUND_TRIP, None);
+    }
+    harness.now.monotonic = harness.now.monotonic + Duration::from_secs(61);
+    harness.feed(Input::Timeout);
+    harness.dead.insert(closest(record(b"one").key())[0]);
+    let stats = get(&mut harness);
+    assert!(stats.requests > 1, "{stats:?}");
+    assert!(stats.elapsed <= late() + 2 * ROUND_TRIP, "{stats:?}");
+}
+
+#[test]
+fn a_holder_writes_its_own_copy_while_its_peers_write() {
+    let disk = Duration::from_millis(40);
+    let mut harness = Harness::new();
+    harness.disks = (1..=CONTACTS).map(|n| (contact(n).id, disk)).collect();
+    harness.local_disk = disk;
+    // The id of the machine is 0, so it is among the closest to a key that begins with zeros.
+    let records =
+        (0..u16::MAX).map(|n| Record::immutable(&n.to_be_bytes(), EXPIRY, &rules(), START));
+    let mut records = records.map(Result::unwrap);
+    let near = records.find(|record| record.key().to_limbs()[0] >> 58 == 0);
+    let (_, elapsed) = harness.store(near.unwrap(), usize::MAX);
+    assert!((disk..2 * disk).contains(&elapsed), "{elapsed:?}");
 }
