@@ -3,6 +3,10 @@
 //! A client of a small network dials all its nodes at once. Thirteen first packets are twice what a
 //! router with an uplink of 500 kbit/s buffers, and each lost one costs 300 ms. So only a few dials
 //! wait for their first answer, and more as answers arrive, as in TCP slow start.
+//!
+//! The limit grows slowly while dials wait for it, because each increase then adds a packet to the
+//! queue of the uplink. Other answers raise it quickly, until a lookup can dial the k closest nodes
+//! at once.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -15,8 +19,11 @@ use super::error::QuicError;
 /// Initial limit on unanswered dials: 6 KB, which such a router buffers.
 const INITIAL_UNANSWERED: usize = 5;
 
-/// Answers after which that limit grows by one.
+/// Answers after which that limit grows by one, if dials are waiting.
 const ANSWERS_PER_PERMIT: usize = 4;
+
+/// The limit up to which each other answer raises it by one: the default k.
+const FAST_GROWTH_LIMIT: usize = 20;
 
 /// Time after which a dial without an answer no longer counts, as its packet has left all queues.
 const UNANSWERED_TIMEOUT: Duration = Duration::from_millis(250);
@@ -25,7 +32,8 @@ pub(crate) struct Dials {
     limit: usize,
     concurrent: Semaphore,
     unanswered: Semaphore,
-    answers: AtomicUsize,
+    /// The growth of the limit so far, in units of 1 / [`ANSWERS_PER_PERMIT`].
+    growth: AtomicUsize,
 }
 
 impl Dials {
@@ -35,7 +43,7 @@ impl Dials {
             limit,
             concurrent: Semaphore::new(limit),
             unanswered: Semaphore::new(INITIAL_UNANSWERED.min(limit)),
-            answers: AtomicUsize::new(0),
+            growth: AtomicUsize::new(0),
         }
     }
 
@@ -51,27 +59,37 @@ impl Dials {
             .acquire()
             .await
             .map_err(|_| QuicError::Closed)?;
-        tokio::pin!(dial);
-        if passes_uplink {
-            let _permit = self
-                .unanswered
-                .acquire()
-                .await
-                .map_err(|_| QuicError::Closed)?;
-            if let Ok(result) = timeout(UNANSWERED_TIMEOUT, &mut dial).await {
-                return result.inspect(|_| self.on_answer());
-            }
+        if !passes_uplink {
+            return dial.await;
         }
-        dial.await
+        let unanswered = self
+            .unanswered
+            .acquire()
+            .await
+            .map_err(|_| QuicError::Closed)?;
+        tokio::pin!(dial);
+        let early = timeout(UNANSWERED_TIMEOUT, &mut dial).await;
+        drop(unanswered);
+        let answer = match early {
+            Ok(result) => result?,
+            Err(_) => dial.await?,
+        };
+        self.on_answer();
+        Ok(answer)
     }
 
     fn on_answer(&self) {
-        let answers = self.answers.fetch_add(1, Relaxed) + 1;
-        if answers.is_multiple_of(ANSWERS_PER_PERMIT)
-            && INITIAL_UNANSWERED + answers / ANSWERS_PER_PERMIT <= self.limit
-        {
-            self.unanswered.add_permits(1);
-        }
+        let limit_at =
+            |growth: usize| (INITIAL_UNANSWERED + growth / ANSWERS_PER_PERMIT).min(self.limit);
+        let is_dial_waiting = self.unanswered.available_permits() == 0;
+        let step = if is_dial_waiting || limit_at(self.growth.load(Relaxed)) >= FAST_GROWTH_LIMIT {
+            1
+        } else {
+            ANSWERS_PER_PERMIT
+        };
+        let before = self.growth.fetch_add(step, Relaxed);
+        self.unanswered
+            .add_permits(limit_at(before + step) - limit_at(before));
     }
 
     /// Ends all waiting dials.
@@ -116,6 +134,19 @@ mod tests {
         );
         peak_concurrency(&dials, 1000, quick).await;
         assert_eq!(peak_concurrency(&dials, 1000, quick).await, 64);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_join_twenty_dials_start_at_once_also_on_a_long_path() {
+        for rtt in [30, 100, 300].map(Duration::from_millis) {
+            let dials = Dials::new(64);
+            for count in [1, 3, 3, 3, 20] {
+                peak_concurrency(&dials, count, rtt).await;
+            }
+            let began = tokio::time::Instant::now();
+            peak_concurrency(&dials, 20, rtt).await;
+            assert_eq!(began.elapsed(), rtt);
+        }
     }
 
     #[tokio::test(start_paused = true)]
