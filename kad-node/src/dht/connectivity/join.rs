@@ -42,6 +42,10 @@ const MIN_GRACE_PERIOD: Duration = Duration::from_millis(50);
 /// The longest grace period: three round trips of a bad path.
 const MAX_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
+/// How long a bootstrap node that has completed a handshake may take to answer a request. The
+/// handshake shows that it runs, so it or this machine is only busy.
+const SLOW_PEER_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// How long a node without bootstrap nodes waits for mDNS before it reports that it is alone. mDNS
 /// answers within a tenth of a second, and repeats a lost query after one.
 const MDNS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -276,15 +280,19 @@ impl<T: Transport> Joiner<T> {
             let others = &self.peers[tried..];
             contacts.extend(self.dial(others, others.len(), true, &mut errors).await.0);
         }
+        let retry_duration = if contacts.is_empty() {
+            Duration::ZERO
+        } else {
+            SLOW_PEER_TIMEOUT
+        };
         // The latest contacts come first.
-        let seeds = contacts
+        let seeds: Vec<_> = contacts
             .into_iter()
             .rev()
             .chain(recent)
             .take(MAX_SEEDS)
             .collect();
-        self.engine
-            .bootstrap(seeds)
+        self.bootstrap(&seeds, retry_duration)
             .await
             .map_err(|error| match error {
                 NodeError::Query(error) => JoinError::Unreachable {
@@ -294,6 +302,26 @@ impl<T: Transport> Joiner<T> {
                 // A query has no other error.
                 _ => JoinError::Stopped,
             })
+    }
+
+    /// Runs the bootstrap query, and repeats it for `retry_duration` while its requests time out.
+    async fn bootstrap(
+        &self,
+        seeds: &[Contact<T::Address>],
+        retry_duration: Duration,
+    ) -> Result<(), NodeError> {
+        let deadline = Instant::now() + retry_duration;
+        loop {
+            let started = Instant::now();
+            let result = self.engine.bootstrap(seeds.to_vec()).await;
+            // Refusals give the same error, but without a delay.
+            let has_timed_out = started.elapsed() >= MIN_RETRY_DELAY
+                && matches!(result, Err(NodeError::Query(QueryError::Unanswered)));
+            if !has_timed_out || Instant::now() >= deadline {
+                return result;
+            }
+            tracing::debug!("the bootstrap nodes are slow; asking them again");
+        }
     }
 
     /// Dials `parallel` bootstrap nodes at once, and another one after each failure and each

@@ -22,6 +22,15 @@ struct Fixture {
 
 fn fixture(remembers_contact: bool, uses_mdns: bool) -> Fixture {
     let network = Network::new(1, Conditions::default());
+    fixture_in(network, Vec::new(), remembers_contact, uses_mdns)
+}
+
+fn fixture_in(
+    network: Network,
+    peers: Vec<Peer>,
+    remembers_contact: bool,
+    uses_mdns: bool,
+) -> Fixture {
     let id = |n: u8| Keypair::from_secret(&[n; 32]).node_id();
     let transport = network.join(id(1), "10.0.0.1:4000".parse().unwrap());
     let contact = Contact::new(id(2), "10.0.0.2:4000".parse().unwrap());
@@ -40,7 +49,7 @@ fn fixture(remembers_contact: bool, uses_mdns: bool) -> Fixture {
         environment: Environment::default(),
         transport: Arc::new(transport),
         engine: engine.downgrade(),
-        peers: Vec::new(),
+        peers,
         uses_mdns,
         table_state: table_states,
         reachability: Some(reachability.subscribe()),
@@ -80,6 +89,20 @@ impl Fixture {
             }
             _ => panic!("not a bootstrap query"),
         }
+    }
+
+    /// Waits for a bootstrap query, and reports after `delay` that no peer has answered.
+    async fn fail_bootstrap(&mut self, delay: Duration) {
+        let Some(DriverCommand::Query { answer, .. }) = self.commands.recv().await else {
+            panic!("no query")
+        };
+        sleep(delay).await;
+        let failed = Finished {
+            query: QueryId(0),
+            result: Err(QueryError::Unanswered),
+            stats: QueryStats::default(),
+        };
+        answer.send(Ok(Event::Bootstrapped(failed))).unwrap();
     }
 
     async fn wait_for_state(&mut self, state: &JoinState) {
@@ -158,15 +181,7 @@ async fn a_node_without_bootstrap_nodes_waits_for_mdns_before_it_is_alone() {
 async fn a_new_relay_ends_the_pause_between_attempts() {
     let mut fixture = fixture(true, false);
     for _ in 0..7 {
-        let Some(DriverCommand::Query { answer, .. }) = fixture.commands.recv().await else {
-            panic!("no query")
-        };
-        let failed = Finished {
-            query: QueryId(0),
-            result: Err(kad_core::QueryError::Unanswered),
-            stats: QueryStats::default(),
-        };
-        answer.send(Ok(Event::Bootstrapped(failed))).unwrap();
+        fixture.fail_bootstrap(Duration::ZERO).await;
     }
     let relay = Contact::new(kad_core::NodeId::default(), ([10, 0, 0, 3], 4000).into());
     fixture
@@ -175,4 +190,26 @@ async fn a_new_relay_ends_the_pause_between_attempts() {
     let began = Instant::now();
     fixture.answer_bootstrap().await;
     assert_eq!(began.elapsed(), MIN_RETRY_DELAY);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_bootstrap_node_is_asked_again_after_timeouts_but_not_after_a_refusal() {
+    let timeouts = (Duration::from_secs(2), SLOW_PEER_TIMEOUT);
+    let refusal = (Duration::ZERO, Duration::ZERO);
+    for (delay, expected) in [timeouts, refusal] {
+        let network = Network::new(1, Conditions::default());
+        let id = Keypair::from_secret(&[2; 32]).node_id();
+        let running = network.join(id, ([10, 0, 0, 2], 4000).into());
+        let peers = vec![Peer::from(running.local().address)];
+        let mut fixture = fixture_in(network, peers, false, false);
+        let began = Instant::now();
+        while *fixture.state.borrow() == JoinState::Joining {
+            fixture.fail_bootstrap(delay).await;
+            sleep(Duration::from_millis(1)).await;
+        }
+        let limits = expected..expected + delay + MIN_RETRY_DELAY;
+        assert!(limits.contains(&began.elapsed()), "{:?}", began.elapsed());
+        fixture.answer_bootstrap().await;
+        fixture.wait_for_state(&JoinState::Joined).await;
+    }
 }
