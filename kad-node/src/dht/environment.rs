@@ -137,16 +137,22 @@ impl Environment {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NodeError> {
-        let result = if self.0.cores().is_some() {
-            match tokio::task::spawn_blocking(work).await {
-                Ok(value) => Ok(value),
-                Err(error) => Err(error.try_into_panic().map_err(|_| NodeError::Stopped)?),
-            }
-        } else {
-            catch_unwind(AssertUnwindSafe(work))
-        };
-        result.map_err(|panic| NodeError::Panicked(panic_message(&*panic)))
+        if self.0.cores().is_none() {
+            return run_in_place(work);
+        }
+        tokio::task::spawn_blocking(work).await.map_err(|error| {
+            let panic = error.try_into_panic();
+            panic.map_or(NodeError::Stopped, |panic| {
+                NodeError::Panicked(panic_message(&*panic))
+            })
+        })
     }
+}
+
+/// Runs short work that does not block, with the errors of [`Environment::blocking`].
+pub(crate) fn run_in_place<T>(work: impl FnOnce() -> T) -> Result<T, NodeError> {
+    catch_unwind(AssertUnwindSafe(work))
+        .map_err(|panic| NodeError::Panicked(panic_message(&*panic)))
 }
 
 /// The clock readings for a state machine.

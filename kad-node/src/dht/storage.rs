@@ -56,6 +56,8 @@ pub(super) struct StorageParts {
     pub(super) calls: CallMonitor,
     /// The database of the store, if that is in the data directory.
     pub(super) file: Option<PathBuf>,
+    /// Whether the store has no backend, so that its calls never block.
+    pub(super) is_in_memory: bool,
     pub(super) policy: Arc<Policy>,
     pub(super) hooks: AllStoreHooks,
     pub(super) environment: Environment,
@@ -67,6 +69,8 @@ pub(crate) struct Storage {
     /// A permit for each of [`MAX_WAITING_BYTES`].
     waiting_bytes: Arc<Semaphore>,
     health: Arc<Health>,
+    /// Whether the store has no backend, so that its calls never block.
+    pub(super) is_in_memory: bool,
     /// Set to true to let the writer finish. Closed once it has released the store.
     is_closing: watch::Sender<bool>,
     /// The records with versions that readers see since the latest flushes.
@@ -86,6 +90,7 @@ impl Storage {
             writes,
             waiting_bytes: Arc::new(Semaphore::new(MAX_WAITING_BYTES)),
             health: writer.health.clone(),
+            is_in_memory: writer.is_in_memory,
             is_closing,
             change_log: writer.change_log.subscribe(),
         };
@@ -166,7 +171,10 @@ impl Storage {
             drop(permit);
             done(reply);
         };
-        self.send(Write::new(reads, put, done))
+        self.send(match origin {
+            Origin::Republished { .. } => Write::Schedule(Box::new(put), Box::new(done), reads),
+            _ => Write::new(reads, put, done),
+        })
     }
 
     /// Extends the lifetimes of immutable values; `done` is called as for [`put`](Self::put).

@@ -84,6 +84,7 @@ impl Builder {
             (None, Some(files)) => Some(files.path(RECORDS_FILE)),
             _ => None,
         };
+        let is_in_memory = self.store.0.is_none() && file.is_none();
 
         // Opening reads an index entry of each record, which takes a second for a million of them.
         let open = {
@@ -103,6 +104,7 @@ impl Builder {
             store,
             calls,
             file,
+            is_in_memory,
             policy: policy.clone(),
             hooks: hooks.clone(),
             environment: self.environment.clone(),

@@ -46,6 +46,7 @@ fn start(store: Store, policy: Arc<Policy>, hooks: AllStoreHooks) -> Storage {
         store,
         calls: CallMonitor::default(),
         file: None,
+        is_in_memory: false,
         policy,
         hooks,
         environment: Environment::default(),
@@ -87,6 +88,18 @@ async fn versions_in_the_same_write_share_one_flush() {
     let (storage, ..) = storage();
     let versions: Vec<Record> = (1..=60).map(|seq| version(1, seq, b"draft")).collect();
     assert_eq!(put(&storage, &versions, false), [Verdict::Stored; 60]);
+    assert_eq!(storage.stats().flushes, 1);
+    storage.close().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_due_time_of_a_pin_shares_the_flush_of_the_next_write() {
+    let (storage, ..) = storage();
+    let due = UnixTime::system();
+    let republished = vec![version(1, 1, b"pinned").into()];
+    assert!(storage.put(republished, Origin::Republished { due }, drop));
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    storage.update_meta(|_| Ok(())).await.unwrap();
     assert_eq!(storage.stats().flushes, 1);
     storage.close().await;
 }

@@ -11,14 +11,14 @@ use kad_core::raw::{MAX_RECORD, Origin, Slot, Source, StoreEntry, StoreReply};
 use kad_core::{Key, Kind, Record, RecordError, UnixTime, Verdict};
 use kad_store::{Prefetch, Put, Reader, Store, StoreError};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use self::upkeep::{FIRST_RETRY_DELAY, MAINTENANCE_INTERVAL};
 use super::change_log::ChangeLog;
 use super::health::Health;
 use super::policy::Policy;
 use super::{StorageParts, disk};
-use crate::dht::environment::Environment;
+use crate::dht::environment::{Environment, run_in_place};
 use crate::dht::error::{NodeError, NodeFailure};
 use crate::dht::storage::hooks::AllStoreHooks;
 
@@ -27,6 +27,10 @@ pub(super) const TASK: &str = "store";
 
 /// The most writes that share one flush, which limits how long the first one waits.
 const MAX_BATCH: usize = 256;
+
+/// How long a [`Write::Schedule`] waits for another write. It follows each pinned put, and a flush
+/// of its own would delay the caller's next write.
+const SCHEDULE_DELAY: Duration = Duration::from_millis(10);
 
 /// The most damaged records that could not be removed and are not tried again before a restart.
 /// Beyond this number the disk is failing, and no further removal is tried.
@@ -37,6 +41,9 @@ pub(super) enum Write {
     /// A change, with a callback that gets its result after the next flush, and the slots that it
     /// reads.
     Change(Change, Callback, Prefetch),
+    /// A change of the time at which pinned records are republished. It waits for
+    /// [`SCHEDULE_DELAY`], to share the flush of another write.
+    Schedule(Change, Callback, Prefetch),
     /// A change that removes records, or that leads to their removal. It has a flush of its own, and
     /// is tried even while the store fails, because it makes space on a full disk.
     Removal(Change, Callback),
@@ -73,6 +80,7 @@ pub(super) struct Writer {
     pub(super) store: Store,
     reader: Reader,
     file: Option<PathBuf>,
+    pub(super) is_in_memory: bool,
     /// Whether the log has said that the store refuses records, and the store has had little space
     /// since.
     has_warned: bool,
@@ -102,6 +110,7 @@ impl Writer {
             reader: parts.store.reader(),
             store: parts.store,
             file: parts.file,
+            is_in_memory: parts.is_in_memory,
             has_warned: false,
             policy: parts.policy,
             hooks: parts.hooks,
@@ -122,8 +131,8 @@ impl Writer {
         writer
     }
 
-    /// Runs until the store is closed, or its handle is dropped. All calls of the backend are made
-    /// on a thread that may block.
+    /// Runs until the store is closed, or its handle is dropped. All calls of a backend are made on
+    /// a thread that may block.
     pub(super) async fn run(
         self,
         mut waiting: mpsc::Receiver<Write>,
@@ -149,11 +158,28 @@ impl Writer {
                     .await
                     .or_else(failure_of);
             }
+            if !writer.is_in_memory && matches!(batch[..], [Write::Schedule(..)]) {
+                // Without another write, the schedule is flushed alone.
+                let _ = timeout(SCHEDULE_DELAY, waiting.recv_many(&mut batch, MAX_BATCH - 1)).await;
+            }
+            // Waking a thread takes longer than a write to memory. Removals and the maintenance may
+            // visit many records.
+            let is_short = writer.is_in_memory
+                && Instant::now() < writer.next_maintenance
+                && !batch.is_empty()
+                && batch
+                    .iter()
+                    .all(|write| matches!(write, Write::Change(..) | Write::Schedule(..)));
             let turn = move || {
                 let deadline = writer.turn(batch);
                 (writer, deadline)
             };
-            (writer, deadline) = match environment.blocking(turn).await {
+            let result = if is_short {
+                run_in_place(turn)
+            } else {
+                environment.blocking(turn).await
+            };
+            (writer, deadline) = match result {
                 Ok(result) => result,
                 Err(error) => return failure_of(error),
             };
@@ -184,7 +210,7 @@ impl Writer {
         self.prefetch(&batch);
         for write in batch {
             match write {
-                Write::Change(change, done, _) => {
+                Write::Change(change, done, _) | Write::Schedule(change, done, _) => {
                     let reply = self.apply(change);
                     self.replies.push((done, reply));
                 }
@@ -219,7 +245,7 @@ impl Writer {
     fn prefetch(&mut self, batch: &[Write]) {
         let mut all = Prefetch::default();
         for write in batch {
-            if let Write::Change(_, _, reads) = write {
+            if let Write::Change(_, _, reads) | Write::Schedule(_, _, reads) = write {
                 all.merge(reads);
             }
         }

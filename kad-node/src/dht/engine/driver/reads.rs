@@ -24,6 +24,7 @@ use tokio::task::{JoinError, JoinHandle};
 use tokio::time::timeout;
 
 use super::{Completion, Driver};
+use crate::dht::environment::run_in_place;
 use crate::dht::error::NodeError;
 use crate::dht::storage::Storage;
 
@@ -197,9 +198,9 @@ impl<T: Transport> Driver<T> {
         });
     }
 
-    /// Reads on a blocking thread. A slow read fails while the store is unresponsive, so that its
-    /// query can ask the peers. A repeatable query asks them anyway, so its read fails only once a
-    /// call of the store has reached its time limit.
+    /// Reads on a blocking thread, except for one record in memory. A slow read fails while the
+    /// store is unresponsive, so that its query can ask the peers. A repeatable query asks them
+    /// anyway, so its read fails only once a call of the store has reached its time limit.
     fn start_reading(&self, op: StoreOp, now: UnixTime, is_repeatable: bool) -> Reading {
         let reader = self.parts.reader.clone();
         let storage = self.parts.storage.clone();
@@ -209,6 +210,7 @@ impl<T: Transport> Driver<T> {
         let environment = self.parts.rpc.environment.clone();
         let on_damage = on_damage(storage.clone());
         let is_page = matches!(&op, StoreOp::Get { query, .. } if query.kind.has_subkeys());
+        let is_short = storage.is_in_memory && !is_page && matches!(op, StoreOp::Get { .. });
         let for_application = matches!(
             op,
             StoreOp::Get {
@@ -225,13 +227,16 @@ impl<T: Transport> Driver<T> {
         .clone();
         let read = async move {
             let permit = limit.acquire_owned().await;
-            environment
-                .blocking(move || {
-                    let _permit = permit;
-                    let reply = answer::read(&reader, &op, &signers, &rules, now, on_damage);
-                    reply.map(|reply| policy.filter_reply(reply))
-                })
-                .await
+            let read = move || {
+                let _permit = permit;
+                let reply = answer::read(&reader, &op, &signers, &rules, now, on_damage);
+                reply.map(|reply| policy.filter_reply(reply))
+            };
+            if is_short {
+                run_in_place(read)
+            } else {
+                environment.blocking(read).await
+            }
         };
         tokio::spawn(async move {
             let mut read = pin!(read);
