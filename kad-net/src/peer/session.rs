@@ -412,6 +412,7 @@ impl PeerSession {
         // Sent under the lock, so that the latest value is the last one.
         self.needs_path.send_replace(true);
         drop(inner);
+        self.wake();
         Ok(state)
     }
 }

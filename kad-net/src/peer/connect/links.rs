@@ -70,6 +70,8 @@ pub(super) struct Link {
     search_now: Notify,
     /// Signals each new DHT connection.
     connected: watch::Sender<()>,
+    /// Signals each DHT request of this node.
+    requested: watch::Sender<()>,
 }
 
 impl Links {
@@ -181,6 +183,7 @@ pub(super) fn get_or_open(
             addresses: Mutex::default(),
             search_now: Notify::new(),
             connected: watch::Sender::new(()),
+            requested: watch::Sender::new(()),
         });
         all.insert(peer, link.clone());
         network
@@ -225,6 +228,7 @@ pub(crate) async fn get_or_dial(
     let Some(link) = get_or_open(network, to.id, to.address.sockets(), Duration::ZERO) else {
         return dial::get_or_dial(&network.transport, to).await;
     };
+    link.requested.send_replace(());
     if let Some(pooled) = network.transport.pool.get(&to.id) {
         return Ok((pooled, true));
     }

@@ -20,11 +20,8 @@ const LINGER: Duration = Duration::from_secs(2);
 /// leaves the closing to the other end.
 const LONG_LINGER: Duration = Duration::from_secs(30);
 
-/// Interval of checks for suspect and dead paths.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Interval of checks while a path is in use: an eighth of the time after which a silent path is
-/// suspect.
+/// Interval of checks while a session has connections or expects an answer: an eighth of the time
+/// after which a silent path is suspect.
 const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The result of checking the timers.
@@ -38,6 +35,7 @@ struct Due {
 impl PeerSession {
     /// Maintains the session until it was unused for a while or the transport closes.
     pub(crate) async fn maintain(self: Arc<Self>, _alive: TaskToken) {
+        let mut was_woken = false;
         loop {
             let now = Instant::now();
             let has_fallen_silent = self.detect_silence(now);
@@ -45,7 +43,7 @@ impl PeerSession {
             if has_fallen_silent {
                 self.all.report_silence();
             }
-            let due = self.due(now);
+            let due = self.due(now, was_woken);
             for state in due.failed {
                 let waited = self.all.limits.path_timeout;
                 self.close_connection(&state, ConnectionError::NoPath { waited });
@@ -53,10 +51,10 @@ impl PeerSession {
             if due.end {
                 break;
             }
-            tokio::select! {
-                () = self.wakeup.notified() => {}
-                () = tokio::time::sleep_until(due.next) => {}
-            }
+            was_woken = tokio::select! {
+                () = self.wakeup.notified() => true,
+                () = tokio::time::sleep_until(due.next) => false,
+            };
         }
         self.all.remove(&self);
     }
@@ -87,15 +85,24 @@ impl PeerSession {
         stats.fold(Traffic::default(), |sum, stats| sum.plus(&stats))
     }
 
-    fn due(&self, now: Instant) -> Due {
+    /// The next check of an idle session: the next full second of the transport. So a member wakes
+    /// up once for all its peers.
+    fn next_idle_check(&self, now: Instant) -> Instant {
+        let started = self.all.started;
+        started + Duration::from_secs(now.duration_since(started).as_secs() + 1)
+    }
+
+    /// Closes unused paths, and returns the other work that is due. `was_woken` says that an event
+    /// has caused this check, such as a ping that is about to leave.
+    fn due(&self, now: Instant, was_woken: bool) -> Due {
         let mut inner = self.inner.lock();
-        let is_active = inner.paths.iter().any(|path| path.is_in_use());
-        let mut next = now
-            + if is_active {
-                ACTIVE_CHECK_INTERVAL
-            } else {
-                CHECK_INTERVAL
-            };
+        let expects_answer = was_woken || inner.paths.iter().any(|path| path.expects_answer());
+        let is_in_use = inner.paths.iter().any(|path| path.is_in_use());
+        let mut next = if is_in_use && (expects_answer || !inner.connections.is_empty()) {
+            now + ACTIVE_CHECK_INTERVAL
+        } else {
+            self.next_idle_check(now)
+        };
         let linger = if self.all.local < self.peer {
             LINGER
         } else {

@@ -37,7 +37,7 @@ pub(crate) struct Path {
 }
 
 /// The counters of QUIC connections that show whether a path works.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Traffic {
     /// Datagrams received.
     received: u64,
@@ -86,8 +86,9 @@ struct Silence {
 const ACTIVE_PING_DELAY: Duration = Duration::from_secs(1);
 
 /// Silence without recent stream data before the peer is pinged. The dialling end sends a
-/// keep-alive every 5 s.
-const IDLE_PING_DELAY: Duration = Duration::from_secs(6);
+/// keep-alive every 5 s, and an idle session is checked once a second, so the ping leaves 5 to
+/// 6 s after the last packet.
+const IDLE_PING_DELAY: Duration = Duration::from_millis(4500);
 
 /// Time without an expected answer after which a path is suspect, or three probe timeouts if these
 /// are longer (RFC 9002, section 6.2).
@@ -207,6 +208,13 @@ impl Path {
             self.mark_suspect();
         }
         is_new
+    }
+
+    /// Whether the last check has found unanswered frames, or has sent a ping for missing
+    /// keep-alives.
+    pub(crate) fn expects_answer(&self) -> bool {
+        let silence = self.silence.lock();
+        silence.unanswered_since.is_some() || silence.has_idle_pinged
     }
 
     /// Sends an empty datagram, which has no meaning but is acknowledged.

@@ -51,6 +51,8 @@ pub(crate) struct SessionTable {
     /// The transport, which finds the hosts behind relays.
     transport: Weak<TransportState>,
     pub(crate) limits: QuicLimits,
+    /// The origin of the times at which all idle sessions are checked together.
+    pub(super) started: Instant,
     inner: Mutex<Inner>,
     pub(crate) nat_handler: NatHandler,
     /// Refused streams of peers.
@@ -113,6 +115,7 @@ impl SessionTable {
             gate: transport.admission.clone(),
             transport: Arc::downgrade(transport),
             limits: transport.limits.clone(),
+            started: Instant::now(),
             inner: Mutex::default(),
             nat_handler,
             refused_streams: AtomicU64::new(0),

@@ -1,7 +1,7 @@
 //! Keeps the DHT connection to a member on the best path.
 //!
 //! The connection does not migrate. A new connection replaces it in the pool, and the old one
-//! finishes its requests.
+//! finishes its requests. While the connection is open and unused, no timer runs.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::quic::address::is_virtual;
 use crate::quic::dial;
 use crate::quic::error::QuicError;
 
-/// Interval of checks of the connection, and so the shortest time between two dials over one path.
+/// The shortest interval of checks of the connection, and so of dials over one path.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Follows the best path until the session ends.
@@ -45,10 +45,13 @@ pub(super) async fn best_path(network: &PeerNetwork, link: &Link) {
 /// Dials a connection over a path whenever the pool has none that uses the path.
 async fn keep_connection(network: &PeerNetwork, link: &Link, path: &Path) {
     let peer = link.session().peer;
-    let is_missing = || {
-        let pooled = network.transport.pool.get(&peer);
-        !path.is_suspect() && pooled.is_none_or(|pooled| pooled.address != path.target())
+    let current = || {
+        let pooled = network.transport.pool.get(&peer)?;
+        (pooled.address == path.target()).then(|| pooled.connection.clone())
     };
+    let is_missing = || !path.is_suspect() && current().is_none();
+    let mut connected = link.connected.subscribe();
+    let mut requested = link.requested.subscribe();
     loop {
         if is_missing() && path.connection.side().is_server() {
             sleep(HEAD_START + 2 * path.connection.rtt()).await;
@@ -59,6 +62,14 @@ async fn keep_connection(network: &PeerNetwork, link: &Link, path: &Path) {
             tracing::debug!(%peer, %error, "a DHT connection could not be opened over the best path");
         }
         sleep(CHECK_INTERVAL).await;
+        if let Some(connection) = current() {
+            // A connection can leave the pool before it closes, which the next request reveals.
+            tokio::select! {
+                _ = connection.closed() => {}
+                _ = connected.changed() => {}
+                _ = requested.changed() => {}
+            }
+        }
     }
 }
 
@@ -85,16 +96,34 @@ async fn connect(network: &PeerNetwork, link: &Link, to: SocketAddr) -> Result<(
 /// Pings the path when the connection gets no answer or is replaced. The session then detects a
 /// dead path, or the peer a new address, without waiting for the next keep-alive.
 async fn ping_after_silence(network: &PeerNetwork, link: &Link, path: &Path) {
-    let mut before = Traffic::default();
+    let traffic = || {
+        let pooled = network.transport.pool.get(&link.session().peer)?;
+        Some(Traffic::default().plus(&pooled.connection.stats()))
+    };
+    let ping = || {
+        if traffic().is_some() {
+            path.ping();
+            link.session().wake();
+        }
+    };
     let mut connected = link.connected.subscribe();
+    let mut requested = link.requested.subscribe();
+    let mut before = None;
     loop {
         let is_replaced = timeout(CHECK_INTERVAL, connected.changed()).await.is_ok();
-        if let Some(pooled) = network.transport.pool.get(&link.session().peer) {
-            let traffic = Traffic::default().plus(&pooled.connection.stats());
-            if is_replaced || traffic.is_unanswered_since(before) {
-                path.ping();
+        let now = traffic();
+        let is_unanswered = now
+            .zip(before)
+            .is_some_and(|(now, before)| now.is_unanswered_since(before));
+        if is_replaced || is_unanswered {
+            ping();
+        } else if now == before {
+            tokio::select! {
+                _ = connected.changed() => ping(),
+                _ = requested.changed() => {}
             }
-            before = traffic;
         }
+        // The request that ends a pause may already have left, so this is the earlier reading.
+        before = now;
     }
 }
