@@ -17,6 +17,7 @@ import pytest
 
 import nautilus_kad as kad
 from nautilus_kad import Node, sync
+from nautilus_kad._endpoint import DataDirectory
 from nautilus_kad._errors import from_problem
 
 pytestmark = pytest.mark.timeout(120)
@@ -236,6 +237,37 @@ async def test_cancelled_calls_release_their_connections(a):
     assert (await a.status()).contacts == 1
     await asyncio.sleep(0)
     assert len(os.listdir("/dev/fd")) <= before
+
+
+async def test_calls_share_a_connection_until_it_is_closed(a, monkeypatch):
+    opened = []
+    connect = DataDirectory.connect
+
+    async def recording_connect(directory):
+        opened.append(await connect(directory))
+        return opened[-1]
+
+    monkeypatch.setattr(DataDirectory, "connect", recording_connect)
+    await a.close()
+    await a.kv_put("shared", "connection")
+    with pytest.raises(kad.NotFound):
+        await a.kv_get("absent")
+    assert (await a.kv_get("shared")).value == b"connection"
+    assert len(opened) == 1
+    # The socket then reports the end of the data, as if the node had closed it.
+    opened[0].shutdown(socket.SHUT_RD)
+    assert (await a.kv_get("shared")).value == b"connection"
+    assert len(opened) == 2
+    await a.close()
+    assert [sock.fileno() for sock in opened] == [-1, -1]
+
+
+def test_a_connection_outlasts_its_event_loop(pair):
+    async def attach():
+        return await Node.attach(pair[0].data)
+
+    node = asyncio.run(attach())
+    assert asyncio.run(node.status()).contacts == 1
 
 
 async def test_a_service_admits_its_peers_and_ends_with_its_block(a, b):

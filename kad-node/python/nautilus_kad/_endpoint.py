@@ -6,7 +6,7 @@ import pwd
 import socket
 import struct
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -55,7 +55,7 @@ class DataDirectory:
     def headers(self) -> dict[str, str]:
         return {"Host": "localhost"}
 
-    async def connect(self, protocol: asyncio.Protocol) -> asyncio.Transport:
+    async def connect(self) -> socket.socket:
         sock = socket.socket(socket.AF_UNIX)
         try:
             self._connect(sock)
@@ -63,7 +63,7 @@ class DataDirectory:
         except BaseException:
             sock.close()
             raise
-        return (await asyncio.get_running_loop().create_unix_connection(lambda: protocol, sock=sock))[0]
+        return sock
 
     def _connect(self, sock: socket.socket) -> None:
         """A Unix socket connects at once, or fails."""
@@ -117,11 +117,16 @@ class Url:
             raise invalid("a URL needs a token", "pass the output of 'kad-node token' as token=")
         self.headers = {"Host": parts.netloc, "Authorization": f"Bearer {token.strip()}"}
 
-    async def connect(self, protocol: asyncio.Protocol) -> asyncio.Transport:
+    async def connect(self) -> socket.socket:
+        loop = asyncio.get_running_loop()
         try:
-            transport, _ = await asyncio.get_running_loop().create_connection(lambda: protocol, self._host, self._port)
+            transport, _ = await loop.create_connection(asyncio.Protocol, self._host, self._port)
         except OSError as error:
             detail = f"no node answers at {self.headers['Host']}: {error}"
             raise NotRunning("not_running", detail, "start it with 'kad-node run --api ADDR'") from None
-        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        return transport
+        # The transport has tried the addresses of the host, but it belongs to one event loop.
+        with closing(transport):
+            sock: socket.socket = transport.get_extra_info("socket").dup()
+        sock.setblocking(False)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        return sock

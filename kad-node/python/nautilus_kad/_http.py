@@ -1,7 +1,7 @@
-"""HTTP/1.1 on asyncio streams.
+"""HTTP/1.1 on non-blocking sockets.
 
-Each request has its own connection. So a cancellation closes the connection, which ends the work in the node, and a
-client can be used after `fork` and in any event loop.
+A call that has read its whole answer leaves its connection for the next call. Any other end closes the connection, so
+a cancellation ends the work in the node. A plain socket belongs to no event loop, so a client can be used in any loop.
 """
 
 import asyncio
@@ -9,6 +9,9 @@ import json
 import logging
 import os
 import socket
+import time
+import weakref
+from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeAlias
@@ -28,6 +31,9 @@ PIECE = 256 * 1024
 # Calls in flight; further calls wait. A process on macOS may open 256 files.
 MAX_CALLS = 128
 
+# Seconds for which an idle connection is used again: half of the time after which the node closes it.
+IDLE_SECONDS = 4
+
 log = logging.getLogger("nautilus_kad")
 
 
@@ -45,29 +51,42 @@ def _texts(fields: Fields) -> dict[str, str]:
 
 
 class Exchange:
-    """A connection with one request and its response."""
+    """One request and its response."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.reader, self.writer = reader, writer
+    def __init__(self, sock: socket.socket) -> None:
+        self.socket = sock
         self.headers: dict[str, str] = {}
         self._http = h11.Connection(h11.CLIENT)
+        self._loop = asyncio.get_running_loop()
         self._pid = os.getpid()
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether request and response are complete, and the node keeps the connection open."""
+        return self._http.our_state is h11.DONE and self._http.their_state is h11.DONE and not self.unparsed
+
+    @property
+    def unparsed(self) -> bytes:
+        """The bytes that have arrived after the response, such as the first bytes of a tunnel."""
+        return self._http.trailing_data[0]
 
     def close(self) -> None:
         if os.getpid() == self._pid:
             # A fork may have a copy of the socket, so closing it would not end the connection.
             with suppress(OSError):
-                self.writer.get_extra_info("socket").shutdown(socket.SHUT_RDWR)
-            self.writer.transport.abort()
+                self.socket.shutdown(socket.SHUT_RDWR)
+        self.socket.close()
 
     async def send(self, request: h11.Request, body: Body) -> None:
         """Returns with the headers of a successful response, which may refuse a body before its end."""
         head = self._http.send(request)
         if isinstance(body, bytes) and len(body) <= PIECE:
-            self.writer.write(head + self._http.send(h11.Data(body)) + self._http.send(h11.EndOfMessage()))
+            await self._write(head + self._http.send(h11.Data(body)) + self._http.send(h11.EndOfMessage()))
             return await self._read_head()
-        self.writer.write(head)
-        sending, reading = asyncio.create_task(self._send_body(body)), asyncio.create_task(self._read_head())
+        if not await self._write(head):
+            return await self._read_head()
+        sending = asyncio.create_task(self._send_body(body))
+        reading = asyncio.create_task(self._read_head())
         try:
             await asyncio.wait([sending, reading], return_when=asyncio.FIRST_COMPLETED)
             if sending.done():
@@ -82,22 +101,40 @@ class Exchange:
         async for piece in body if isinstance(body, AsyncIterable) else _once(body):
             view = memoryview(piece).cast("B")
             for start in range(0, len(view), PIECE):
-                self.writer.write(self._http.send(h11.Data(bytes(view[start : start + PIECE]))))
-                try:
-                    await self.writer.drain()
-                except OSError:
-                    return  # The reader reports the cause.
-        self.writer.write(self._http.send(h11.EndOfMessage()))
+                is_sent = await self._write(self._http.send(h11.Data(bytes(view[start : start + PIECE]))))
+                if not is_sent:
+                    return
+                # A write to a fast node never waits, and would keep other tasks from running.
+                await asyncio.sleep(0)
+        await self._write(self._http.send(h11.EndOfMessage()))
+
+    async def _write(self, data: bytes) -> bool:
+        """Returns whether the data was sent. The reader reports the cause of a failure."""
+        is_sent = False
+        try:
+            with suppress(OSError):
+                await self._loop.sock_sendall(self.socket, data)
+                is_sent = True
+        finally:
+            if not is_sent:
+                self._http.send_failed()
+        return is_sent
+
+    async def _receive(self) -> bytes:
+        """Passes the next bytes to the parser, and returns them; empty if the node has closed the connection."""
+        data = await self._loop.sock_recv(self.socket, PIECE)
+        self._http.receive_data(data)
+        return data
 
     async def _read_head(self) -> None:
         try:
-            # Bytes after the headers stay in the reader, where a tunnel needs them.
-            self._http.receive_data(await self.reader.readuntil(b"\r\n\r\n"))
-            response = self._http.next_event()
-        except (OSError, asyncio.IncompleteReadError):
+            while (response := self._http.next_event()) is h11.NEED_DATA:
+                if not await self._receive():
+                    raise ConnectionResetError
+        except OSError:
             raise NotRunning("not_running", "the node has closed the connection without an answer") from None
-        except (h11.RemoteProtocolError, asyncio.LimitOverrunError):
-            response = None
+        except h11.RemoteProtocolError:
+            response = h11.ConnectionClosed()
         if not isinstance(response, h11.Response | h11.InformationalResponse):
             raise KadError("malformed", "the answer is not HTTP", "check the address of the node")
         self.headers = {name.decode(): value.decode("latin-1") for name, value in response.headers}
@@ -120,7 +157,9 @@ class Exchange:
         """The next part of the body; empty at its end."""
         try:
             while (event := self._http.next_event()) is h11.NEED_DATA:
-                self._http.receive_data(await self.reader.read(PIECE))
+                # A read from a fast node never waits, and would keep other tasks from running.
+                await asyncio.sleep(0)
+                await self._receive()
         except (OSError, h11.RemoteProtocolError):
             detail = "the answer has broken off: the node has stopped, or a chunk was not found"
             raise Unavailable("incomplete", detail) from None
@@ -137,11 +176,54 @@ async def _once(body: bytes | bytearray | memoryview) -> AsyncIterator[memoryvie
     yield memoryview(body)
 
 
+class IdleConnections:
+    """The connections that calls have left, at most `MAX_CALLS`. Threads may share them."""
+
+    def __init__(self) -> None:
+        # Each socket with the process that may use it, and the time of its last use. The latest is last.
+        self._idle: deque[tuple[socket.socket, int, float]] = deque()
+
+    def add(self, sock: socket.socket) -> None:
+        with suppress(IndexError):
+            while time.monotonic() - self._idle[0][2] >= IDLE_SECONDS:
+                self._idle.popleft()[0].close()
+        if len(self._idle) < MAX_CALLS:
+            self._idle.append((sock, os.getpid(), time.monotonic()))
+        else:
+            sock.close()
+
+    def take(self) -> socket.socket | None:
+        """The latest connection that is still open. No request is repeated, so this checks it beforehand."""
+        with suppress(IndexError):
+            while True:
+                sock, pid, used = self._idle.pop()
+                if pid == os.getpid() and time.monotonic() - used < IDLE_SECONDS and _is_silent(sock):
+                    return sock
+                sock.close()
+        return None
+
+    def close(self) -> None:
+        with suppress(IndexError):
+            while True:
+                self._idle.pop()[0].close()
+
+
+def _is_silent(sock: socket.socket) -> bool:
+    """Whether neither data nor the end of the connection has arrived."""
+    try:
+        sock.recv(1, socket.MSG_PEEK)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
+
+
 class Client:
     """Sends requests to one node."""
 
     def __init__(self, endpoint: DataDirectory | Url) -> None:
         self.endpoint = endpoint
+        self.idle = IdleConnections()
+        weakref.finalize(self, self.idle.close)
         self._limit: tuple[asyncio.AbstractEventLoop, asyncio.Semaphore] | None = None
 
     async def open(
@@ -151,9 +233,12 @@ class Client:
         query: Fields = None,
         body: Body = b"",
         headers: Fields = None,
-        reader: asyncio.StreamReader | None = None,
+        may_reuse: bool = False,
     ) -> Exchange:
-        """Sends a request, outside of the limit on calls. The caller closes the result."""
+        """Sends a request, outside of the limit on calls. The caller closes the result.
+
+        Streams and tunnels get a new connection, as a fork may have a copy of an idle socket.
+        """
         fields = self.endpoint.headers | _texts(headers)
         if isinstance(body, AsyncIterable):
             fields["Transfer-Encoding"] = "chunked"
@@ -164,16 +249,24 @@ class Client:
             request = h11.Request(method=method, target=target, headers=list(fields.items()))
         except (h11.LocalProtocolError, UnicodeError):
             raise invalid("the route, the secret or the token has an invalid character") from None
-        reader = reader or asyncio.StreamReader(PIECE)
-        protocol = asyncio.StreamReaderProtocol(reader)
-        transport = await self.endpoint.connect(protocol)
-        exchange = Exchange(reader, asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop()))
+        idle = self.idle.take() if may_reuse else None
+        exchange = Exchange(idle or await self.endpoint.connect())
         try:
             await exchange.send(request, body)
         except BaseException:
-            exchange.close()
+            # The node may have refused a body without reading it, and then closes the connection.
+            if body:
+                exchange.close()
+            else:
+                self._release(exchange)
             raise
         return exchange
+
+    def _release(self, exchange: Exchange) -> None:
+        if exchange.is_reusable:
+            self.idle.add(exchange.socket)
+        else:
+            exchange.close()
 
     @asynccontextmanager
     async def call(
@@ -183,11 +276,11 @@ class Client:
         if limit is None or limit[0] is not loop:
             limit = self._limit = loop, asyncio.Semaphore(MAX_CALLS)
         async with limit[1]:
-            exchange = await self.open(method, route, query, body, headers)
+            exchange = await self.open(method, route, query, body, headers, may_reuse=True)
             try:
                 yield exchange
             finally:
-                exchange.close()
+                self._release(exchange)
 
     async def json(
         self, method: str, route: str, query: Fields = None, body: Body = b"", headers: Fields = None

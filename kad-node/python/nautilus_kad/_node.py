@@ -149,6 +149,7 @@ class Node(Pairs, Bans, Files, Services):
 
     async def close(self) -> None:
         """Stops the node if this process has started it. The node has 8 s to save its state, and is then killed."""
+        self._client.idle.close()
         if self._daemon:
             await self._daemon.close()
 

@@ -11,7 +11,7 @@ from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Any, TypeAlias
 
 from ._errors import KadError, Unavailable
-from ._http import Client, Exchange, log, segment
+from ._http import Client, log, segment
 
 Handler: TypeAlias = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -29,12 +29,24 @@ class TunnelReader(asyncio.StreamReader):
     def __init__(self, client: Client) -> None:
         super().__init__()
         self._client = client
-        self._unchecked: Exchange | None = None
+        # The id and the writer of the tunnel, until its end was checked.
+        self._unchecked: tuple[str, asyncio.StreamWriter] | None = None
 
     async def connect(self, service: str) -> asyncio.StreamWriter:
         route, headers = f"/v1/services/{segment(service)}/tunnel", {"Connection": "Upgrade", "Upgrade": "kad-tunnel"}
-        self._unchecked = await self._client.open("POST", route, headers=headers, reader=self)
-        return self._unchecked.writer
+        exchange = await self._client.open("POST", route, headers=headers)
+        self.feed_data(exchange.unparsed)
+        loop = asyncio.get_running_loop()
+        try:
+            transport, protocol = await loop.create_connection(
+                lambda: asyncio.StreamReaderProtocol(self), sock=exchange.socket
+            )
+        except BaseException:
+            exchange.close()
+            raise
+        writer = asyncio.StreamWriter(transport, protocol, self, loop)
+        self._unchecked = exchange.headers["kad-tunnel"], writer
+        return writer
 
     def at_eof(self) -> bool:
         return super().at_eof() and self._unchecked is None
@@ -53,16 +65,16 @@ class TunnelReader(asyncio.StreamReader):
             raise
 
     async def _check_end(self) -> None:
-        tunnel = self._unchecked
-        if tunnel and not tunnel.writer.is_closing():
+        if self._unchecked is None:
+            return
+        tunnel, writer = self._unchecked
+        if not writer.is_closing():
             # While this direction is open, the service may only have closed its own direction.
             hangup = select.poll()
-            hangup.register(tunnel.writer.get_extra_info("socket"), select.POLLHUP)
+            hangup.register(writer.get_extra_info("socket"), select.POLLHUP)
             is_closed = bool(hangup.poll(0))
             try:
-                async with aclosing(
-                    self._client.events("GET", f"/v1/tunnels/{tunnel.headers['kad-tunnel']}")
-                ) as states:
+                async with aclosing(self._client.events("GET", f"/v1/tunnels/{tunnel}")) as states:
                     state = await anext(states)
                     while is_closed and not state["ended"]:
                         state = await anext(states)
@@ -78,7 +90,7 @@ class TunnelReader(asyncio.StreamReader):
 async def listen(handler: Handler) -> AsyncIterator[int]:
     """Runs `handler` for each connection to a loopback port, and yields the port.
 
-    A Unix socket could not be reset, and would get a test connection from the node every 5 s.
+    A Unix socket could not be reset.
     """
     tasks: set[asyncio.Task[None]] = set()
 

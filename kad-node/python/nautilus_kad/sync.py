@@ -147,6 +147,7 @@ class Node:
 
     def close(self) -> None:
         """Stops the node if this process has started it. The node has 8 s to save its state, and is then killed."""
+        self._node._client.idle.close()
         if self._node._daemon:
             self._node._daemon.stop()
 
