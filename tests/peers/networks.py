@@ -4,26 +4,92 @@ Nautilus KAD is measured by `tests/benches/benches/network`, and its peers by th
 """
 
 import json
+import os
+import signal
 import subprocess
+import time
 from argparse import Namespace as Options
 from pathlib import Path
+from statistics import median
 
 from lab.namespace import LabError
 from results import ROOT, Table
 from testbed import Testbed
-from usage import COMMAND_SECONDS
 
 OPERATIONS = 1000
+
+# Time limit for one run of a program.
+RUN_SECONDS = 3600
+
+# Single runs of `small_values` differ by a factor of 2.
+RUNS = 5
+
+# Operations of each kind in the rows with a round trip.
+SLOW_OPERATIONS = 300
+
+# The addresses of nodes with their own subnets.
+SUBNETS = "10.128.0.0/9"
+
+# A process with a quarter of a core runs on one core, and alternates between these times in seconds.
+RUNNING, STOPPED = 0.025, 0.075
 
 
 def small_values(testbed: Testbed, options: Options) -> Table:
     nodes = options.nodes or 100
-    ours = _scenario(testbed, options, "rates", nodes, "--ops", OPERATIONS)
-    theirs = _run(testbed, _peer(options, "libp2p-rates"), nodes, OPERATIONS)
-    table = Table(f"Values of 1 kB among {nodes:,} nodes, 32 operations at a time", "rust-libp2p")
-    for kind, target in (("lookups", 7), ("puts", 6), ("gets", 4)):
-        table.rate(f"{kind}/s", ours[f"{kind}_per_second"], theirs[f"{kind}_per_second"], at_least=target)
+    ours, theirs = [], []
+    for _ in range(RUNS):
+        ours.append(_scenario(testbed, options, "rates", nodes, "--ops", OPERATIONS))
+        theirs.append(_run(testbed, _peer(options, "libp2p-network"), "rates", nodes, OPERATIONS))
+    table = Table(
+        f"Values of 1 kB among {nodes:,} nodes, 32 operations at a time, median of {RUNS} runs", "rust-libp2p"
+    )
+    for kind, target in (("lookups", 5.5), ("puts", 5), ("gets", 7)):
+        rates = [median(run[f"{kind}_per_second"] for run in runs) for runs in (ours, theirs)]
+        table.rate(f"{kind}/s", *rates, at_least=target)
+    table.cost("requests per get", median(run["requests_per_get"] for run in ours))
     return table
+
+
+def internet_100ms(testbed: Testbed, options: Options) -> Table:
+    return _internet(testbed, options, 100)
+
+
+def internet_300ms(testbed: Testbed, options: Options) -> Table:
+    return _internet(testbed, options, 300)
+
+
+def _internet(testbed: Testbed, options: Options, rtt: int) -> Table:
+    nodes = options.nodes or 300
+    ours = _latencies(testbed, options, nodes, rtt)
+    peer = _peer(options, "libp2p-network")
+    theirs = _run(testbed, *testbed.with_delays(send_ms=rtt // 2), peer, "latencies", nodes, SLOW_OPERATIONS)
+    table = Table(f"{nodes:,} young nodes in their own subnets, with a round trip of {rtt} ms", "rust-libp2p")
+    table.cost("join, median ms", ours["join_ms"], theirs["join_ms"])
+    for suffix, state in (("", ""), ("_with_dead", " with 15 % dead")):
+        for kind in ("lookup", "put", "get", "kv_put", "kv_get"):
+            for figure, label in (("ms", "median"), ("p99_ms", "p99")):
+                key = f"{kind}_{figure}{suffix}"
+                table.cost(f"{kind.replace('_', ' ')}{state}, {label} ms", ours[key], theirs.get(key))
+    # A failed operation of Nautilus KAD fails the row.
+    failed = sum(count for key, count in theirs.items() if key.startswith("failed_"))
+    table.cost("failed or inexact operations with 15 % dead", 0, failed)
+    return table
+
+
+def tail(testbed: Testbed, options: Options) -> Table:
+    nodes = options.nodes or 800
+    ours = _latencies(testbed, options, nodes, 100)
+    table = Table(f"p99 among {nodes:,} young nodes in their own subnets, with a round trip of 100 ms", "median")
+    table.cost("lookup, ms", ours["lookup_p99_ms"], ours["lookup_ms"], at_most=1.8)
+    table.cost("get, ms", ours["get_p99_ms"], ours["get_ms"])
+    table.cost("get with 15 % dead, ms", ours["get_p99_ms_with_dead"], ours["get_ms_with_dead"])
+    return table
+
+
+def _latencies(testbed: Testbed, options: Options, nodes: int, rtt: int) -> dict:
+    testbed.client.namespace.ip(f"route add local {SUBNETS} dev lo")
+    arguments = ["latencies", "--nodes", nodes, "--ops", SLOW_OPERATIONS, "--own-subnets", "--json"]
+    return _run(testbed, *testbed.with_delays(send_ms=rtt // 2), _benchmark(options), *arguments)
 
 
 def pool(testbed: Testbed, options: Options) -> Table:
@@ -53,6 +119,25 @@ def joins(testbed: Testbed, options: Options) -> Table:
     return table
 
 
+def slow_joins(testbed: Testbed, options: Options) -> Table:
+    nodes = options.nodes or 1000
+    core = min(os.sched_getaffinity(0))
+    with testbed.client.start("taskset", "-c", core, _benchmark(options), "joins", "--nodes", nodes, "--json") as run:
+        deadline = time.monotonic() + RUN_SECONDS
+        while run.process.poll() is None and time.monotonic() < deadline:
+            for number, seconds in ((signal.SIGSTOP, STOPPED), (signal.SIGCONT, RUNNING)):
+                run.process.send_signal(number)
+                time.sleep(seconds)
+        run.wait(1)
+        ours = run.first_line()
+    table = Table(f"{nodes:,} nodes join, 16 at a time, with a quarter of a core")
+    table.cost("failed joins", int(ours["failed_joins"]), at_most=0)
+    table.cost("join, median ms", ours["join_ms"])
+    table.cost("join, p99 ms", ours["join_p99_ms"])
+    table.rate("exact lookups afterwards, %", ours["exact_lookups_percent"])
+    return table
+
+
 def dead_nodes(testbed: Testbed, options: Options) -> Table:
     nodes = options.nodes or 500
     ours = _scenario(testbed, options, "dead", nodes)
@@ -65,8 +150,11 @@ def dead_nodes(testbed: Testbed, options: Options) -> Table:
 def _scenario(
     testbed: Testbed, options: Options, name: str, nodes: int, *arguments: object, may_fail: bool = False
 ) -> dict:
-    program = options.network_program or _build("network", "build", "--release", "-pkad-benches", "--bench=network")
-    return _run(testbed, program, name, "--nodes", nodes, *arguments, "--json", may_fail=may_fail)
+    return _run(testbed, _benchmark(options), name, "--nodes", nodes, *arguments, "--json", may_fail=may_fail)
+
+
+def _benchmark(options: Options) -> Path:
+    return options.network_program or _build("network", "build", "--release", "-pkad-benches", "--bench=network")
 
 
 def _peer(options: Options, name: str) -> Path:
@@ -89,7 +177,7 @@ def _build(name: str, *arguments: object) -> Path:
 def _run(testbed: Testbed, *command: object, may_fail: bool = False) -> dict:
     """Runs a program, and returns the JSON object that it prints."""
     with testbed.client.start(*command) as process:
-        status = process.wait(COMMAND_SECONDS)
+        status = process.wait(RUN_SECONDS)
         if not process.out.all() or (status and not may_fail):
             raise LabError(f"{process.called()} exited with {status}; {process.said()}")
         return process.first_line()

@@ -22,7 +22,7 @@ QUOTED = [
 ]
 
 # These rows compare Nautilus KAD with itself.
-NOT_IN_CHART = ("dead-node", "dead-nodes")
+NOT_IN_CHART = ("dead-node", "dead-nodes", "tail")
 
 
 def replace_results(document: Path, text: str) -> None:

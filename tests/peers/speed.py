@@ -18,7 +18,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "netns"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "kad-node/python"))
 
+import daemons
 import networks
 import results
 import space
@@ -39,14 +41,20 @@ ROWS = {
     "dead-node": transfers.dead_node,
     "small-files": space.small_files,
     "large-store": space.large_store,
+    "syncs": daemons.syncs,
+    "idle-members": daemons.idle_members,
     "small-values": networks.small_values,
+    "internet-100ms": networks.internet_100ms,
+    "internet-300ms": networks.internet_300ms,
+    "tail": networks.tail,
     "pool": networks.pool,
     "joins": networks.joins,
+    "slow-joins": networks.slow_joins,
     "dead-nodes": networks.dead_nodes,
 }
 
-# These rows take 5 to 15 minutes each.
-LONG_ROWS = ("slow-line", "large-store")
+# These rows take more than 5 minutes each.
+LONG_ROWS = ("slow-line", "large-store", "small-values", "internet-100ms", "internet-300ms", "tail", "slow-joins")
 
 UNITS = {"kB": 10**3, "MB": 10**6, "GB": 10**9}
 
@@ -72,7 +80,7 @@ def parse_options() -> argparse.Namespace:
     ):
         add(flag, type=parse_size, default=default, metavar="SIZE", help=f"size for {meaning} [default: {default}]")
     add("--fast-rate", type=int, metavar="MBIT", help="Mbit/s of line-100ms [default: the most that the line carries]")
-    add("--nodes", type=int, metavar="N", help="nodes of the last four rows [default: 100, 500, 1000 and 500]")
+    add("--nodes", type=int, metavar="N", help="nodes of the rows from small-values on [default: 100 to 1000]")
     add(
         "--network-program",
         metavar="FILE",

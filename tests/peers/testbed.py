@@ -107,6 +107,14 @@ class Testbed:
         namespace.ip(f"addr add {subnet}.2/24 dev eth0", f"route add default via {subnet}.1")
         return Machine(namespace, f"{subnet}.2")
 
+    def with_delays(self, send_ms: int = 0, sync_ms: int = 0) -> list[str]:
+        """The start of a command whose datagrams and syncs are delayed."""
+        library = self.directory / "delays.so"
+        if not library.exists():
+            source = Path(__file__).with_name("delays.c")
+            subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-pthread", "-o", library, source], check=True)
+        return ["env", f"LD_PRELOAD={library}", f"SEND_DELAY_MS={send_ms}", f"SYNC_DELAY_MS={sync_ms}"]
+
     @contextmanager
     def random_file(self, size: int) -> Iterator[Path]:
         """Yields a new file in its own directory, which is removed afterwards with all copies in it."""
@@ -134,13 +142,15 @@ class Testbed:
             yield network
 
     @contextmanager
-    def members(self, client: Machine) -> Iterator[Network]:
-        """Yields members on the servers. Commands use a further member on `client`, which stores nothing."""
+    def members(self, client: Machine, further: int = 0) -> Iterator[Network]:
+        """Yields members on the servers and on `further` new machines. Commands use the last member, which is on
+        `client` and stores nothing."""
         with self.network(0) as network:
             data = ["--data", network.directory / "node0"]
             network.run(self.servers[0], Usage(), "network", "new", "speed", "--member", "first", *data)
             network.add_node(self.servers[0], [])
-            for number, machine in enumerate([*self.servers[1:], client]):
+            others = [*self.servers[1:], *(self.add_machine() for _ in range(further)), client]
+            for number, machine in enumerate(others):
                 file, role = network.directory / f"{number}.join", ["--no-store"] if machine is client else []
                 network.run(self.servers[0], Usage(), "member", "add", f"m{number}", "--out", file, *role, *data)
                 network.entry = network.add_node(machine, ["--join", file]).entry

@@ -1,4 +1,4 @@
-//! Joins, lookups, puts and gets among nodes in one process, with QUIC on loopback. Each operation
+//! Joins, lookups, puts and gets among nodes in one process, over QUIC. Each operation
 //! is checked against the known result, and a wrong result fails the benchmark. Processor time is
 //! that of all nodes together.
 //!
@@ -27,6 +27,9 @@ const JOINS_PER_RUN: usize = 50;
 /// Lookups that open the connections before rates are measured.
 const WARM_UP_LOOKUPS: usize = 200;
 
+/// Operations in flight while latencies are measured: few, so that none waits for a processor.
+const LATENCY_CONCURRENCY: usize = 8;
+
 #[derive(Parser)]
 struct Args {
     /// What to measure
@@ -44,9 +47,13 @@ struct Args {
     /// Operations in flight, for churn and rates
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = value_parser!(u16).range(1..))]
     concurrency: u16,
-    /// Percentage of the nodes to kill [default: 25 for churn, 15 for dead]
+    /// Percentage of the nodes to kill [default: 25 for churn, otherwise 15]
     #[arg(long, value_name = "PERCENT", value_parser = value_parser!(u8).range(..=50))]
     kill: Option<u8>,
+    /// Give each node its own /24 in 10.128.0.0/9, which must be local addresses; loopback skips
+    /// the limits on dials
+    #[arg(long)]
+    own_subnets: bool,
     /// Print the figures as one JSON object
     #[arg(long)]
     json: bool,
@@ -68,6 +75,9 @@ enum Scenario {
     Joins,
     /// 500 nodes: median puts and gets, one at a time, before and after some nodes are killed
     Dead,
+    /// 300 young nodes: median and p99 of each operation, before and after some nodes are killed;
+    /// `tests/peers/speed.py` adds a round trip
+    Latencies,
 }
 
 impl Args {
@@ -84,6 +94,7 @@ impl Args {
             value_size: self.value_size.into(),
             has_databases: false,
             connections: None,
+            has_own_subnets: self.own_subnets,
         }
     }
 }
@@ -158,6 +169,7 @@ async fn main() -> Measured {
         Scenario::Pool => pool(&args, &mut report).await,
         Scenario::Joins => joins(&args, &mut report).await,
         Scenario::Dead => dead(&args, &mut report).await,
+        Scenario::Latencies => latencies(&args, &mut report).await,
     }?;
     report.print(args.json);
     match report.failed {
@@ -280,5 +292,37 @@ async fn dead(args: &Args, report: &mut Report) -> Measured {
         &network.puts(values.clone(), 1, options).await,
     );
     report.add_latencies("get", "_with_dead", &network.gets(values, 1).await);
+    Ok(())
+}
+
+async fn latencies(args: &Args, report: &mut Report) -> Measured {
+    let ops = args.ops(300);
+    let concurrency = LATENCY_CONCURRENCY;
+    let options = PutOptions::default();
+    let mut network = Network::start(args.setup()).await?;
+    let joins = network.join(args.nodes(300) - 1, 16).await;
+    report.add_latencies("join", "", &joins);
+    // Each kind of operation has keys of its own, so that it finds no connections to their holders.
+    let keys = |kind: usize| kind * ops..(kind + 1) * ops;
+    report.add_latencies("lookup", "", &network.lookups(keys(0), concurrency).await);
+    report.add_latencies(
+        "put",
+        "",
+        &network.puts(keys(1), concurrency, options).await,
+    );
+    report.add_latencies("get", "", &network.gets(keys(1), concurrency).await);
+    report.add_latencies("kv_put", "", &network.pair_puts(keys(2), concurrency).await);
+    report.add_latencies("kv_get", "", &network.pair_gets(keys(2), concurrency).await);
+    // With fewer nodes, the old keys get other readers.
+    network.kill(args.kill.unwrap_or(15));
+    for (name, summary) in [
+        ("get", network.gets(keys(1), concurrency).await),
+        ("kv_get", network.pair_gets(keys(2), concurrency).await),
+        ("lookup", network.lookups(keys(3), concurrency).await),
+        ("put", network.puts(keys(4), concurrency, options).await),
+        ("kv_put", network.pair_puts(keys(5), concurrency).await),
+    ] {
+        report.add_latencies(name, "_with_dead", &summary);
+    }
     Ok(())
 }

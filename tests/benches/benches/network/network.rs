@@ -1,4 +1,4 @@
-//! A network of nodes on loopback, and the operations that the benchmark measures.
+//! A network of nodes in one process, and the operations that the benchmark measures.
 
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,7 +11,7 @@ use kad_core::raw::ReplicaClass;
 use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, NodeId, Parameters};
 use kad_net::quic::QuicLimits;
-use kad_node::{Builder, Node, PutOptions, WireAddress as _};
+use kad_node::{Builder, KvOptions, Mdns, Node, PutOptions, WireAddress as _};
 use kad_store::{RedbBackend, RedbConfig};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
@@ -25,6 +25,8 @@ pub(crate) struct Setup {
     pub(crate) has_databases: bool,
     /// Size of each connection pool; `None` for the default.
     pub(crate) connections: Option<usize>,
+    /// Whether each node has its own /24 in 10.128.0.0/9, or listens on loopback.
+    pub(crate) has_own_subnets: bool,
 }
 
 /// The work of all nodes together, background work included.
@@ -69,8 +71,16 @@ impl Network {
     }
 
     fn builder(&self, number: usize) -> Builder {
-        let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let mut builder = Node::builder().network("bench").listen(listen);
+        let host = if self.setup.has_own_subnets {
+            Ipv4Addr::new(10, 128 + (number / 256) as u8, number as u8, 1)
+        } else {
+            Ipv4Addr::LOCALHOST
+        };
+        let mut builder = Node::builder()
+            .network("bench")
+            .listen(SocketAddr::from((host, 0)))
+            .mdns(Mdns::Off)
+            .port_mapping(false);
         if self.setup.has_databases {
             let path = self.directory.path().join(format!("{number}.redb"));
             builder = builder
@@ -93,7 +103,7 @@ impl Network {
         let joins = (self.nodes.len()..self.nodes.len() + count).map(|number| {
             let builder = self.builder(number).bootstrap(first);
             async move {
-                let node = builder.spawn().await.expect("a node starts on loopback");
+                let node = builder.spawn().await.expect("a node starts");
                 let joined = node.joined().await;
                 let stats = node.stats().await.expect("the node is running");
                 let joined = joined.inspect_err(|error| eprintln!("error: node {number}: {error}"));
@@ -158,6 +168,35 @@ impl Network {
             let reader = readers.find(|reader| !holders.contains(&reader.id()));
             let reader = reader.unwrap_or_else(|| self.node(first)).clone();
             async move { matches!(reader.get(key).await, Ok(Some(found)) if found.bytes == value) }
+        });
+        self.measure(gets.collect(), concurrency).await
+    }
+
+    /// Stores key-value pairs with the default options. The key of a pair is its number.
+    pub(crate) async fn pair_puts(&self, numbers: Range<usize>, concurrency: usize) -> Summary {
+        let puts = numbers.map(|number| {
+            let node = self.node(number).clone();
+            let value = self.value(number);
+            async move {
+                let key = number.to_be_bytes();
+                node.kv()
+                    .put(key, value, KvOptions::default())
+                    .await
+                    .is_ok()
+            }
+        });
+        self.measure(puts.collect(), concurrency).await
+    }
+
+    /// Reads the pairs of [`pair_puts`](Self::pair_puts) at other nodes than their writers.
+    pub(crate) async fn pair_gets(&self, numbers: Range<usize>, concurrency: usize) -> Summary {
+        let gets = numbers.map(|number| {
+            let reader = self.node(number + self.nodes.len() / 2).clone();
+            let value = self.value(number);
+            async move {
+                let found = reader.kv().get(number.to_be_bytes()).await;
+                matches!(found, Ok(Some(pair)) if pair.value == value)
+            }
         });
         self.measure(gets.collect(), concurrency).await
     }

@@ -1,14 +1,17 @@
-//! Lookups, puts and gets per second among nodes of rust-libp2p in one process, over QUIC. Prints
-//! one JSON object.
+//! Lookups, puts and gets among nodes of rust-libp2p in one process, over QUIC. Prints one JSON
+//! object.
 //!
-//! The work equals the scenario `rates` of `tests/benches/benches/network`. A failed or wrong
-//! operation fails the program.
+//! The work equals the scenarios `rates` and `latencies --own-subnets` of
+//! `tests/benches/benches/network`. A failed or wrong operation fails the program, unless nodes
+//! were killed before: then it is counted.
 //!
 //! ```text
-//! libp2p-rates NODES OPERATIONS
+//! libp2p-network rates|latencies NODES OPERATIONS
 //! ```
 
 use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -21,8 +24,14 @@ use tokio::sync::{mpsc, oneshot};
 
 const PROTOCOL: StreamProtocol = StreamProtocol::new("/bench/kad/1.0.0");
 
-/// Operations in flight.
+/// Operations in flight while rates are measured, and while latencies are measured.
 const CONCURRENCY: usize = 32;
+const LATENCY_CONCURRENCY: usize = 8;
+
+/// Joins in flight before latencies are measured.
+const JOIN_CONCURRENCY: usize = 16;
+
+const KILLED_PERCENT: usize = 15;
 
 const VALUE_BYTES: usize = 1024;
 
@@ -40,21 +49,26 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let arguments: Vec<usize> = std::env::args()
-        .skip(1)
-        .map(|text| text.parse())
-        .collect::<Result<_, _>>()?;
-    let [count, operations] = arguments[..] else {
-        bail!("usage: libp2p-rates NODES OPERATIONS");
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [scenario, count, operations] = &arguments[..] else {
+        bail!("usage: libp2p-network rates|latencies NODES OPERATIONS");
     };
+    let count: usize = count.parse()?;
     ensure!(
         count > K_VALUE.get() + 1,
         "gets need a node that holds no copy"
     );
+    match scenario.as_str() {
+        "rates" => rates(count, operations.parse()?).await,
+        "latencies" => latencies(count, operations.parse()?).await,
+        _ => bail!("unknown scenario: {scenario}"),
+    }
+}
 
-    let mut nodes = vec![Node::spawn(operations).await?];
+async fn rates(count: usize, operations: usize) -> Result<()> {
+    let mut nodes = vec![Node::spawn(Ipv4Addr::LOCALHOST, operations).await?];
     while nodes.len() < count {
-        let node = Node::spawn(operations).await?;
+        let node = Node::spawn(Ipv4Addr::LOCALHOST, operations).await?;
         node.join(&nodes[0]).await?;
         nodes.push(node);
     }
@@ -73,6 +87,120 @@ async fn main() -> Result<()> {
         r#"{{"lookups_per_second": {lookups}, "puts_per_second": {puts}, "gets_per_second": {gets}}}"#
     );
     Ok(())
+}
+
+async fn latencies(count: usize, operations: usize) -> Result<()> {
+    let mut nodes = Vec::new();
+    for number in 0..count {
+        nodes.push(Node::spawn(own_subnet(number), 2 * operations).await?);
+    }
+    let joins = nodes[1..].iter().map(|node| node.join(&nodes[0]));
+    let mut results = vec![("join", "", measure(joins, JOIN_CONCURRENCY).await)];
+    tokio::time::sleep(SETTLE_TIME).await;
+
+    // Each kind of operation has keys of its own, so that it finds no connections to their holders.
+    let plans = |nodes, kind: usize| -> Vec<_> {
+        let numbers = kind * operations..(kind + 1) * operations;
+        numbers.map(|number| Plan::new(nodes, number)).collect()
+    };
+    let values = plans(&nodes, 1);
+    results.extend([
+        ("lookup", "", latency(&plans(&nodes, 0), Plan::lookup).await),
+        ("put", "", latency(&values, Plan::put_with_quorum).await),
+        ("get", "", latency(&values, Plan::get).await),
+    ]);
+    for (name, _, latencies) in &results {
+        ensure!(latencies.failed == 0, "{} {name}s failed", latencies.failed);
+    }
+
+    let living = &nodes[..count - count * KILLED_PERCENT / 100];
+    for number in living.len()..count {
+        disconnect(own_subnet(number))?;
+    }
+    let dead = "_with_dead";
+    results.extend([
+        ("get", dead, latency(&plans(living, 1), Plan::get).await),
+        (
+            "lookup",
+            dead,
+            latency(&plans(living, 3), Plan::lookup).await,
+        ),
+        (
+            "put",
+            dead,
+            latency(&plans(living, 4), Plan::put_with_quorum).await,
+        ),
+    ]);
+    let figures = results.iter().map(|(name, suffix, latencies)| {
+        let Latencies { p50, p99, failed } = latencies;
+        format!(r#""{name}_ms{suffix}": {p50}, "{name}_p99_ms{suffix}": {p99}, "failed_{name}s{suffix}": {failed}"#)
+    });
+    println!("{{{}}}", figures.collect::<Vec<_>>().join(", "));
+    Ok(())
+}
+
+/// The address of a node in its own /24.
+fn own_subnet(number: usize) -> Ipv4Addr {
+    Ipv4Addr::new(10, 128 + (number / 256) as u8, number as u8, 1)
+}
+
+/// Drops all packets of an address in this network namespace. A swarm that is dropped would notify
+/// its peers.
+fn disconnect(host: Ipv4Addr) -> Result<()> {
+    let arguments = [
+        "route",
+        "add",
+        "blackhole",
+        &host.to_string(),
+        "table",
+        "local",
+    ];
+    let status = Command::new("ip").args(arguments).status()?;
+    ensure!(status.success(), "{host} could not be disconnected");
+    Ok(())
+}
+
+/// The median and the 99th percentile of some operations in milliseconds, failed ones included.
+struct Latencies {
+    p50: f64,
+    p99: f64,
+    failed: usize,
+}
+
+async fn latency<'a>(
+    plans: &[Plan<'a>],
+    operation: impl AsyncFn(&Plan<'a>) -> Result<()>,
+) -> Latencies {
+    measure(
+        plans.iter().map(|plan| operation(plan)),
+        LATENCY_CONCURRENCY,
+    )
+    .await
+}
+
+async fn measure(
+    operations: impl Iterator<Item = impl Future<Output = Result<()>>>,
+    concurrency: usize,
+) -> Latencies {
+    let timed = stream::iter(operations).map(async |operation| {
+        let started_at = Instant::now();
+        let has_failed = operation.await.is_err();
+        (started_at.elapsed(), has_failed)
+    });
+    let mut outcomes: Vec<_> = timed.buffer_unordered(concurrency).collect().await;
+    outcomes.sort_unstable();
+    let percentile = |percent: usize| {
+        let (elapsed, _) = outcomes[(outcomes.len() * percent).div_ceil(100) - 1];
+        elapsed.as_secs_f64() * 1e3
+    };
+    Latencies {
+        p50: percentile(50),
+        p99: percentile(99),
+        failed: outcomes
+            .iter()
+            .filter(|(_, has_failed)| *has_failed)
+            .count(),
+    }
 }
 
 /// Runs an operation for each plan, and returns the operations per second.
@@ -143,10 +271,20 @@ impl<'a> Plan<'a> {
     }
 
     async fn put(&self) -> Result<()> {
+        self.put_with(Quorum::All).await
+    }
+
+    /// A put that waits for as many copies as a default put of Nautilus KAD.
+    async fn put_with_quorum(&self) -> Result<()> {
+        let copies = (K_VALUE.get() * 3 / 4).try_into()?;
+        self.put_with(Quorum::N(copies)).await
+    }
+
+    async fn put_with(&self, quorum: Quorum) -> Result<()> {
         let record = self.record.clone();
         match self
             .writer
-            .query(|kad| Ok(kad.put_record(record, Quorum::All)?))
+            .query(move |kad| Ok(kad.put_record(record, quorum)?))
             .await?
         {
             QueryResult::PutRecord(Ok(_)) => Ok(()),
@@ -189,7 +327,7 @@ struct Node {
 }
 
 impl Node {
-    async fn spawn(max_records: usize) -> Result<Self> {
+    async fn spawn(host: Ipv4Addr, max_records: usize) -> Result<Self> {
         let mut swarm = SwarmBuilder::with_new_identity()
             .with_tokio()
             .with_quic()
@@ -214,7 +352,7 @@ impl Node {
             .with_swarm_config(|config| config.with_idle_connection_timeout(IDLE_TIMEOUT))
             .build();
         swarm.behaviour_mut().kad.set_mode(Some(kad::Mode::Server));
-        swarm.listen_on("/ip4/127.0.0.1/udp/0/quic-v1".parse()?)?;
+        swarm.listen_on(format!("/ip4/{host}/udp/0/quic-v1").parse()?)?;
         let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await else {
             bail!("the node does not listen");
         };
