@@ -12,6 +12,7 @@
 pub(crate) mod circuits;
 mod client;
 pub(crate) mod firewall;
+mod prober;
 mod report;
 pub(crate) mod service;
 

@@ -25,7 +25,7 @@ pub(crate) mod routes;
 #[cfg(test)]
 pub(crate) mod test_nat;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::{Arc, OnceLock, Weak};
 
 use kad_core::Instant;
@@ -346,6 +346,28 @@ impl Sideband {
             self.send(relay, Packet::Relay { circuit, datagram });
         } else {
             self.counters.count(Count::Lost);
+        }
+    }
+
+    /// Sends a packet from a socket of its own. The host does not count as contacted, as no filter
+    /// in front of the node's port is opened.
+    pub(crate) fn send_from_new_port(&self, local: IpAddr, to: SocketAddr, packet: Packet<'_>) {
+        if self.counters.is_blackholed() {
+            return self.counters.count(Count::Blackholed);
+        }
+        let mut bytes = [0; MAX_PACKET];
+        let Some(size) = packet.write(&mut bytes) else {
+            return self.counters.count(Count::Lost);
+        };
+        #[cfg(test)]
+        self.test_nat.capture(to, &bytes[..size]);
+        // The buffer of a new socket is empty, so sending does not block.
+        match UdpSocket::bind((local, 0)).and_then(|socket| socket.send_to(&bytes[..size], to)) {
+            Ok(_) => self.counters.sent(1, size),
+            Err(error) => {
+                tracing::debug!(%to, %error, "a packet could not be sent from a new port");
+                self.counters.count(Count::Lost);
+            }
         }
     }
 

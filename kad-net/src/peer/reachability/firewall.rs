@@ -6,16 +6,13 @@
 //! ports of a contacted host (RFC 4787, section 5), so the test covers only addresses of the node's
 //! interfaces, and those that its router forwards.
 
-use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, RandomState};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::client::{REQUEST_TIMEOUT, ask};
-use crate::nat::dial_back::Probe;
 use crate::nat::prefix::Family;
 use crate::peer::PeerNetwork;
-use crate::peer::sideband::{MAX_PACKET, Packet};
 use crate::quic::pool::ConnectionGuard;
 use crate::wire::Scope;
 use crate::wire::nat::NatRequest;
@@ -25,9 +22,6 @@ const MAX_REQUESTS: usize = 4;
 
 /// Timeout of the probes, of which the last is sent after 900 ms.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Remembered tests of peers, more than a node accepts per minute. Full: the oldest is dropped.
-const MAX_TESTS: usize = 64;
 
 /// Runs the test with connected peers. Returns the address at which a probe has arrived.
 pub(crate) async fn test(network: &PeerNetwork) -> Option<SocketAddr> {
@@ -74,51 +68,7 @@ async fn is_probed_from_new_port(
     {
         return false;
     }
-    // A peer that sees this node at another host probes from its usual port.
+    // A peer with a custom socket probes from its usual port.
     let arrival = tokio::time::timeout(PROBE_TIMEOUT, arrival).await;
     matches!(arrival, Ok(Ok(from)) if from.port() != pooled.address.port())
-}
-
-/// Sends the probes of this node: those for firewall tests from a new port, and all others from the
-/// node's port.
-pub(super) struct FirewallProber {
-    /// The local addresses of the UDP sockets; none with a custom socket.
-    bound: Vec<SocketAddr>,
-    /// The nonces of the latest tests.
-    tests: VecDeque<[u8; 16]>,
-}
-
-impl FirewallProber {
-    pub(super) fn new(network: &PeerNetwork, mut bound: Vec<SocketAddr>) -> Self {
-        bound.retain(|_| network.transport.is_udp);
-        let tests = VecDeque::new();
-        Self { bound, tests }
-    }
-
-    /// Marks the probes with this nonce as those of a firewall test.
-    pub(super) fn use_new_port(&mut self, nonce: [u8; 16]) {
-        if self.tests.len() >= MAX_TESTS {
-            self.tests.pop_front();
-        }
-        self.tests.push_back(nonce);
-    }
-
-    pub(super) fn send(&self, network: &PeerNetwork, Probe { to, nonce }: Probe) {
-        let packet = Packet::Probe { nonce };
-        let local = self
-            .bound
-            .iter()
-            .find(|local| local.is_ipv4() == to.is_ipv4());
-        let Some(local) = local.filter(|_| self.tests.contains(&nonce)) else {
-            return network.sideband.send(to, packet);
-        };
-        let mut bytes = [0; MAX_PACKET];
-        let size = packet.write(&mut bytes).expect("a probe has 17 bytes");
-        // The buffer of a new socket is empty, so sending does not block.
-        let sent =
-            UdpSocket::bind((local.ip(), 0)).and_then(|socket| socket.send_to(&bytes[..size], to));
-        if let Err(error) = sent {
-            tracing::debug!(%to, %error, "a probe could not be sent from a new port");
-        }
-    }
 }

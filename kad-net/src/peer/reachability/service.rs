@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 use super::NetworkReport;
 use super::circuits::Closing;
 use super::client::{REQUEST_TIMEOUT, ask, ask_or_reconnect};
-use super::firewall::FirewallProber;
+use super::prober::Prober;
 use crate::nat::NatConfig;
 use crate::nat::agent::{Action, Agent, Connection, Event, NoAnswer};
 use crate::nat::observation::Family;
@@ -73,7 +73,7 @@ struct Completion {
 pub(crate) struct Service {
     network: Arc<PeerNetwork>,
     agent: Agent,
-    prober: FirewallProber,
+    prober: Prober,
     /// Connections to relays with a reservation. They stay in use.
     relays: BTreeMap<NodeId, ConnectionGuard>,
     /// Connections of peers with a reservation or a circuit here. They stay in use.
@@ -137,7 +137,7 @@ impl Service {
                 .sideband
                 .connections()
                 .expect("there is one service"),
-            prober: FirewallProber::new(&network, bound.clone()),
+            prober: Prober::new(&network, bound.clone()),
             agent: Agent::new(config, idle_timeout, bound, &seed),
             relays: BTreeMap::new(),
             clients: BTreeMap::new(),

@@ -127,12 +127,6 @@ impl Service {
         if relay.is_some_and(|relay| relay.has_client(from.peer) && request.depends_on_address()) {
             self.clients.insert(from.peer, pooled);
         }
-        if let (NatRequest::DialBack { address, nonce }, Response::Ready(NatResponse::Done)) =
-            (request, &response)
-            && address.ip() == from.address.ip()
-        {
-            self.prober.use_new_port(*nonce);
-        }
         match response {
             Response::Ready(answer) => self.answer(inbound, request, &answer),
             Response::AskTarget {

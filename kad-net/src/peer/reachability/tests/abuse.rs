@@ -100,6 +100,23 @@ async fn one_peer_has_few_probes_in_a_minute() {
     assert_eq!(granted, 12);
 }
 
+/// `prober.rs` says why a probe from the usual port would make hole punching fail.
+#[tokio::test]
+async fn a_probe_does_not_come_from_the_port_of_its_sender() {
+    let target = server(251);
+    let helper = node(252, config(ModePolicy::Client));
+    let checked = tokio::net::UdpSocket::bind(host(253)).await.unwrap();
+    let request = NatRequest::DialBack {
+        address: checked.local_addr().unwrap(),
+        nonce: [7; 16],
+    };
+    let answer = request_once(&helper, &target.local(), &request).await;
+    assert_eq!(answer, Ok(NatResponse::Done));
+    let (_, from) = soon(checked.recv_from(&mut [0; 64])).await.unwrap();
+    assert_eq!(from.ip(), socket_of(&target).ip());
+    assert_ne!(from.port(), socket_of(&target).port());
+}
+
 #[tokio::test]
 async fn a_peer_has_eight_requests_under_way_and_others_have_theirs() {
     // A target that never says whether it probes.
