@@ -44,13 +44,17 @@ const INITIAL_WINDOW: u64 = 10 * 1200;
 /// 100 ms of a line with 5 Gbit/s.
 const MAX_WINDOW: u64 = 64 * 1024 * 1024;
 
-/// The window is adjusted once in a round of this length, or in two round trips if that is longer.
-/// The minimum delay of a round counts: a standing queue delays all packets, a busy processor or
-/// delayed acknowledgements only some.
+/// Outside slow start, the window grows once in a round of this length, or in two round trips if
+/// that is longer.
 const ROUND_DURATION: Duration = Duration::from_millis(200);
 
-/// Slow start ends after this many consecutive packets with a queuing delay above [`TARGET_DELAY`].
-const SLOW_START_EXIT_PACKETS: u32 = 8;
+/// Consecutive packets with a delay above [`TARGET_DELAY`] that indicate a queue. A queue delays
+/// all packets, a busy processor or delayed acknowledgements only some.
+const QUEUE_PACKETS: u32 = 8;
+
+/// The window shrinks once a queue has lasted this long, or for a round trip if that is longer.
+/// QUIC delays acknowledgements for up to 25 ms (RFC 9000, section 18.2).
+const QUEUE_DURATION: Duration = Duration::from_millis(40);
 
 /// If a peer has acknowledged nothing for this long while others have, the rest of its frame is
 /// written at once. QUIC holds it back until the peer answers.
@@ -102,11 +106,31 @@ struct Window {
     in_flight: u64,
     /// Whether the window doubles in each round trip, as there is no queuing delay.
     in_slow_start: bool,
-    /// Consecutive packets with a queuing delay above [`TARGET_DELAY`].
-    delayed: u32,
+    /// `None` if the delay of the latest packet was within [`TARGET_DELAY`].
+    delayed: Option<DelayedPackets>,
     round: Round,
     /// Smoothed delivery time of large frames; zero before the first.
     average_delivery: Duration,
+}
+
+/// Consecutive packets with a queuing delay above [`TARGET_DELAY`].
+#[derive(Debug)]
+struct DelayedPackets {
+    /// When the first packet was acknowledged.
+    since: Instant,
+    count: u32,
+    /// The bytes of the later packets, each multiplied by the round trip that it would have had
+    /// with the target delay.
+    byte_seconds: f64,
+}
+
+impl DelayedPackets {
+    /// The window that causes the target delay. While there is a queue, packets are acknowledged at
+    /// the rate of the line, and the window is that rate times the round trip (Little's law).
+    fn fitting_window(&self, now: Instant) -> u64 {
+        let elapsed = now.saturating_duration_since(self.since);
+        (self.byte_seconds / elapsed.as_secs_f64()) as u64
+    }
 }
 
 /// The measurements of one round.
@@ -118,6 +142,8 @@ struct Round {
     /// Whether the window was in use; otherwise the round does not show that a larger one would
     /// fit.
     was_full: bool,
+    /// Whether packets have queued. An upload with pauses also has packets without any delay.
+    had_queue: bool,
 }
 
 impl Round {
@@ -127,6 +153,7 @@ impl Round {
             min_delay: Duration::MAX,
             min_rtt: Duration::MAX,
             was_full: false,
+            had_queue: false,
         }
     }
 }
@@ -137,7 +164,7 @@ impl Window {
             size: INITIAL_WINDOW,
             in_flight: 0,
             in_slow_start: true,
-            delayed: 0,
+            delayed: None,
             round: Round::new(now),
             average_delivery: Duration::ZERO,
         }
@@ -155,33 +182,59 @@ impl Window {
         round.was_full |= is_full;
         round.min_delay = round.min_delay.min(delay);
         round.min_rtt = round.min_rtt.min(min_rtt);
-        self.delayed = if delay > TARGET_DELAY {
-            self.delayed + 1
+        let round_duration = ROUND_DURATION.max(2 * round.min_rtt);
+        if delay > TARGET_DELAY {
+            self.on_delayed(now, bytes, min_rtt);
         } else {
-            0
-        };
+            self.delayed = None;
+        }
         if self.in_slow_start {
-            if self.delayed >= SLOW_START_EXIT_PACKETS {
-                self.in_slow_start = false;
-                self.round = Round::new(now);
-            } else if is_full {
+            if is_full {
                 self.size = (self.size + bytes).min(MAX_WINDOW);
             }
-        } else if now.saturating_duration_since(round.start)
-            >= ROUND_DURATION.max(2 * round.min_rtt)
-        {
+        } else if now.saturating_duration_since(self.round.start) >= round_duration {
             self.end_round(now);
         }
     }
 
+    /// Ends the slow start if packets queue, and shrinks the window if the queue lasts.
+    fn on_delayed(&mut self, now: Instant, bytes: u64, min_rtt: Duration) {
+        let Some(delayed) = &mut self.delayed else {
+            self.delayed = Some(DelayedPackets {
+                since: now,
+                count: 1,
+                byte_seconds: 0.0,
+            });
+            return;
+        };
+        delayed.count = delayed.count.saturating_add(1);
+        delayed.byte_seconds += bytes as f64 * (min_rtt + TARGET_DELAY).as_secs_f64();
+        if delayed.count < QUEUE_PACKETS {
+            return;
+        }
+        if self.in_slow_start {
+            self.in_slow_start = false;
+            self.round = Round::new(now);
+        }
+        self.round.had_queue = true;
+        if now.saturating_duration_since(delayed.since) >= QUEUE_DURATION.max(min_rtt) {
+            let fitting = delayed.fitting_window(now).clamp(self.size / 2, self.size);
+            self.size = fitting.max(MIN_WINDOW);
+            self.delayed = None;
+        }
+    }
+
+    /// Enlarges a window that was in use without causing a queue.
     fn end_round(&mut self, now: Instant) {
         let round = std::mem::replace(&mut self.round, Round::new(now));
-        self.in_slow_start = round.was_full && round.min_delay < TARGET_DELAY / 2;
+        if !round.was_full || round.had_queue {
+            return;
+        }
+        self.in_slow_start = round.min_delay < TARGET_DELAY / 2;
         // Scaled by this factor, the window would cause the target delay.
         let rtt = (round.min_rtt + round.min_delay).as_secs_f64().max(1e-6);
         let factor = (round.min_rtt + TARGET_DELAY).as_secs_f64() / rtt;
-        let factor = factor.clamp(0.5, if round.was_full { 1.25 } else { 1.0 });
-        self.size = ((self.size as f64 * factor) as u64).clamp(MIN_WINDOW, MAX_WINDOW);
+        self.size = ((self.size as f64 * factor.clamp(1.0, 1.25)) as u64).min(MAX_WINDOW);
     }
 
     /// A loss means that the queue is shorter than the target. The window shrinks once in a round
@@ -609,6 +662,43 @@ mod tests {
                 wait <= 2 * TARGET_DELAY + packets,
                 "{megabits} Mbit/s: {wait:?}"
             );
+        }
+    }
+
+    #[test]
+    fn pauses_of_an_upload_do_not_lengthen_the_queue() {
+        const PACKET: u64 = 1200;
+        // A line of 10 Mbit/s.
+        const TRANSMISSION: Duration = Duration::from_micros(960);
+        const ROUND_TRIP: Duration = Duration::from_millis(15);
+        let mut now = Instant::now();
+        let mut window = Window::new(now);
+        for burst in 0..20 {
+            let mut unsent = 200;
+            let mut free = now;
+            let mut acks = VecDeque::new();
+            let mut longest = Duration::ZERO;
+            loop {
+                while unsent > 0 && window.available() >= PACKET {
+                    unsent -= 1;
+                    window.in_flight += PACKET;
+                    let wait = free.saturating_duration_since(now);
+                    free = free.max(now) + TRANSMISSION;
+                    acks.push_back((free + ROUND_TRIP, wait));
+                }
+                let Some((due, wait)) = acks.pop_front() else {
+                    break;
+                };
+                now = due;
+                longest = longest.max(wait);
+                window.on_ack(now, PACKET, wait, ROUND_TRIP + TRANSMISSION);
+            }
+            // The slow start of the first burst overshoots. Later bursts begin with a whole window.
+            assert!(
+                burst == 0 || longest <= TARGET_DELAY + ROUND_TRIP + TRANSMISSION,
+                "burst {burst}: {longest:?}"
+            );
+            now += Duration::from_millis(40);
         }
     }
 
