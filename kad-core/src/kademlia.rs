@@ -83,6 +83,8 @@ pub struct Kademlia<A> {
     liveness: PeerCache<A, Liveness>,
     /// Failures of contacts in the routing table since the last response of any peer.
     consecutive_failures: u32,
+    /// When failures are no longer due to the latest outage of this node.
+    recovered_at: Instant,
     maintenance: Maintenance,
     replication: Replication,
     storing_nodes: StoringNodes<A>,
@@ -119,6 +121,7 @@ impl<A: Address> Kademlia<A> {
             uplink_busy_until: now.monotonic,
             liveness: PeerCache::new(),
             consecutive_failures: 0,
+            recovered_at: Instant::ZERO,
             replication: Replication::new(&config, &mut rng, now.monotonic),
             maintenance: Maintenance::new(&config, &mut rng, now.monotonic),
             samples: Samples::new(),

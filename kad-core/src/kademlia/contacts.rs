@@ -20,6 +20,10 @@ use crate::{Address, Contact, Duration, Instant, NodeId, holders};
 /// asked in a row.
 const OUTAGE_FAILURES: u32 = 16;
 
+/// Time after an outage in which requests still fail because of it: they were sent during the
+/// outage, or wait for a handshake that began then. Handshakes time out after 5 s by default.
+const OUTAGE_AFTERMATH: Duration = Duration::from_secs(6);
+
 impl<A: Address> Kademlia<A> {
     /// Updates the routing table for the sender of a request. An unknown server enters it, and a
     /// contact that has failed is used again, after it has answered a PING.
@@ -75,6 +79,7 @@ impl<A: Address> Kademlia<A> {
         // the wrong holders.
         if core::mem::take(&mut self.consecutive_failures) >= OUTAGE_FAILURES {
             self.liveness.clear_failed_contacts();
+            self.recovered_at = self.now.monotonic + OUTAGE_AFTERMATH;
         }
         let was_empty = self.table.is_empty();
         match self.table.on_response(self.now.monotonic, contact, rtt) {
@@ -105,7 +110,11 @@ impl<A: Address> Kademlia<A> {
     /// A peer could not be reached. The second attempt follows at once, so that dead contacts do
     /// not wait for the next lookup that passes.
     pub(super) fn peer_failed(&mut self, contact: &Contact<A>, referrers: Referrers) {
-        let until = self.now.monotonic + self.config.tuning.failed_peer_timeout;
+        let until = if self.now.monotonic < self.recovered_at {
+            self.recovered_at
+        } else {
+            self.now.monotonic + self.config.tuning.failed_peer_timeout
+        };
         self.liveness
             .insert(contact, Liveness::Down { referrers }, until);
         self.consecutive_failures += u32::from(self.is_in_table(contact));

@@ -5,7 +5,7 @@ use crate::table::RoutingTable;
 
 /// A bucket larger than k gets lookups of random points until it is full, or 4 in a row brought few
 /// contacts: points fall near to each other by chance, and a third of the bucket may be known.
-const UNPRODUCTIVE_LOOKUPS: usize = 4;
+const UNPRODUCTIVE_LOOKUPS: u32 = 4;
 
 /// The progress of filling the buckets.
 #[derive(Debug, Clone, Copy, Default)]
@@ -13,9 +13,9 @@ pub(super) struct Filling {
     /// The bucket of the latest lookup.
     pub(super) bucket: Option<u32>,
     /// Contacts that this bucket had when its lookup began.
-    contacts_before: usize,
+    contacts_before: u32,
     /// Consecutive lookups of this bucket that brought few contacts.
-    unproductive: usize,
+    unproductive: u32,
 }
 
 impl Filling {
@@ -31,7 +31,7 @@ impl Filling {
         let first = self.bucket.map_or(0, |bucket| {
             let added = table
                 .bucket_len(bucket)
-                .saturating_sub(self.contacts_before);
+                .saturating_sub(self.contacts_before as usize);
             self.unproductive = if added > k / 4 {
                 0
             } else {
@@ -47,7 +47,7 @@ impl Filling {
         if self.bucket.replace(bucket) != Some(bucket) {
             self.unproductive = 0;
         }
-        self.contacts_before = table.bucket_len(bucket);
+        self.contacts_before = table.bucket_len(bucket) as u32;
         Some(self)
     }
 }

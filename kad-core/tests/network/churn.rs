@@ -106,6 +106,33 @@ fn a_node_finds_its_neighbours_right_after_its_own_outage() {
     }
 }
 
+/// Handshakes that began during the outage still fail after the first peer has answered again.
+#[test]
+fn a_node_finds_its_neighbours_although_they_failed_just_after_its_own_outage() {
+    let mut world = Simulation::joined(106, 60, &Config::default());
+    let target = world.id(0).to_key();
+    let closest = world.closest(target);
+    let neighbours = closest[1..=20].to_vec();
+    (1..60).for_each(|node| world.kill(node));
+    for _ in 0..4 {
+        let (found, _) = world.ask::<outcome::Closest<_>>(0, Command::FindNode { target });
+        assert!(found.is_err());
+    }
+    world.run_for(Duration::from_secs(5));
+    for &node in &closest[21..] {
+        world.nodes[node as usize].alive = true;
+    }
+    let mut contacts = vec![world.contact(closest[21])];
+    contacts.extend(neighbours[..10].iter().map(|&node| world.contact(node)));
+    world.command(0, Command::Bootstrap { contacts });
+    world.run_for(Duration::from_secs(3));
+    world.nodes.iter_mut().for_each(|node| node.alive = true);
+    world.run_for(Duration::from_secs(7));
+    let outcome::Closest(found) = world.ask(0, Command::FindNode { target }).0.unwrap();
+    let found: Vec<u32> = found.iter().map(|contact| contact.address).collect();
+    assert_eq!(found, neighbours);
+}
+
 #[test]
 fn refresh_fills_the_buckets_of_the_earliest_nodes() {
     let mut world = Simulation::joined(104, 150, &Config::default());
