@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::NodeId;
-use kad_net::quic::{Admission, Connection, Listener, Protocol};
+use kad_net::quic::{self, Admission, Connection, Listener, Protocol};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};
 use tokio::time::{Instant, sleep};
@@ -26,6 +26,10 @@ const LOCAL_BACKLOG: usize = 32;
 /// addresses some seconds after it has joined, and both ends may be started at the same time.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(9);
 const LOOKUP_DELAY: Duration = Duration::from_secs(1);
+
+/// How long the peer record of an unreachable peer is read again. A node that has just started
+/// replaces its first relays, and publishes the change 2 s later.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The limits of the transport on connections and listeners bound both maps.
 #[derive(Default)]
@@ -159,16 +163,19 @@ pub(super) async fn dial(
     ))
 }
 
-/// Repeats an attempt for some seconds while its peer is not found.
+/// Repeats an attempt for some seconds while no usable address of its peer is found.
 pub(super) async fn while_unknown<T, F>(attempt: impl Fn() -> F) -> Result<T, ConnectError>
 where
     F: Future<Output = Result<T, ConnectError>>,
 {
+    let started = Instant::now();
     let mut unknown_since = None;
     loop {
         match attempt().await {
             Err(ConnectError::NotFound { .. } | ConnectError::Stopped { .. })
                 if unknown_since.get_or_insert_with(Instant::now).elapsed() < LOOKUP_TIMEOUT => {}
+            Err(ConnectError::Transport(quic::ConnectError::Unreachable { .. }))
+                if started.elapsed() < UPDATE_TIMEOUT => {}
             result => return result,
         }
         sleep(LOOKUP_DELAY).await;

@@ -39,8 +39,8 @@ use crate::dht::tasks::Tasks;
 /// off can still be found, and the addresses of a dead node disappear after this time.
 const LIFETIME: Duration = Duration::from_secs(2 * 3600);
 
-/// The minimum interval between two writes. During a change of network the addresses change several
-/// times within seconds, and each write costs a STORE at every closest node.
+/// The minimum average interval between two writes. During a change of network the addresses change
+/// several times within seconds, and each write costs a STORE at every closest node.
 pub(crate) const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a shutdown waits for the withdrawal of the record: some round trips.
@@ -56,7 +56,7 @@ pub(crate) struct PeerRecordPublisher<A> {
     pub(crate) engine: WeakDriverHandle<A>,
     /// Acknowledgements after which a write succeeds.
     pub(crate) quorum: usize,
-    /// The minimum interval between two writes; a change is delayed by a fifth of it.
+    /// The minimum average interval between two writes; a change is delayed by a fifth of it.
     /// [`MIN_WRITE_INTERVAL`] except in tests.
     pub(crate) min_interval: Duration,
 }
@@ -144,7 +144,10 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
                     return;
                 },
                 changed = self.join.changed() => match changed {
-                    Ok(()) => schedule.reset_failures(),
+                    Ok(()) if *self.join.borrow() == JoinState::Joined => {
+                        schedule.joined(Instant::now());
+                    }
+                    Ok(()) => {}
                     Err(_) => return,
                 },
                 Some(record) = next_write => match self.publish(&record, last_seq).await {

@@ -13,26 +13,32 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// The schedule of the next write.
 #[derive(Debug)]
 pub(super) struct Schedule {
-    /// How long a change is delayed: at the start and in a new network, several addresses are
-    /// detected within a moment.
-    settle_delay: Duration,
-    /// The minimum interval between two attempts, which grows with failures.
+    /// The average interval between two writes is at least this long.
+    interval: Duration,
+    /// The earliest next write that keeps the average interval. One write may come early: a node
+    /// often learns of better relays just after it has published the first ones.
+    not_before: Option<Instant>,
+    /// The pause after a failed attempt.
     backoff: Backoff,
+    last_failure: Option<Instant>,
     /// Since when the record differs from the published one.
     changed_since: Option<Instant>,
-    last_attempt: Option<Instant>,
     /// When the published record has to be renewed.
     renewal: Option<Instant>,
+    /// When the record is written again because the node has rejoined.
+    repetition: Option<Instant>,
 }
 
 impl Schedule {
-    pub(super) fn new(min_interval: Duration) -> Self {
+    pub(super) const fn new(interval: Duration) -> Self {
         Self {
-            settle_delay: min_interval / 5,
-            backoff: Backoff::new(min_interval, MAX_RETRY_DELAY),
+            interval,
+            not_before: None,
+            backoff: Backoff::new(interval, MAX_RETRY_DELAY),
+            last_failure: None,
             changed_since: None,
-            last_attempt: None,
             renewal: None,
+            repetition: None,
         }
     }
 
@@ -43,28 +49,38 @@ impl Schedule {
 
     /// When to write; `None` if there is nothing to write.
     pub(super) fn due(&self) -> Option<Instant> {
-        let settled = self.changed_since.map(|since| since + self.settle_delay);
-        let due = settled.into_iter().chain(self.renewal).min()?;
-        let earliest = self
-            .last_attempt
-            .map_or(due, |at| at + self.backoff.delay());
-        Some(due.max(earliest))
+        // At the start and in a new network, several addresses are detected within a moment.
+        let settled = self.changed_since.map(|since| since + self.interval / 5);
+        let wanted = [settled, self.renewal, self.repetition];
+        let wanted = wanted.into_iter().flatten().min()?;
+        let retry = self.last_failure.map(|at| at + self.backoff.delay());
+        Some(wanted).max(self.not_before).max(retry)
     }
 
     pub(super) fn written(&mut self, now: Instant) {
-        self.changed_since = None;
-        self.last_attempt = Some(now);
+        self.not_before = Some(
+            self.not_before
+                .map_or(now, |at| now.max(at + self.interval)),
+        );
         self.backoff.reset();
+        self.last_failure = None;
+        self.changed_since = None;
         self.renewal = Some(now + LIFETIME / 2);
+        self.repetition = self.repetition.filter(|at| now < *at);
     }
 
-    /// Retries soon, as the cause of the failures may be over.
-    pub(super) const fn reset_failures(&mut self) {
+    /// The node has joined. Failed writes are retried soon, as their cause may be over. A published
+    /// record is also written after an interval: right after an outage the closest nodes may not
+    /// answer yet, so that a write succeeds at nodes that no reader asks.
+    pub(super) fn joined(&mut self, now: Instant) {
         self.backoff.reset();
+        if self.renewal.is_some() {
+            self.repetition = Some(now + self.interval);
+        }
     }
 
     pub(super) fn failed(&mut self, now: Instant) {
-        self.last_attempt = Some(now);
+        self.last_failure = Some(now);
         self.backoff.next_delay();
     }
 }
@@ -90,6 +106,7 @@ mod tests {
             let mut written = None;
             let mut changed = start;
             let mut last_try = None::<Instant>;
+            let mut writes = Vec::new();
             let mut last_success = None::<Instant>;
             for (seconds, changes, succeeds) in steps {
                 let until = now + Duration::from_secs(seconds);
@@ -98,9 +115,15 @@ mod tests {
                     schedule.set_changed(written != Some(version), now);
                     let Some(due) = schedule.due().filter(|due| *due <= until) else { break };
                     now = now.max(due);
-                    prop_assert!(last_try.is_none_or(|last| now >= last + MIN_WRITE_INTERVAL));
+                    let has_failed = last_try != last_success;
+                    prop_assert!(!has_failed || last_try.is_none_or(|last| now >= last + MIN_WRITE_INTERVAL));
                     last_try = Some(now);
                     if succeeds {
+                        // Only one write is ahead of the average interval.
+                        for (between, earlier) in writes.iter().rev().enumerate() {
+                            prop_assert!(now >= *earlier + MIN_WRITE_INTERVAL * between as u32);
+                        }
+                        writes.push(now);
                         schedule.written(now);
                         written = Some(version);
                         last_success = Some(now);
@@ -126,13 +149,16 @@ mod tests {
     }
 
     #[test]
-    fn the_first_record_is_published_after_a_moment_and_the_next_after_a_pause() {
+    fn two_records_are_published_after_a_moment_and_the_third_after_a_pause() {
         let start = Instant::now();
         let mut schedule = Schedule::new(MIN_WRITE_INTERVAL);
         assert_eq!(schedule.due(), None);
         schedule.set_changed(true, start);
         // Further changes do not postpone the write.
         schedule.set_changed(true, start + MIN_WRITE_INTERVAL / 20);
+        assert_eq!(schedule.due(), Some(start + MIN_WRITE_INTERVAL / 5));
+        schedule.written(start);
+        schedule.set_changed(true, start);
         assert_eq!(schedule.due(), Some(start + MIN_WRITE_INTERVAL / 5));
         schedule.written(start);
         schedule.set_changed(false, start);
@@ -154,5 +180,21 @@ mod tests {
         }
         schedule.set_changed(true, start);
         assert_eq!(schedule.due(), Some(start + MAX_RETRY_DELAY));
+    }
+
+    #[test]
+    fn a_write_right_after_an_outage_is_repeated_once() {
+        let start = Instant::now();
+        let mut schedule = Schedule::new(MIN_WRITE_INTERVAL);
+        schedule.joined(start);
+        schedule.written(start);
+        assert_eq!(schedule.due(), Some(start + LIFETIME / 2));
+        let rejoined = start + Duration::from_secs(100);
+        schedule.joined(rejoined);
+        schedule.written(rejoined);
+        let repeated = rejoined + MIN_WRITE_INTERVAL;
+        assert_eq!(schedule.due(), Some(repeated));
+        schedule.written(repeated);
+        assert_eq!(schedule.due(), Some(repeated + LIFETIME / 2));
     }
 }
