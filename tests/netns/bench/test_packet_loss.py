@@ -1,4 +1,8 @@
-"""Lossy links: with a one-way delay of 50 ms and 5 % packet loss on each link, all pairs connect within 3 s."""
+"""Lossy links: with a delay of 50 ms and 5 % packet loss on each link, all pairs connect, nine in ten within 3 s.
+
+No bound holds for all of them. A round trip through the relay loses a packet in one of five cases, and QUIC doubles its
+pause after each loss (RFC 9002, section 6.2.1), so that three losses in a row cost over two seconds.
+"""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -17,12 +21,13 @@ DELAY, LOSS = 50, 5
 PUBLIC_NODES = 60
 REPETITIONS = 20
 WITHIN_MS = 3000
+MAX_LATE = REPETITIONS // 10
 
 # Concurrent runs, each with its own pair of homes.
 AT_ONCE = 4
 
 
-def test_all_pairs_connect_within_three_seconds_despite_packet_loss(keys: Keys) -> None:
+def test_all_pairs_connect_and_nine_in_ten_within_three_seconds_despite_packet_loss(keys: Keys) -> None:
     rows, wrong = [], []
     for one, other in (("cone", "cone"), ("cone", "sym")):
         with Lab("loss") as lab, PublicNetwork(lab, PUBLIC_NODES) as network:
@@ -39,7 +44,7 @@ def test_all_pairs_connect_within_three_seconds_despite_packet_loss(keys: Keys) 
         times = [f"{median(connected):.0f}", f"{max(connected):.0f}"]
         rows.append([f"{one} to {other}", len(took), len(connected), *times])
         late = [one for one in connected if one > WITHIN_MS]
-        if late or len(connected) < len(took):
+        if len(late) > MAX_LATE or len(connected) < len(took):
             failed = len(took) - len(connected)
             wrong.append(f"{one} to {other}: {failed} did not connect, {len(late)} took more than {WITHIN_MS} ms")
     head = ["pair", "runs", "connected", "median ms from the peer record to the connection", "slowest"]
