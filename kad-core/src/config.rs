@@ -213,7 +213,8 @@ pub struct RequestTimeouts {
     pub cap: Duration,
     /// Longest timeout of contacts without a connection, which otherwise is three times the 95th
     /// percentile of their response times. Also the timeout until there are enough samples. A
-    /// contact that does not answer for this time is considered dead. Default 2 s.
+    /// contact that does not answer for this time is considered dead. Default 2 s. Three times the
+    /// smoothed response time applies instead if that is longer, up to [`cap`](Self::cap).
     pub initial: Duration,
     /// Shortest timeout of a STORE, which waits for a disk. An eighth of it is the shortest timeout
     /// of the PING that decides about a contact. Default 4 s.

@@ -83,7 +83,7 @@ pub struct Kademlia<A> {
     liveness: PeerCache<A, Liveness>,
     /// Failures of contacts in the routing table since the last response of any peer.
     consecutive_failures: u32,
-    /// When failures are no longer due to the latest outage of this node.
+    /// The end of the period after an outage of this node in which requests still fail.
     recovered_at: Instant,
     maintenance: Maintenance,
     replication: Replication,

@@ -46,7 +46,13 @@ impl<A: Address> Kademlia<A> {
                 .any(|request| request.contact == contact),
         };
         if query.is_none() && !is_in_use() {
-            deadlines = deadlines.failing_after(config.initial);
+            // An unknown peer occupies no entry meanwhile, and would be pinged again at its next
+            // request.
+            let timeout = match known {
+                Some(_) => self.timeouts.failure_timeout(config),
+                None => config.cap.max(config.initial),
+            };
+            deadlines = deadlines.failing_after(timeout);
         }
         // Only a lookup can ask another peer instead.
         let lookup = query.and_then(|query| self.queries.get(query)?.lookup.as_ref());
@@ -154,6 +160,9 @@ impl<A: Address> Kademlia<A> {
                 TimeoutEstimator::expected(self.table.get(from.id).as_ref(), request.sent);
             let elapsed = now.since(request.sent);
             self.timeouts.sample(elapsed, expected);
+            if !request.is_probe() {
+                self.timeouts.sample_smoothed(elapsed);
+            }
             if let Some(expected) = expected {
                 self.timeouts
                     .sample_peak(elapsed.saturating_sub(expected), now);

@@ -223,7 +223,8 @@ impl<A: Address> Kademlia<A> {
     /// answers or counts as down, queries do not wait for it.
     fn mark_unresponsive(&mut self, contact: &Contact<A>) {
         if !self.liveness.is_down(contact, self.now.monotonic) {
-            let until = self.now.monotonic + self.config.tuning.timeouts.initial;
+            let timeout = self.timeouts.failure_timeout(&self.config.tuning.timeouts);
+            let until = self.now.monotonic + timeout;
             self.liveness.insert(contact, Liveness::Unresponsive, until);
         }
         for handle in self.requests.to(contact, PendingRequest::is_hedged) {

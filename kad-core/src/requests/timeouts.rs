@@ -81,6 +81,10 @@ const LARGE_READ_FACTOR: u32 = 4;
 /// How long the largest excess extends the timeout of PINGs.
 const PEAK_LIFETIME: Duration = Duration::from_secs(10);
 
+/// A peer counts as failed no sooner than after 3 times the smoothed response time of queries. A
+/// request that needs a handshake takes about twice that time.
+const FAILURE_FACTOR: u32 = 3;
+
 /// The usual duration of a large read before the first has ended: a chunk at 500 kbit/s.
 const INITIAL_LARGE_READ: Duration = Duration::from_secs(4);
 
@@ -102,6 +106,8 @@ pub(crate) struct TimeoutEstimator {
     unknown_median: Percentile<50>,
     /// Responses of unknown peers, up to [`MIN_SAMPLES`].
     samples: u32,
+    /// The smoothed response time of queries in microseconds; 0 before the first response.
+    smoothed_micros: u32,
     /// The smoothed time in which large values have arrived.
     large_read: Option<Duration>,
     /// The longest time for which a large value was arriving. It stands in until the first has
@@ -126,6 +132,31 @@ impl TimeoutEstimator {
                 self.samples = (self.samples + 1).min(MIN_SAMPLES);
             }
         }
+    }
+
+    /// Adds the response time of a query's request to the smoothed time, which follows an overload
+    /// and its end within a few responses. PINGs do not count, as any peer can cause them.
+    pub(crate) fn sample_smoothed(&mut self, elapsed: Duration) {
+        let micros = u32::try_from(elapsed.as_micros()).unwrap_or(u32::MAX);
+        self.smoothed_micros = match self.smoothed_micros {
+            0 => micros,
+            smoothed => smoothed - smoothed / 4 + micros / 4,
+        };
+    }
+
+    fn smoothed(&self) -> Duration {
+        Duration::from_micros(self.smoothed_micros.into())
+    }
+
+    /// The silence after which a peer counts as failed: [`RequestTimeouts::initial`], or longer
+    /// while all responses are slow.
+    ///
+    /// With a fixed timeout, an overloaded node cancels the requests that are about to be answered,
+    /// and replaces each by a request that needs a handshake. The overload then sustains itself.
+    pub(crate) fn failure_timeout(&self, config: &RequestTimeouts) -> Duration {
+        (FAILURE_FACTOR * self.smoothed())
+            .min(config.cap)
+            .max(config.initial)
     }
 
     /// Adds the time in which a large value has arrived. The estimate follows slower transfers
@@ -230,7 +261,8 @@ impl TimeoutEstimator {
             }
         };
         let abandon = abandon.min(config.cap);
-        let fail = abandon.max(config.initial);
+        let failure_timeout = self.failure_timeout(config);
+        let fail = abandon.max(failure_timeout);
         match kind {
             RequestKind::Offer { fetches: true, .. } => Deadlines {
                 // A PING then finds out whether the peer has died.
@@ -254,7 +286,7 @@ impl TimeoutEstimator {
             // A PING follows another late response, so that half of the usual time is enough. No
             // query waits for it, so it is never abandoned before it fails.
             RequestKind::Ping => {
-                let under_load = self.peak(now).saturating_mul(8).min(config.initial);
+                let under_load = self.peak(now).saturating_mul(8).min(failure_timeout);
                 let fail = abandon.max(config.store_floor / 8).max(under_load);
                 Deadlines {
                     hedge: ping_hedge,
@@ -286,6 +318,7 @@ impl TimeoutEstimator {
         config: &RequestTimeouts,
         slack: Duration,
     ) -> (Duration, Duration) {
+        let failure_timeout = self.failure_timeout(config);
         if self.is_warming_up() {
             // A hedge costs one request, so a few responses are enough to choose when; to continue
             // without the response takes more evidence.
@@ -293,14 +326,16 @@ impl TimeoutEstimator {
                 0 => Duration::MAX,
                 _ => HEDGE_FACTOR * self.unknown_median.get() + config.hedge_floor,
             };
-            return (median_rtt.min(config.initial / 4), config.initial);
+            // If all responses are slow, a fixed limit would hedge every request.
+            let limit = (2 * self.smoothed()).max(config.initial / 4);
+            return (median_rtt.min(limit).min(failure_timeout), failure_timeout);
         }
         let p95 = self.unknown.get();
         (
             p95.min(HEDGE_FACTOR * self.unknown_median.get()) + config.hedge_floor,
             // With twice as much, one lookup in a hundred missed one of the closest that had to be
             // dialled across the world.
-            (3 * p95 + slack).min(config.initial),
+            (3 * p95 + slack).min(failure_timeout),
         )
     }
 }
@@ -407,6 +442,29 @@ mod tests {
         };
         assert_eq!(fail(Instant::ZERO), ms(1200));
         assert_eq!(fail(Instant::ZERO + PEAK_LIFETIME), ms(500));
+    }
+
+    /// The first and the last deadline of a request to an unknown peer after these responses.
+    fn after_responses(millis: &[u64]) -> (Duration, Duration) {
+        let mut timeouts = TimeoutEstimator::default();
+        for &elapsed in millis {
+            timeouts.sample(ms(elapsed), None);
+            timeouts.sample_smoothed(ms(elapsed));
+        }
+        let deadlines = deadlines(&timeouts, RequestKind::FindNode, None);
+        (deadlines.hedge, deadlines.fail)
+    }
+
+    #[test]
+    fn deadlines_of_unknown_peers_grow_only_while_all_responses_are_slow() {
+        let config = RequestTimeouts::default();
+        assert_eq!(after_responses(&[1200; 4]), (ms(2400), ms(3600)));
+        assert_eq!(after_responses(&[4000; 4]), (config.cap, config.cap));
+        assert_eq!(after_responses(&[100, 100, 1900]).1, config.initial);
+        assert_eq!(
+            after_responses(&[1900, 100, 100, 100, 100, 100]).1,
+            config.initial
+        );
     }
 
     #[test]
