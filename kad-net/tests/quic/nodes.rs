@@ -1,5 +1,6 @@
 //! Nodes for the tests, and plain QUIC peers that violate the protocol.
 
+use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,7 +109,15 @@ pub(crate) fn client_with(
     };
     tls.alpn_protocols = vec![alpn.as_bytes().to_vec()];
     let tls = quinn::crypto::rustls::QuicClientConfig::try_from(tls).unwrap();
-    quinn::ClientConfig::new(Arc::new(tls))
+    let mut config = quinn::ClientConfig::new(Arc::new(tls));
+    config.initial_dst_cid_provider(Arc::new(first_connection_id));
+    config
+}
+
+/// A random id that begins with a 0 bit, as section 2 of `docs/protocol.md` requires.
+fn first_connection_id() -> quinn::ConnectionId {
+    let random = RandomState::new().hash_one(());
+    quinn::ConnectionId::new(&(random >> 1).to_be_bytes())
 }
 
 impl Plain {
