@@ -121,3 +121,27 @@ impl<'a, A: Address> Density<'a, A> {
         Prefix::new(key.to_limbs()[0], bits)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::TableConfig;
+    use crate::{Instant, NodeId};
+
+    #[test]
+    fn sparser_results_are_plausible_until_the_estimate_has_enough_samples() {
+        let config = Config::default();
+        let table = RoutingTable::<u32>::new(NodeId::default(), TableConfig::new(config.k));
+        let distance = NodeId::from_limbs([1 << 58, 0, 0, 0]).distance(NodeId::default().to_key());
+        let mut samples = Samples::new();
+        for count in 1..=RELIABLE_SAMPLES {
+            samples.take(Instant::ZERO, config.k, config.k, distance, 0);
+            let (expected, plausible) = Density::new(&samples, &table, &config).radii(config.k);
+            assert_eq!(
+                plausible > expected,
+                count < RELIABLE_SAMPLES,
+                "{count} samples"
+            );
+        }
+    }
+}

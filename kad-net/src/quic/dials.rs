@@ -150,6 +150,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn single_dials_raise_the_limit_slowly_beyond_twenty() {
+        let dials = Dials::new(64);
+        for _ in 0..FAST_GROWTH_LIMIT - INITIAL_UNANSWERED + 10 * ANSWERS_PER_PERMIT {
+            peak_concurrency(&dials, 1, Duration::from_millis(50)).await;
+        }
+        assert_eq!(dials.unanswered.available_permits(), FAST_GROWTH_LIMIT + 10);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn unanswered_dials_delay_others_only_briefly() {
         let dials = Dials::new(64);
         let dead = peak_concurrency(&dials, 20, Duration::from_secs(5));
