@@ -185,7 +185,9 @@ impl Window {
         let round_duration = ROUND_DURATION.max(2 * round.min_rtt);
         if delay > TARGET_DELAY {
             self.on_delayed(now, bytes, min_rtt);
-        } else {
+        }
+        // A pause would count as time in the queue.
+        if delay <= TARGET_DELAY || self.in_flight == 0 {
             self.delayed = None;
         }
         if self.in_slow_start {

@@ -159,23 +159,24 @@ pub(super) async fn dial(
     protocol: Protocol,
 ) -> Result<Arc<Connection>, TunnelError> {
     Ok(Arc::new(
-        while_unknown(|| node.connect(peer, protocol.clone())).await?,
+        retry_while_starting(|| node.connect(peer, protocol.clone())).await?,
     ))
 }
 
 /// Repeats an attempt for some seconds while no usable address of its peer is found.
-pub(super) async fn while_unknown<T, F>(attempt: impl Fn() -> F) -> Result<T, ConnectError>
+pub(super) async fn retry_while_starting<T, F>(attempt: impl Fn() -> F) -> Result<T, ConnectError>
 where
     F: Future<Output = Result<T, ConnectError>>,
 {
-    let started = Instant::now();
     let mut unknown_since = None;
+    let mut known_since = None;
     loop {
+        let started = Instant::now();
         match attempt().await {
             Err(ConnectError::NotFound { .. } | ConnectError::Stopped { .. })
                 if unknown_since.get_or_insert_with(Instant::now).elapsed() < LOOKUP_TIMEOUT => {}
             Err(ConnectError::Transport(quic::ConnectError::Unreachable { .. }))
-                if started.elapsed() < UPDATE_TIMEOUT => {}
+                if known_since.get_or_insert(started).elapsed() < UPDATE_TIMEOUT => {}
             result => return result,
         }
         sleep(LOOKUP_DELAY).await;

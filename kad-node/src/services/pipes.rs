@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Services;
 use super::address::{Allowed, Invitation, admission};
-use super::connections::{Acceptor, Caller, dial, open_local, open_remote, while_unknown};
+use super::connections::{Acceptor, Caller, dial, open_local, open_remote, retry_while_starting};
 use super::definition::check_allowed;
 use super::error::{ServiceError, TunnelError};
 use super::tunnel::Tunnel;
@@ -72,7 +72,7 @@ impl Services<'_> {
         let started = Instant::now();
         let mut lookup_time = None;
         if !self.node.is_member() {
-            while_unknown(|| self.node.peer_record(peer)).await?;
+            retry_while_starting(|| self.node.peer_record(peer)).await?;
             lookup_time = Some(started.elapsed());
         }
         let mut tunnel = open_remote(&dial(self.node, peer, protocol).await?).await?;

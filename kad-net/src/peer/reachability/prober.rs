@@ -11,6 +11,7 @@ use crate::nat::dial_back::Probe;
 use crate::peer::PeerNetwork;
 use crate::peer::sideband::Packet;
 
+/// The sender of probes.
 pub(super) struct Prober {
     /// The local addresses of the UDP sockets; none with a custom socket.
     bound: Vec<SocketAddr>,

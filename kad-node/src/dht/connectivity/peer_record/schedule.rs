@@ -54,7 +54,8 @@ impl Schedule {
         let wanted = [settled, self.renewal, self.repetition];
         let wanted = wanted.into_iter().flatten().min()?;
         let retry = self.last_failure.map(|at| at + self.backoff.delay());
-        Some(wanted).max(self.not_before).max(retry)
+        let limits = [self.not_before, retry].into_iter().flatten();
+        Some(limits.fold(wanted, Instant::max))
     }
 
     pub(super) fn written(&mut self, now: Instant) {
