@@ -35,9 +35,9 @@ const ROUNDS_PER_INTERVAL: u32 = 128;
 /// together, in growing waves.
 const MAX_PAUSE_FACTOR: u32 = 16;
 
-/// The longest pause is this part of the refresh interval, 225 s by default, so that all buckets
-/// are refreshed in time.
-const MAX_PAUSE_DIVISOR: u32 = 16;
+/// The longest pause is this part of the refresh interval, 450 s by default, so that an overloaded
+/// node still refreshes about 16 buckets in each interval.
+const MAX_PAUSE_DIVISOR: u32 = 8;
 
 /// A contact that has answered within this part of the refresh interval is not pinged for a
 /// newcomer to its full bucket: 15 min by default, as in BEP 5.

@@ -293,6 +293,12 @@ impl<A: Address> Kademlia<A> {
     /// Applies the failure of a request to its peer, and then to its query.
     fn fail_request(&mut self, request: &PendingRequest<A>, end: RequestEnd) {
         let id = request.contact.id;
+        if end == RequestEnd::TimedOut && !request.is_probe() && self.table.is_empty() {
+            // Without any response, only timeouts show that peers are slow. So the next attempt
+            // waits longer, as in RFC 6298, section 5.5.
+            let waited = self.now.monotonic.since(request.sent);
+            self.timeouts.sample_smoothed(waited);
+        }
         match end {
             RequestEnd::Unreachable | RequestEnd::TimedOut => {
                 self.peer_failed(&request.contact, request.referrers);

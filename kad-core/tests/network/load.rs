@@ -185,3 +185,19 @@ fn a_peer_that_pauses_for_two_seconds_stays_in_the_table() {
         "{stats:?}"
     );
 }
+
+#[test]
+fn the_second_attempt_to_join_waits_for_a_bootstrap_node_that_answers_after_three_seconds() {
+    let mut world = Simulation::joined(909, 1, &Config::default());
+    world.nodes[0].remote = Duration::from_secs(3);
+    let newcomer = add(&mut world, &Arc::default());
+    let results = [(); 2].map(|()| {
+        let contacts = vec![world.contact(0)];
+        let (result, _) =
+            world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
+        // The PING that has followed the late request ends during this pause.
+        world.run_for(Duration::from_secs(1));
+        result.is_ok()
+    });
+    assert_eq!(results, [false, true]);
+}

@@ -310,17 +310,17 @@ impl<T: Transport> Joiner<T> {
         seeds: &[Contact<T::Address>],
         retry_duration: Duration,
     ) -> Result<(), NodeError> {
-        let deadline = Instant::now() + retry_duration;
+        let started = Instant::now();
         loop {
-            let started = Instant::now();
             let result = self.engine.bootstrap(seeds.to_vec()).await;
-            // Refusals give the same error, but without a delay.
-            let has_timed_out = started.elapsed() >= MIN_RETRY_DELAY
-                && matches!(result, Err(NodeError::Query(QueryError::Unanswered)));
-            if !has_timed_out || Instant::now() >= deadline {
+            // A refusal of the first query gives the same error, but without a delay.
+            let is_slow = (MIN_RETRY_DELAY..retry_duration).contains(&started.elapsed());
+            if !is_slow || !matches!(result, Err(NodeError::Query(QueryError::Unanswered))) {
                 return result;
             }
             tracing::debug!("the bootstrap nodes are slow; asking them again");
+            // The timeout of a PING that the failed query has sent would end the next query.
+            sleep(MIN_RETRY_DELAY).await;
         }
     }
 
