@@ -48,6 +48,10 @@ MAX_SENT = 1.8
 # Maximum ratio of the lookup latency during an upload to that on an idle line.
 SLOWER = 3
 
+# Below this uplink rate in bits per second, the transfer fills the router's queue of four packets. The first round
+# of hole punching may then lose its handshake, and the transfer ends before the second round.
+MIN_RATE_FOR_PUNCHING = 500_000
+
 # An outage that connections survive, and the time limit for both ends to detect a dead connection.
 OUTAGE_SECONDS, DEAD_SECONDS = 60, 150
 
@@ -213,7 +217,8 @@ class Pipe:
                     took = time.monotonic() - first
                     report = [text for _, text in connector.errors.all() if text.startswith("{")]
                     paths = json.loads(report[-1]).get("paths", []) if report else []
-            if paths and not fault:
+            may_stay_relayed = not self.relayed and self.sender_rate() < MIN_RATE_FOR_PUNCHING
+            if paths and not fault and not may_stay_relayed:
                 relayed = paths[-1].get("kind") == RELAYED
                 assert relayed == self.relayed, f"the path is {paths[-1].get('kind')}"
             return (*statuses, files.are_alike(), files.arrived(), took)
