@@ -33,6 +33,9 @@ SUBNETS = "10.128.0.0/9"
 # A process with a quarter of a core runs on one core, and alternates between these times in seconds.
 RUNNING, STOPPED = 0.025, 0.075
 
+# Each of these lookups takes seconds.
+LOOKUPS_AFTER_SLOW_JOINS = 30
+
 
 def small_values(testbed: Testbed, options: Options) -> Table:
     nodes = options.nodes or 100
@@ -122,7 +125,8 @@ def joins(testbed: Testbed, options: Options) -> Table:
 def slow_joins(testbed: Testbed, options: Options) -> Table:
     nodes = options.nodes or 1000
     core = min(os.sched_getaffinity(0))
-    with testbed.client.start("taskset", "-c", core, _benchmark(options), "joins", "--nodes", nodes, "--json") as run:
+    arguments = ["joins", "--nodes", nodes, "--ops", LOOKUPS_AFTER_SLOW_JOINS, "--json"]
+    with testbed.client.start("taskset", "-c", core, _benchmark(options), *arguments) as run:
         deadline = time.monotonic() + RUN_SECONDS
         while run.process.poll() is None and time.monotonic() < deadline:
             for number, seconds in ((signal.SIGSTOP, STOPPED), (signal.SIGCONT, RUNNING)):

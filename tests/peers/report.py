@@ -1,14 +1,18 @@
 #!/usr/bin/env python3
-"""Writes the results of speed.py into docs/performance.md, its chart, and the README."""
+"""Writes the results of speed.py into docs/performance.md, its chart, and the README.
+
+Rows that were not measured again keep their results from docs/performance.json.
+"""
 
 import argparse
-import sys
 from pathlib import Path
 
 from chart import chart
-from results import ROOT, Table, load, markdown, number
+from results import ROOT, Table, load, markdown, number, save
 
 BEGIN, END = "<!-- begin of speed results -->", "<!-- end of speed results -->"
+
+PUBLISHED = ROOT / "docs/performance.json"
 
 # The figures in the README: their row, their label, their text there, and the peer.
 QUOTED = [
@@ -53,10 +57,11 @@ def quote(tables: dict[str, Table]) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("json", type=Path, metavar="FILE", help="results of speed.py, such as target/speed.json")
-    tables = load(parser.parse_args().json)
+    measured = load(parser.parse_args().json)
+    older = {name: table for name, table in load(PUBLISHED).items() if name not in measured}
+    tables = measured | older
+    save(PUBLISHED, tables)
     compared = [table for name, table in tables.items() if table.peer and name not in NOT_IN_CHART]
-    if not compared:
-        sys.exit("error: the file has no row with a peer\nhint: run `.ci/long speed` first")
     (ROOT / "docs/performance.svg").write_text(chart(compared))
     replace_results(ROOT / "docs/performance.md", full_results(tables))
     replace_results(ROOT / "README.md", quote(tables))
