@@ -24,8 +24,11 @@ RUN_SECONDS = 3600
 # Single runs of `small_values` differ by a factor of 2.
 RUNS = 5
 
-# Operations of each kind in the rows with a round trip.
-SLOW_OPERATIONS = 300
+# Nodes in the rows beside rust-libp2p with a round trip. With 300 nodes, rust-libp2p saturates two cores.
+INTERNET_NODES = 120
+
+# Operations of each kind in those rows, and in the row `tail`.
+INTERNET_OPERATIONS, TAIL_OPERATIONS = 100, 300
 
 # The addresses of nodes with their own subnets.
 SUBNETS = "10.128.0.0/9"
@@ -62,10 +65,10 @@ def internet_300ms(testbed: Testbed, options: Options) -> Table:
 
 
 def _internet(testbed: Testbed, options: Options, rtt: int) -> Table:
-    nodes = options.nodes or 300
-    ours = _latencies(testbed, options, nodes, rtt)
+    nodes = options.nodes or INTERNET_NODES
+    ours = _latencies(testbed, options, nodes, rtt, INTERNET_OPERATIONS)
     peer = _peer(options, "libp2p-network")
-    theirs = _run(testbed, *testbed.with_delays(send_ms=rtt // 2), peer, "latencies", nodes, SLOW_OPERATIONS)
+    theirs = _run(testbed, *testbed.with_delays(send_ms=rtt // 2), peer, "latencies", nodes, INTERNET_OPERATIONS)
     table = Table(f"{nodes:,} young nodes in their own subnets, with a round trip of {rtt} ms", "rust-libp2p")
     table.cost("join, median ms", ours["join_ms"], theirs["join_ms"])
     for suffix, state in (("", ""), ("_with_dead", " with 15 % dead")):
@@ -81,7 +84,7 @@ def _internet(testbed: Testbed, options: Options, rtt: int) -> Table:
 
 def tail(testbed: Testbed, options: Options) -> Table:
     nodes = options.nodes or 800
-    ours = _latencies(testbed, options, nodes, 100)
+    ours = _latencies(testbed, options, nodes, 100, TAIL_OPERATIONS)
     table = Table(f"p99 among {nodes:,} young nodes in their own subnets, with a round trip of 100 ms", "median")
     table.cost("lookup, ms", ours["lookup_p99_ms"], ours["lookup_ms"], at_most=1.8)
     table.cost("get, ms", ours["get_p99_ms"], ours["get_ms"])
@@ -89,9 +92,9 @@ def tail(testbed: Testbed, options: Options) -> Table:
     return table
 
 
-def _latencies(testbed: Testbed, options: Options, nodes: int, rtt: int) -> dict:
+def _latencies(testbed: Testbed, options: Options, nodes: int, rtt: int, operations: int) -> dict:
     testbed.client.namespace.ip(f"route add local {SUBNETS} dev lo")
-    arguments = ["latencies", "--nodes", nodes, "--ops", SLOW_OPERATIONS, "--own-subnets", "--json"]
+    arguments = ["latencies", "--nodes", nodes, "--ops", operations, "--own-subnets", "--json"]
     return _run(testbed, *testbed.with_delays(send_ms=rtt // 2), _benchmark(options), *arguments)
 
 
