@@ -202,7 +202,7 @@ impl Config {
 /// The timeout of a contact with a known round-trip time is the larger of that time plus four
 /// deviations (RFC 6298) and four times that time, which allows for one lost packet. Added to this
 /// is four times the recent average delay of responses beyond the expected time, so that a busy
-/// machine waits longer. `docs/lookups.md` has the details.
+/// machine waits longer. `docs/kademlia.md` has the details.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct RequestTimeouts {

@@ -634,7 +634,7 @@ fn micros(duration: Duration) -> u32 {
 }
 
 /// Bits by which a hop comes closer, rounded down: 1 + m_k is 5.69 for k = 20
-/// (`docs/simulation-results.md`, hop law).
+/// (experiment `hop-law` of `kad-sim`).
 const BITS_PER_HOP: u64 = 5;
 
 /// The fewest peers among which late responses are compared with timely responses. A smaller sample

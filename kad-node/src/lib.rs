@@ -60,7 +60,7 @@
 //! | `services` | the module `services`: tunnels to ports by name; needs `members` |
 //! | `api`, `cli` | the HTTP API and the command, with all of the applications |
 //!
-//! `docs/architecture.md` describes the design, and `docs/bounds.md` lists the limits that users
+//! `docs/architecture.md` describes the design, and `docs/defaults.md` lists the limits that users
 //! can run into.
 //!
 //! # Guarantees

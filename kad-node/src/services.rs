@@ -1,4 +1,4 @@
-//! Services: ports that peers reach by name, through tunnels between nodes. `docs/services.md` is
+//! Services: ports that peers reach by name, through tunnels between nodes. `docs/members.md` is
 //! the guide.
 //!
 //! ```

@@ -16,7 +16,7 @@ const SEEDS_PER_RESULT: usize = 2;
 
 /// Requests in flight on the way to the holders of a record that is being published. With two, and
 /// a hedge for each late one, a lookup takes half as many requests as with alpha and hardly more
-/// time (`publish` in `docs/simulation-results.md`).
+/// time (experiment `publish` of `kad-sim`).
 const WRITE_PARALLELISM: usize = 2;
 
 /// Requests in flight on the way to the target when a bucket is refreshed or a record is

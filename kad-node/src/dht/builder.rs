@@ -538,7 +538,7 @@ impl Builder {
     /// Whether to find members through BitTorrent's Mainline DHT when no known node answers, and to
     /// announce this node there. Default false: firewalls of offices take this traffic for file
     /// sharing, and anyone who knows the name of a network without certificates learns the
-    /// addresses of its nodes. `docs/mainline.md` has the details.
+    /// addresses of its nodes. `docs/nat.md` has the details.
     #[cfg(feature = "mainline")]
     #[must_use]
     pub fn mainline(mut self, mainline: bool) -> Self {

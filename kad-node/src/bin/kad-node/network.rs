@@ -156,7 +156,7 @@ async fn check_admitted(client: &Client) -> Result<(), Failure> {
         )
         .with_hint(
             "a join file is for one machine only; if another machine uses this file, see \
-             docs/installing.md",
+             docs/operating.md",
         )
     })
 }

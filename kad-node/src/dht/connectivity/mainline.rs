@@ -7,7 +7,7 @@
 //!
 //! Members announce their addresses under a daily info hash, and servers store their signed peer
 //! records as items (BEP 44). An announcement proves nothing; only the handshake shows that a
-//! member is there. `docs/mainline.md` has the design.
+//! member is there. `docs/nat.md` has the design.
 
 mod dht;
 mod entries;
