@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_are_read_in_all_forms_and_printed_in_one() {
+    fn ban_targets_parse_from_all_forms_and_print_in_canonical_form() {
         let id = "ab".repeat(32);
         for (text, printed) in [
             (id.as_str(), id.as_str()),
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_list_takes_a_ban_once_another_has_ended() {
+    fn a_full_ban_list_accepts_a_new_ban_once_another_has_expired() {
         let at = Instant::from_micros;
         let id = |n: usize| NodeId::from_limbs([n as u64, 0, 0, 0]);
         let mut bans = Bans::default();

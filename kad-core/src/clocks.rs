@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_says_how_far_the_own_clock_is_off() {
+    fn the_clock_offset_is_the_median_of_the_readings() {
         let clocks = read([3, 900, 901, 899, -5, 900, 902]);
         assert_eq!(offset(&clocks, now(100, 0)), Some(900));
         assert_eq!(offset(&read([1, 1, 2, 2, 3, 3]), now(9, 0)), Some(2));
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn records_expire_by_the_earlier_of_the_own_clock_and_those_of_the_contacts() {
+    fn expiry_uses_the_earlier_of_the_local_clock_and_the_clocks_of_contacts() {
         let at = |clocks: &Clocks, ahead| clocks.earliest(now(3_600, ahead), 3, NetworkKind::Open);
         let right = Some(now(3_600, 0).unix);
         // One that is years ahead, one that is right, and one that starts in the past.
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_jump_ahead_only_the_agreement_of_own_machines_ends_the_hour() {
+    fn after_a_clock_jump_deletion_waits_an_hour_unless_own_machines_agree() {
         let mut clocks = read([0; 7]);
         clocks.on_input(now(5_000, 0), now(5_000, 300_000_000));
         // The contacts share its time server.
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn few_readings_give_no_offset() {
+    fn too_few_readings_give_no_offset() {
         let clocks = read([900; 5]);
         assert_eq!(offset(&clocks, now(9, 0)), Some(900));
         assert_eq!(clocks.offset(now(9, 0), 7), Some(900));
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_few_of_many_contacts_give_no_offset() {
+    fn a_large_table_needs_more_readings_for_an_offset() {
         assert_eq!(read([900; 23]).offset(now(99, 0), 500), None);
         assert_eq!(read([900; 24]).offset(now(99, 0), 500), Some(900));
         assert_eq!(read([900; 7]).offset(now(99, 0), 10), Some(900));
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_is_warned_of_once_and_once_more_when_it_has_ended() {
+    fn clock_skew_and_its_recovery_are_each_reported_once() {
         let mut clocks = Clocks::new(Instant::ZERO);
         let mut check = |offset| clocks.check::<u32>(offset);
         assert_eq!(check(None), None);

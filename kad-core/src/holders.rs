@@ -113,7 +113,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn subnets_take_turns_in_an_open_network_and_do_not_matter_among_own_machines(
+        fn holders_are_ordered_round_robin_by_subnet_only_in_an_open_network(
             subnets in prop::collection::vec(0_u8..6, 0..60),
         ) {
             let by_distance = nodes(&subnets);

@@ -253,12 +253,12 @@ mod tests {
         }
 
         #[test]
-        fn order_is_the_order_of_the_bytes(a in any::<[u8; 32]>(), b in any::<[u8; 32]>()) {
+        fn distances_are_ordered_like_their_bytes(a in any::<[u8; 32]>(), b in any::<[u8; 32]>()) {
             prop_assert_eq!(Distance::from_bytes(a).cmp(&Distance::from_bytes(b)), a.cmp(&b));
         }
 
         #[test]
-        fn bytes_and_text_come_back(bytes in any::<[u8; 32]>()) {
+        fn keys_round_trip_through_bytes_and_text(bytes in any::<[u8; 32]>()) {
             let key = Key::from_bytes(bytes);
             prop_assert_eq!(key.to_bytes(), bytes);
             prop_assert_eq!(key.to_string().parse::<Key>(), Ok(key));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_is_no_id_is_refused() {
+    fn text_that_is_not_an_id_is_refused() {
         for text in [
             "",
             "00",

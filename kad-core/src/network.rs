@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_difference_makes_another_network() {
+    fn the_network_id_depends_on_the_name_and_on_every_parameter() {
         let default = Parameters::default();
         let all = [
             NetworkId::new("a", &default),

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn one_group_gets_38_percent_and_this_node_gets_all() {
+    fn one_group_gets_38_percent_of_the_capacity_and_the_local_node_gets_all() {
         let mut shares = Shares::default();
         assert_eq!(shares.available(Source::new(1), 1000), 381);
         assert_eq!(shares.available(Source::UNKNOWN, 1000), 1000);
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_groups_of_an_ipv6_provider_get_half_together() {
+    fn the_groups_of_one_ipv6_provider_share_half_of_the_capacity() {
         let group = |provider, site| {
             let address = core::net::SocketAddr::from((
                 Ipv6Addr::new(0x2a00, provider, site, 0, 0, 0, 0, 1),
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn members_without_a_sender_are_evicted_once_they_are_more_than_half() {
+    fn entries_from_unknown_sources_are_evicted_once_they_are_the_majority() {
         let victim = |unknown| {
             let sources =
                 core::iter::repeat_n(Source::UNKNOWN, unknown).chain((1..=10).map(Source::new));

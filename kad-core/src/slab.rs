@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_slab_owns_no_memory_and_still_knows_old_handles() {
+    fn an_empty_slab_owns_no_memory_and_still_rejects_stale_handles() {
         let mut slab = Slab::new();
         let old: Vec<_> = (0..40).map(|n| slab.insert(n)).collect();
         for (n, &handle) in old.iter().enumerate() {

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_one_site_are_one_sender_whatever_their_ids() {
+    fn nodes_in_one_address_group_are_one_source_regardless_of_their_ids() {
         assert_eq!(source(1, "8.8.8.8:1"), source(2, "8.8.8.9:2"));
         assert_ne!(source(1, "8.8.8.8:1"), source(1, "8.8.9.8:1"));
         assert_eq!(

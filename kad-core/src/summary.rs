@@ -408,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_of_nothing_has_all_keys_and_one_of_64_bits_cannot_be_cut() {
+    fn the_empty_prefix_contains_all_keys_and_a_64_bit_prefix_cannot_be_split() {
         assert!(Prefix::ALL.contains(Key::from_limbs([u64::MAX; 4])));
         assert_eq!(Prefix::ALL.last(), Key::from_limbs([u64::MAX; 4]));
         let one = Prefix::new(7, 200);
@@ -440,7 +440,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_key_lies_in_one_half_and_in_one_part(bits: u64, length in 0u8..=60, key: u64) {
+        fn a_key_lies_in_exactly_one_half_and_one_part_of_its_prefix(bits: u64, length in 0u8..=60, key: u64) {
             let prefix = Prefix::new(bits, length);
             let key = Key::from_limbs([prefix.bits() | key & !Prefix::mask(length), 1, 2, 3]);
             prop_assert!(prefix.contains(key) && prefix.first() <= key && key <= prefix.last());
@@ -496,7 +496,7 @@ mod tests {
 
     /// 64 bytes of marks could be two hashes, if the number of records were not hashed as well.
     #[test]
-    fn the_halves_of_a_larger_set_do_not_pass_for_marks() {
+    fn an_inner_fingerprint_cannot_collide_with_a_leaf_fingerprint() {
         let halves = [0, 1 << 63].map(|key| Fingerprint::of((0..33).map(|mark| (key, mark << 32))));
         let whole = Fingerprint::inner(halves[0], halves[1]);
         for count in 0..=LEAF as u32 {

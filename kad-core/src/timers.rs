@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn at_the_end_of_time_nothing_is_due() {
+    fn timers_postponed_to_the_maximum_instant_are_never_due() {
         let mut timers = Timers::default();
         timers.set(Timer::Maintenance, Instant::from_micros(5));
         timers.set(Timer::Request(Handle::from_u64(1)), Instant::MAX);

@@ -80,7 +80,7 @@ mod tests {
         /// The oracle looks at every window: what was granted in it is what came in that time, and
         /// one bucket.
         #[test]
-        fn no_window_has_more_than_its_time_and_one_bucket(
+        fn no_window_grants_more_than_the_rate_plus_one_burst(
             asks in prop::collection::vec((0u64..400_000, 1u64..900), 1..80),
         ) {
             const RATE: u64 = 1000;
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_time_overflows_nothing() {
+    fn the_maximum_instant_causes_no_overflow() {
         let mut bucket = TokenBucket::new(u64::MAX, u64::MAX, SECOND);
         assert_eq!(bucket.available(Instant::MAX), u64::MAX);
         bucket.take(Instant::MAX, u64::MAX);

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_takes_as_many_versions_as_a_bucket_of_tokens_has() {
+    fn the_write_limit_of_a_slot_matches_a_token_bucket() {
         // The oracle counts tokens in thousandths.
         let mut state = 1u64;
         let mut write_limits = WriteLimits::new(16, SECOND);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn replaying_a_long_history_makes_its_owner_wait_for_a_burst_and_no_longer() {
+    fn replaying_a_long_history_delays_its_owner_by_at_most_one_burst() {
         let mut write_limits = WriteLimits::new(16, SECOND);
         (0..1_000_000).for_each(|_| write_limits.record(slot(1), PEER, at(0)));
         assert_eq!(write_limits.available(&slot(1), PEER, at(16_000)), 0);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_list_drops_the_bucket_that_is_full_first() {
+    fn a_full_list_drops_the_bucket_that_refills_first() {
         let mut write_limits = WriteLimits::new(16, SECOND);
         (0..20).for_each(|_| write_limits.record(slot(0), PEER, at(0)));
         for n in 1..=2 * MAX_LIMITED_RECORDS {

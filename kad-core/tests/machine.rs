@@ -76,7 +76,7 @@ fn arbitrary_bytes_as_a_driver() {
 }
 
 #[test]
-fn the_clock_may_stand_at_the_end_of_time() {
+fn the_machine_works_with_its_clock_at_the_maximum_instant() {
     let now = Now {
         monotonic: Instant::MAX,
         unix: UnixTime::from_secs(u64::MAX),
@@ -172,7 +172,7 @@ fn pings(outputs: &[Output<u32>]) -> usize {
 }
 
 #[test]
-fn no_contact_is_silent_for_a_refresh_however_large_the_table_is() {
+fn no_contact_is_idle_for_a_refresh_interval_even_in_a_large_table() {
     let refresh = Config::default().refresh_interval;
     // All contacts were seen at almost the same time, and no other requests go to them.
     let mut driven = with_contacts(400);
@@ -219,7 +219,7 @@ fn contacts_that_cannot_be_asked_delay_no_others_and_are_retried() {
 }
 
 #[test]
-fn contacts_that_only_refuse_are_gone_after_a_refresh_and_a_quarter() {
+fn contacts_that_always_refuse_are_removed_soon_after_a_refresh_interval() {
     let refresh = Config::default().refresh_interval;
     let mut driven = with_contacts(200);
     let refuses = |n: u32| n.is_multiple_of(5);
@@ -243,7 +243,7 @@ fn contacts_that_only_refuse_are_gone_after_a_refresh_and_a_quarter() {
 }
 
 #[test]
-fn a_silent_contact_is_asked_again_and_is_gone_after_a_refresh() {
+fn a_silent_contact_is_retried_and_removed_within_a_refresh_interval() {
     let refresh = Config::default().refresh_interval;
     let mut driven = with_contacts(30);
     let dead = member(7);
@@ -310,7 +310,7 @@ fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
 }
 
 #[test]
-fn unknown_peers_that_delay_pings_do_not_keep_the_dead_in_the_table() {
+fn pending_pings_to_unknown_peers_do_not_keep_dead_contacts_in_the_table() {
     let mut driven = with_contacts(30);
     let unknown_peers = 32;
     for n in 0..unknown_peers {

@@ -106,7 +106,7 @@ fn a_machine_without_contacts_takes_about_two_kibibytes() {
 }
 
 #[test]
-fn a_machine_among_100_000_takes_22_kibibytes() {
+fn a_machine_in_a_network_of_100_000_nodes_takes_22_kibibytes() {
     let config = Arc::new(Config::default());
     let mut outbox = Outbox::new();
     drop(full(&mut outbox, &config)); // The outbox has grown; it is the driver's, for any number of machines.
@@ -134,7 +134,7 @@ fn a_machine_among_100_000_takes_22_kibibytes() {
 }
 
 #[test]
-fn closest_allocates_nothing_and_an_answer_one_list() {
+fn closest_allocates_nothing_and_a_response_allocates_once() {
     let mut outbox = Outbox::new();
     let mut machine = full(&mut outbox, &Arc::new(Config::default()));
     let mut state = 2;

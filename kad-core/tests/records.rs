@@ -98,7 +98,7 @@ fn a_new_record_verifies_and_keeps_its_fields() {
 }
 
 #[test]
-fn the_same_bytes_as_another_content_have_another_key() {
+fn the_same_bytes_with_another_content_type_have_another_key() {
     let [all, index, chunk, ..] = one_of_each();
     let keys = BTreeSet::from([&all, &index, &chunk].map(Record::key));
     assert_eq!(keys.len(), 3);
@@ -144,7 +144,7 @@ fn a_signature_is_bound_to_its_kind() {
 }
 
 #[test]
-fn a_changed_byte_is_a_bad_signature_or_worse() {
+fn a_signed_record_with_any_changed_byte_fails_verification() {
     for record in one_of_each()
         .iter()
         .filter(|record| record.author().is_some())
@@ -164,7 +164,7 @@ fn a_changed_byte_is_a_bad_signature_or_worse() {
 }
 
 #[test]
-fn a_record_expires_with_its_last_second() {
+fn a_record_is_valid_until_the_second_before_its_expiry() {
     for record in one_of_each() {
         let last = record.expiry() - Duration::from_secs(1);
         assert!(received(&record, &rules(), last).is_ok());
@@ -191,7 +191,7 @@ fn a_record_from_the_future_is_refused() {
 }
 
 #[test]
-fn nothing_lives_longer_than_the_network_allows() {
+fn a_lifetime_above_the_network_maximum_is_refused() {
     let long = NOW + WEEK + Duration::from_secs(1);
     let err = Err(RecordError::BadLifetime);
     assert_eq!(Record::immutable(b"v", long, &rules(), NOW), err);
@@ -213,7 +213,7 @@ fn no_record_expires_before_it_was_issued() {
 }
 
 #[test]
-fn a_tombstone_lives_as_long_as_anything_it_must_outlive() {
+fn a_tombstone_must_have_the_maximum_lifetime() {
     let mut short = version(1, None);
     short.expiry = NOW + WEEK - Duration::from_secs(1);
     let err = Err(RecordError::BadLifetime);
@@ -224,7 +224,7 @@ fn a_tombstone_lives_as_long_as_anything_it_must_outlive() {
 }
 
 #[test]
-fn what_is_too_large_is_refused() {
+fn oversized_records_are_refused() {
     let largest = vec![7; MAX_VALUE];
     let large = vec![7; MAX_VALUE + 1];
     let err = Err(RecordError::TooLarge);
@@ -292,7 +292,7 @@ fn an_unknown_layout_is_refused_with_its_reason() {
 }
 
 #[test]
-fn every_error_says_what_it_is() {
+fn every_error_has_a_distinct_message() {
     let all = [
         RecordError::Malformed,
         RecordError::UnknownVersion,
@@ -322,7 +322,7 @@ fn a_renewed_record_differs_in_its_expiry_only() {
 }
 
 #[test]
-fn the_table_of_verdicts() {
+fn put_status_returns_the_expected_verdict_for_each_case() {
     let old = mutable(1, Some(b"a"));
     let new = mutable(2, Some(b"a"));
     let gone = mutable(2, None);
@@ -403,7 +403,7 @@ proptest! {
     }
 
     #[test]
-    fn immutable_records_of_any_value_come_back(value in prop::collection::vec(any::<u8>(), 0..200), lifetime in 1..604_800u64) {
+    fn immutable_records_round_trip(value in prop::collection::vec(any::<u8>(), 0..200), lifetime in 1..604_800u64) {
         let record = Record::immutable(&value, NOW + Duration::from_secs(lifetime), &rules(), NOW).unwrap();
         prop_assert_eq!(&record.value()[..], &value[..]);
         prop_assert_eq!(received(&record, &rules(), NOW), Ok(record));
@@ -415,7 +415,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
-    fn signed_records_of_any_fields_come_back(
+    fn signed_records_round_trip(
         secret in any::<[u8; 32]>(),
         salt in prop::collection::vec(any::<u8>(), 0..=MAX_SALT),
         seq in any::<u64>(),

@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn small_frames_wait_behind_large_ones_for_a_full_buffer_at_most() {
+    fn small_frames_wait_behind_large_frames_for_at_most_one_full_buffer() {
         let mut queues = Queues::new(Line::CABLE);
         let alone = queues.send(at(0), 100).since(at(0));
         assert!(alone.as_micros() < 200, "{alone:?}");
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_frame_frees_the_line_for_later_ones() {
+    fn a_cancelled_frame_frees_the_link_for_later_frames() {
         let mut queues = Queues::new(Line::CABLE);
         let first = queues.send(at(0), LARGE);
         let second = queues.send(at(0), LARGE);
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_downlink_adds_only_its_difference_to_the_sender() {
+    fn an_idle_downlink_adds_delay_only_if_it_is_slower_than_the_sender() {
         let receive = |sender| {
             let mut queues = Queues::new(Line::ADSL);
             queues
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn ideal_lines_take_no_time_and_use_no_random_numbers() {
+    fn ideal_links_take_no_time_and_use_no_random_numbers() {
         let mut queues = Queues::default();
         assert_eq!(queues.send(at(1), LARGE), at(1));
         assert_eq!(queues.receive(at(1), LARGE, u64::MAX), at(1));
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn each_named_line_can_be_parsed() {
+    fn each_named_link_can_be_parsed() {
         for (name, line) in Line::NAMED {
             assert_eq!(name.parse(), Ok(line));
             assert!(UnknownLine.to_string().contains(name));

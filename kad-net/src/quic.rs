@@ -606,7 +606,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_panic_of_a_lasting_task_ends_the_requests() {
+    async fn a_panic_in_a_long_lived_task_stops_accepting_requests() {
         let config = QuicConfig::new(
             Keypair::from_secret(&[1; 32]),
             NetworkId::new("test", &Parameters::default()),

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_group_gets_as_much_as_two_hosts() {
+    fn an_address_group_gets_as_many_permits_as_two_hosts() {
         let semaphore = FairSemaphore::new(90);
         let holders: Vec<Permit> = (0..=255).filter_map(|n| semaphore.take(at(0, n))).collect();
         assert_eq!(holders.len(), 60);

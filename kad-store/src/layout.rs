@@ -148,7 +148,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_come_back_and_sort_alike(
+        fn encodings_round_trip_and_preserve_order(
             a in slot(), b in slot(), s in any::<u64>(), t in any::<u64>(), own: Option<u32>, is_tombstone: bool,
             class in prop_oneof![0..4u8, 16..240u8], length: u32, mark: u128, source: u64, is_file_index: bool,
         ) {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_kind_or_a_missing_byte_is_damage_and_no_panic() {
+    fn an_unknown_kind_or_a_missing_byte_is_reported_as_corruption() {
         let mut bytes = [0; SLOT_BYTES];
         assert!(matches!(
             slot_from_bytes(&bytes[1..]),

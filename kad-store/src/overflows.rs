@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_counts_until_its_last_refused_record_expires_or_later_keys_displace_it() {
+    fn an_overflow_lasts_until_its_last_refused_record_expires_or_it_is_evicted() {
         let at = UnixTime::from_secs;
         let key = |number: usize| Key::from_limbs([number as u64, 0, 0, 0]);
         let mut overflows = Overflows::default();

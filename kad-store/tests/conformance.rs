@@ -13,14 +13,14 @@ use kad_store::conformance::{self, Durability};
 use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
 
 #[test]
-fn memory_keeps_the_rules() {
+fn memory_passes_the_conformance_suite() {
     let proven = conformance::run(Durability::InMemory, |_| MemoryBackend::default());
     assert!(!proven.contains(&"commits survive reopening"));
 }
 
 #[cfg(feature = "redb")]
 #[test]
-fn redb_keeps_the_rules() {
+fn redb_passes_the_conformance_suite() {
     let folder = tempfile::tempdir().unwrap();
     let proven = conformance::run(Durability::Persistent, |name| {
         kad_store::RedbBackend::open(folder.path().join(name), &Default::default()).unwrap()
@@ -119,7 +119,7 @@ mod remote {
     }
 
     #[tokio::test]
-    async fn an_asynchronous_backend_with_sockets_and_timers_keeps_the_rules() {
+    async fn an_asynchronous_backend_passes_the_conformance_suite() {
         let runtime = tokio::runtime::Handle::current();
         let run = move || {
             conformance::run(Durability::InMemory, |_| {
@@ -352,7 +352,7 @@ fn panic_message(bug: Option<Bug>) -> Option<String> {
 }
 
 #[test]
-fn the_suite_notices_each_planted_bug() {
+fn the_suite_detects_each_injected_bug() {
     assert_eq!(
         panic_message(None),
         None,

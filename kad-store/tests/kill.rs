@@ -15,7 +15,7 @@ use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime};
 use kad_store::{Limits, Put, RedbBackend, RedbConfig, Scan, Store};
 
 const FOLDER: &str = "KAD_STORE_KILL_FOLDER";
-const NAME: &str = "kill::what_was_acknowledged_survives_kill_nine";
+const NAME: &str = "kill::acknowledged_batches_survive_kill_9";
 const ROUNDS: u64 = 12;
 const BATCH: u64 = 5;
 /// The batches that the store keeps.
@@ -123,7 +123,7 @@ fn write_until_killed(folder: &Path) {
 }
 
 #[test]
-fn what_was_acknowledged_survives_kill_nine() {
+fn acknowledged_batches_survive_kill_9() {
     if let Some(folder) = std::env::var_os(FOLDER) {
         return write_until_killed(&PathBuf::from(folder));
     }

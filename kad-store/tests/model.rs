@@ -465,7 +465,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn memory_does_what_the_model_does(
+    fn memory_matches_the_model(
         has_shares in any::<bool>(),
         operations in proptest::collection::vec(operation(), 1..120),
     ) {
@@ -484,7 +484,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn redb_does_what_the_model_does(
+    fn redb_matches_the_model(
         has_shares in any::<bool>(),
         operations in proptest::collection::vec(operation(), 1..120),
     ) {

@@ -165,7 +165,7 @@ fn damage(backend: &MemoryBackend, up_to: Subkey) {
 }
 
 #[test]
-fn a_page_of_which_nothing_is_left_leads_on_to_the_next() {
+fn a_page_without_valid_records_still_points_to_the_next_page() {
     let backend = Arc::default();
     let store = filled_in(&backend, 100, 4);
     let mut ids: Vec<_> = store
@@ -189,7 +189,7 @@ fn a_page_of_which_nothing_is_left_leads_on_to_the_next() {
 }
 
 #[test]
-fn of_a_thousand_providers_each_is_seen_about_as_often() {
+fn each_of_a_thousand_providers_is_returned_about_equally_often() {
     let store = filled(1000, 4);
     let mut random = random();
     let mut seen: BTreeMap<Subkey, usize> = BTreeMap::new();

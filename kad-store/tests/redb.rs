@@ -56,7 +56,7 @@ fn a_second_open_reports_that_the_store_is_in_use() {
 }
 
 #[test]
-fn a_file_that_is_no_database_is_left_as_it_is() {
+fn a_file_that_is_not_a_database_is_left_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("thesis.txt");
     for text in ["x", "Chapter 1", &"Chapter 2. ".repeat(10_000)] {
@@ -68,7 +68,7 @@ fn a_file_that_is_no_database_is_left_as_it_is() {
 }
 
 #[test]
-fn a_database_of_others_is_left_as_it_is() {
+fn a_database_of_another_application_is_left_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("bookkeeping.redb");
     let database = redb::Database::create(&path).unwrap();
@@ -125,7 +125,7 @@ fn the_formats_of_version_0_4_and_of_later_releases_are_refused_also_after_a_cra
 }
 
 #[test]
-fn an_empty_file_becomes_a_store_and_nothing_is_left_beside_it() {
+fn an_empty_file_becomes_a_store_without_leaving_other_files() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
     std::fs::write(&path, "").unwrap();
@@ -140,7 +140,7 @@ fn an_empty_file_becomes_a_store_and_nothing_is_left_beside_it() {
 }
 
 #[test]
-fn many_openers_at_once_make_one_store() {
+fn only_one_of_many_concurrent_opens_succeeds() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
     let stores: Vec<_> = std::thread::scope(|scope| {
@@ -158,7 +158,7 @@ fn many_openers_at_once_make_one_store() {
 }
 
 #[test]
-fn a_cut_or_damaged_file_is_an_error_and_no_panic() {
+fn a_truncated_or_damaged_file_gives_an_error_without_a_panic() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
     let mut store = open(&path).unwrap();

@@ -50,18 +50,18 @@ rules! {
         an_expected_version_is_compared: expected,
         an_own_record_stays_own_until_it_is_removed: own,
         an_older_version_can_be_stored_after_a_removal: remove,
-        records_of_all_sizes_are_read_as_they_were_put: bytes,
+        records_of_all_sizes_round_trip: bytes,
         only_damaged_records_are_removed_as_damaged: remove_damaged,
     }
     timing {
         records_expire_in_order_up_to_a_limit: expiry,
         unflushed_records_expire_too: expiry_of_the_batch,
         own_values_never_expire: expiry_of_own,
-        own_values_are_renewed_with_the_lifetime_they_were_published_with: renewal,
+        own_values_are_renewed_with_their_original_lifetime: renewal,
         due_records_are_found_by_their_latest_due_time: due,
     }
     paging {
-        a_scan_returns_its_range_with_both_ends: ranges,
+        a_scan_includes_both_ends_of_its_range: ranges,
         a_scan_can_select_one_key_and_kind: slots_of,
         pages_neither_skip_nor_repeat_records: pages,
         a_page_of_large_records_ends_early: page_bytes,
@@ -84,7 +84,7 @@ rules! {
         a_key_refuses_providers_beyond_its_limit: providers,
         lowered_limits_remove_no_records: lowered,
         small_signed_records_renewals_and_removals_pass_a_full_store_and_a_full_disk: reserve,
-        only_a_withdrawal_gives_way_at_a_full_key: withdrawals,
+        only_a_withdrawal_is_evicted_from_a_full_key: withdrawals,
     }
     expiry {
         an_expired_version_does_not_block_a_new_one: versions,

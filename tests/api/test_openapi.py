@@ -10,7 +10,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 @sizes("options", ["--max-examples=5", "--seed=1"], ["--max-examples=100"])
-def test_schemathesis_has_no_finding(network: Network, work: Path, options: list[str]) -> None:
+def test_schemathesis_finds_no_failures(network: Network, work: Path, options: list[str]) -> None:
     node, *_ = network.servers(3)
     node.command("put", write_tree(work / "site", {"page": "text", "folder/page": "text"}), "--name", "site")
     command = ["schemathesis", "--no-color", "--config-file", Path(__file__).with_name("schemathesis.toml")]

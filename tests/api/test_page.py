@@ -133,7 +133,7 @@ def test_codes_and_links_work_once_and_need_no_api_flag(network: Network) -> Non
 
 
 @pytest.mark.long
-def test_directories_names_and_markup_from_peers(network: Network, chromium: Browser, work: Path) -> None:
+def test_the_page_lists_directories_and_escapes_peer_markup(network: Network, chromium: Browser, work: Path) -> None:
     _, home, _ = family(network, work)
     tab, members = Tab(chromium, home.command("ui")["url"]), home.get("/v1/members")
     tab.go("Files")

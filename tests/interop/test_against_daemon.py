@@ -298,7 +298,7 @@ class TestStoring(AgainstDaemons):
         found, _ = await self.client.find_at(self.node.contact, FindValue(largest.key, RecordKind.IMMUTABLE))
         assert found == [largest]
 
-    async def test_a_key_of_small_order_signs_nothing(self):
+    async def test_a_signature_by_a_small_order_key_is_refused(self):
         neutral = (1).to_bytes(32, "little")
         forged = replace(self.mutable(), owner=neutral, signature=neutral + bytes(32))
         assert await self.store(forged) == (Verdict.REFUSED, Refusal.BAD_SIGNATURE)
@@ -339,7 +339,7 @@ class TestStoring(AgainstDaemons):
         twice = await connection.request(wire.Compare([(segment, nothing), (segment, nothing)]))
         assert twice == wire.Rejected(Reason.MALFORMED)
 
-    async def test_an_immutable_value_that_lives_longer_stays(self):
+    async def test_an_immutable_value_keeps_its_longest_lifetime(self):
         value = Immutable(b"of " + self.identity.id)
         assert await self.store(value, remaining=1000) == (Verdict.STORED, 0)
         assert await self.store(value, remaining=500) == (Verdict.UNCHANGED, 0)
@@ -359,14 +359,14 @@ class TestStoring(AgainstDaemons):
         assert await self.store(self.mutable(seq=6, tombstone=True)) == (Verdict.STORED, 0)
         assert await self.store(rival) == (Verdict.STALE, 6)
 
-    async def test_compare_and_swap_of_a_provider_goes_by_its_version(self):
+    async def test_compare_and_swap_of_a_provider_uses_its_version(self):
         record = self.provider(self.identity.id)
         assert await self.store(record, expected=0) == (Verdict.STORED, 0)
         later = self.provider(self.identity.id, seq=2)
         assert await self.store(later, expected=0) == (Verdict.CONFLICT, 1)
         assert await self.store(later, expected=1) == (Verdict.STORED, 0)
 
-    async def test_digests_and_versions_can_be_asked_for(self):
+    async def test_find_value_supports_digests_and_a_minimum_version(self):
         record = self.mutable(seq=300)
         await self.store(record)
         question = FindValue(record.key, RecordKind.MUTABLE, Want.DIGEST, min_seq=300)
@@ -465,25 +465,25 @@ class TestBothWays(AgainstDaemons):
         answer = await self.daemons.ask(*arguments, "--output", str(path))
         return answer, path.read_bytes()
 
-    async def test_immutable_from_python(self):
+    async def test_the_command_reads_an_immutable_value_from_python(self):
         value = Immutable(b"from Python to " + self.identity.id)
         assert acknowledged(await self.client.put(value)) == NODES
         assert (await self.fetched("get", value.key.hex()))[1] == value.value
 
-    async def test_immutable_from_the_command(self):
+    async def test_python_reads_an_immutable_value_from_the_command(self):
         value = b"from the command to " + self.identity.id
         key = (await self.daemons.ask("put", "-", stdin=value))["key"]
         assert key == Immutable(value).key.hex()
         assert await self.client.get_immutable(bytes.fromhex(key)) == Immutable(value)
 
-    async def test_a_file_from_python(self):
+    async def test_the_command_reads_a_file_from_python(self):
         data = self.identity.id * 20_000
         parts = files.split(data, NETWORK)
         for part in parts:
             assert acknowledged(await self.client.put(part)) == NODES
         assert (await self.fetched("get", parts[-1].key.hex()))[1] == data
 
-    async def test_a_file_from_the_command(self):
+    async def test_python_reads_a_file_from_the_command(self):
         data = self.identity.id * 10_000
         plain = ("--copies", "2", "--parity", "none")
         for options in ((), plain):
@@ -491,7 +491,7 @@ class TestBothWays(AgainstDaemons):
             assert await self.client.get_file(key) == data
             assert (key == files.split(data, NETWORK)[-1].key) == (options == plain)
 
-    async def test_a_named_directory_from_python(self):
+    async def test_the_command_reads_a_named_directory_from_python(self):
         archive = io.BytesIO()
         with zipfile.ZipFile(archive, "w") as directory:
             directory.writestr("a/b", self.identity.id)
@@ -500,7 +500,7 @@ class TestBothWays(AgainstDaemons):
             assert acknowledged(await self.client.put(record)) == NODES
         assert (await self.fetched("get", f"docs@{self.identity.id.hex()}/a/b"))[1] == self.identity.id
 
-    async def test_mutable_from_python(self):
+    async def test_the_command_reads_a_mutable_record_from_python(self):
         for seq, value in ((1, b"old"), (2, b"new")):
             verdicts = await self.client.put(self.mutable(seq=seq, salt=b"blog", value=value), expected=seq - 1)
             assert acknowledged(verdicts) == NODES
@@ -510,7 +510,7 @@ class TestBothWays(AgainstDaemons):
         await self.client.put(self.mutable(seq=3, salt=b"blog", tombstone=True))
         assert (await self.daemons.ask(*question, status=1))["code"] == "deleted"
 
-    async def test_mutable_from_the_command(self):
+    async def test_python_reads_a_mutable_record_from_the_command(self):
         key_file = str(self.daemons.directory / f"{self.identity.id.hex()}.key")
         owner = bytes.fromhex((await self.daemons.command("key", "new", "--out", key_file))["public_key"])
         arguments = ("blog", "--sign-with", key_file)
@@ -544,7 +544,7 @@ class TestBothWays(AgainstDaemons):
             assert await self.client.peer_record_at(node, peer_record.key) == peer_record
             assert await self.client.peer_record_at(node, Identity().id) is None
 
-    async def test_provider_from_python(self):
+    async def test_the_command_lists_a_provider_from_python(self):
         key = Identity().id
         assert acknowledged(await self.client.put(self.provider(key))) == NODES
         (listed,) = (await self.daemons.ask("providers", key.hex()))["providers"]
@@ -553,7 +553,7 @@ class TestBothWays(AgainstDaemons):
         await self.daemons.ask("providers", key.hex(), status=1)
         assert await self.client.providers(key) == {}
 
-    async def test_provider_from_the_command(self):
+    async def test_python_lists_a_provider_from_the_command(self):
         key = Identity().id
         key_file = str(self.daemons.directory / f"{self.identity.id.hex()}.key")
         node = bytes.fromhex((await self.daemons.command("key", "new", "--out", key_file))["id"])

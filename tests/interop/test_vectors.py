@@ -182,7 +182,7 @@ class TestVectors:
         assert set(VECTORS) == checked
 
     @pytest.mark.parametrize("name", HASHES)
-    def test_hashes_and_keys(self, name):
+    def test_hashes_and_keys_match_the_vectors(self, name):
         value = HASHES[name]
         assert value.hex() == VECTORS[name].hex()
 
@@ -195,17 +195,17 @@ class TestVectors:
         assert records.verify(wire.WireRecord(86400, vector), NETWORK, NOW) == record
 
     @pytest.mark.parametrize("name", REQUESTS)
-    def test_requests_both_ways(self, name):
+    def test_requests_encode_and_decode_as_in_the_vectors(self, name):
         request = REQUESTS[name]
         assert wire.encode(request).hex() == VECTORS[name].hex()
         assert wire.decode_request(VECTORS[name]) == (request, False)
 
-    def test_the_flag_of_client_mode_both_ways(self):
+    def test_the_client_mode_flag_encodes_and_decodes_as_in_the_vectors(self):
         assert wire.encode(Ping(), client_mode=True) == VECTORS["ping, client mode"]
         assert wire.decode_request(VECTORS["ping, client mode"]) == (Ping(), True)
 
     @pytest.mark.parametrize("name", ANSWERS)
-    def test_answers_both_ways(self, name):
+    def test_responses_encode_and_decode_as_in_the_vectors(self, name):
         answer = ANSWERS[name]
         assert wire.encode(answer).hex() == VECTORS[name].hex()
         assert wire.decode_answer(VECTORS[name]) == answer
@@ -229,7 +229,7 @@ class TestVectors:
         with pytest.raises(wire.Malformed):
             PeerRecord.decode(value + b"\0")
 
-    def test_a_peer_record_is_there_once_and_not_too_large(self):
+    def test_a_duplicate_or_oversized_peer_record_is_malformed(self):
         nodes = wire.encode(Nodes([]))[:-1]
         peer_record = b"\x01\x02hi"
         assert wire.decode_answer(nodes + b"\x01" + peer_record) == Nodes([], b"hi")
@@ -260,7 +260,7 @@ class TestOrderOfHolders:
         ]
         return [contact.id[-1] for contact in holders.in_order(reversed(contacts), bytes(32), is_open)]
 
-    def test_the_example_of_the_document(self):
+    def test_holders_are_ordered_as_in_the_documented_example(self):
         by_distance, in_order = re.search(r"`(a1 [^`]*)` by distance .*`(a1 [^`]*)`", DOCUMENT.read_text()).groups()
         names = by_distance.split()
         for pattern in ("11.0.{}.{}", "2a06:0:{}:{}::1"):
@@ -304,19 +304,19 @@ class TestVerification:
     def test_a_signature_counts_in_its_own_network_only(self):
         self.assert_refused(Refusal.BAD_SIGNATURE, BLOG_ON_WIRE, Network(name="other"))
 
-    def test_a_key_of_small_order_signs_nothing(self):
+    def test_a_signature_by_a_small_order_key_is_refused(self):
         # With the neutral element as key and as R, and S = 0, the equation of Ed25519 holds for every message.
         neutral = (1).to_bytes(32, "little")
         forged = Mutable(neutral, 1, NOW, END, b"s", b"v", signature=neutral + bytes(32))
         self.assert_refused(Refusal.BAD_SIGNATURE, forged.on_wire())
 
-    def test_sizes(self):
+    def test_oversized_records_are_refused(self):
         self.assert_refused(Refusal.TOO_LARGE, self.mutable(value=bytes(records.MAX_MUTABLE_VALUE + 1)))
         self.assert_refused(Refusal.TOO_LARGE, Immutable(bytes(records.MAX_VALUE + 1)).on_wire(1))
         payload = Provider(ONE.public_key, 1, NOW, END, HELLO.key, bytes(records.MAX_PAYLOAD + 1))
         self.assert_refused(Refusal.TOO_LARGE, payload.signed(ONE, NETWORK).on_wire())
 
-    def test_dates(self):
+    def test_invalid_times_and_lifetimes_are_refused(self):
         self.assert_refused(Refusal.EXPIRED, BLOG_ON_WIRE, now=END)
         ahead = NOW + records.MAX_CLOCK_AHEAD
         records.verify(self.mutable(issued=ahead, expiry=ahead + 1), NETWORK, NOW)
@@ -326,7 +326,7 @@ class TestVerification:
         self.assert_refused(Refusal.EXPIRED, HELLO.on_wire(0))
         self.assert_refused(Refusal.BAD_LIFETIME, HELLO.on_wire(NETWORK.max_lifetime + 1))
 
-    def test_a_pair_has_a_version_that_the_next_writer_can_exceed_and_the_longest_lifetime(self):
+    def test_the_version_lifetime_and_name_of_a_pair_are_validated(self):
         def pair(**changes) -> wire.WireRecord:
             return replace(CITY, **changes).signed(ONE, NETWORK).on_wire()
 
@@ -339,13 +339,13 @@ class TestVerification:
         self.assert_refused(Refusal.BAD_LIFETIME, pair(end=END + 1))
         self.assert_refused(Refusal.MALFORMED, pair(name=b""))
 
-    def test_the_header_of_a_typed_record_has_what_its_type_returns(self):
+    def test_the_header_of_a_typed_record_must_match_its_type(self):
         self.assert_refused(Refusal.UNKNOWN_KIND, DRAFT.on_wire(), Network())
         self.assert_refused(Refusal.MALFORMED, replace(DRAFT, seq=1).on_wire())
         self.assert_refused(Refusal.MALFORMED, replace(DRAFT, subkey=bytes(32)).on_wire())
         self.assert_refused(Refusal.BAD_LIFETIME, replace(DRAFT, expiry=END).on_wire())
 
-    def test_layouts(self):
+    def test_invalid_layouts_are_refused(self):
         self.assert_refused(Refusal.MALFORMED, wire.WireRecord(1, b"\x01\x00"))
         self.assert_refused(Refusal.UNKNOWN_VERSION, wire.WireRecord(1, b"\x02\x00\x00hello"))
         self.assert_refused(Refusal.UNKNOWN_KIND, wire.WireRecord(1, b"\x01\x04hello"))
@@ -353,7 +353,7 @@ class TestVerification:
         self.assert_refused(Refusal.MALFORMED, self.mutable(tombstone=True))
         self.assert_refused(Refusal.MALFORMED, self.mutable(salt=bytes(records.MAX_SALT + 1)))
 
-    def test_of_two_versions_the_greater_rank_wins(self):
+    def test_the_version_with_the_greater_rank_wins(self):
         post, deleted = RECORDS["mutable blog"], RECORDS["mutable tombstone"]
         assert deleted.rank > post.rank
         same_seq = Mutable(ONE.public_key, 7, NOW, END, b"blog", b"", tombstone=True)
@@ -365,7 +365,7 @@ class TestFiles:
 
     network = Network(max_value=80)
 
-    async def test_every_size_comes_back(self):
+    async def test_files_of_every_size_round_trip(self):
         for size in (0, 1, 80, 81, 160, 161, 320, 321, 1000):
             data = bytes(at % 251 for at in range(size))
             held = {record.key: record for record in files.split(data, self.network)}
@@ -406,7 +406,7 @@ class TestFiles:
 
 
 class TestAnnouncements:
-    def test_an_address_in_front_of_a_payload_is_read_and_anything_else_is_payload(self):
+    def test_an_address_prefix_is_parsed_and_other_bytes_are_payload(self):
         at = bytes.fromhex("6b61642d61646472 01 00 c0000207 fba00f 68657265")
         assert wire.announced(at) == ((Socket.of("192.0.2.7", 4000),), b"here")
         assert wire.announced(b"kad-addr\x02\x02\x05onion" + at[9:]) == wire.announced(at)

@@ -110,7 +110,7 @@ def test_a_relay_has_no_limit_of_bytes_or_rate(tmp_path: Path) -> None:
         assert members.lab.homes["server"].sent() > 100 * MB
 
 
-def test_a_relay_keeps_to_its_max_upload(tmp_path: Path) -> None:
+def test_a_relay_respects_its_max_upload(tmp_path: Path) -> None:
     with machines("limited", tmp_path) as members:
         home, _ = relay_only(members, "--max-upload", "1MB")
         began = time.monotonic()

@@ -263,7 +263,7 @@ def return_later(operator: Operator, seconds: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(int(FIRST_SEED), int(LAST_SEED or FIRST_SEED) + 1))
-def test_nothing_acknowledged_is_lost_in_the_operators_year(tmp_path: Path, seed: int) -> None:
+def test_no_acknowledged_data_is_lost_in_the_operators_year(tmp_path: Path, seed: int) -> None:
     kinds = (
         "put put put_version put_at_once unpin pause fill add add add leave absence revoke replace power_cut".split()
     )

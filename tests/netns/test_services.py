@@ -99,7 +99,7 @@ def test_twenty_sessions_of_ssh_scp_and_git_work_at_once(members: Members) -> No
     until("no connection is left", lambda: connections(home, "ssh") == 0, 10)
 
 
-def test_pgbench_with_90_clients(members: Members) -> None:
+def test_pgbench_runs_with_90_clients(members: Members) -> None:
     home, laptop = members["home"], members["laptop"]
     tools = max(Path("/usr/lib/postgresql").glob("*/bin"))
     user, pgbench = ["setpriv", "--reuid=postgres", "env", "-C/"], [f"{tools}/pgbench", "-h127.0.0.1", "-Upostgres"]
@@ -114,7 +114,7 @@ def test_pgbench_with_90_clients(members: Members) -> None:
                 assert "processed: 450/450" in laptop.run(*pgbench, "-c90", "-t5", "postgres").stdout
 
 
-def test_redis_benchmark_with_500_clients(members: Members) -> None:
+def test_redis_benchmark_runs_with_500_clients(members: Members) -> None:
     home, laptop = members["home"], members["laptop"]
     with home.spawn("redis-server", "--save", ""):
         offer(home, "redis", 6379)
@@ -148,7 +148,7 @@ def test_twenty_stalled_downloads_block_no_other_connection(members: Members) ->
         each.close()
 
 
-def test_a_second_process_with_a_key_exits_and_a_restart_gets_in(members: Members) -> None:
+def test_a_second_process_with_the_same_key_exits_and_a_restart_is_admitted(members: Members) -> None:
     laptop = members["laptop"]
     other = Machine(members.lab.home("other", "cone").client, members.directory / "other")
     with shell(laptop):

@@ -150,7 +150,7 @@ def put(internet: Internet, home: Home, size: int) -> tuple[dict, float, int]:
     return stored, took, sent
 
 
-def test_a_file_stored_over_a_slow_line_is_available_after_its_publisher_exits() -> None:
+def test_a_file_stored_over_a_slow_link_is_available_after_its_publisher_exits() -> None:
     with Lab("links") as lab, Internet(lab, 8) as internet:
         put(internet, lab.home("home", "cone", line=named("2mbit")), 130_000)
 

@@ -129,7 +129,7 @@ async def test_a_directory_is_restored_without_its_bad_entry(a, tmp_path):
     assert os.listdir(tmp_path / "copy") == ["good"]
 
 
-async def test_pins_and_names(a, b, monkeypatch):
+async def test_pins_and_names_are_added_listed_and_removed(a, b, monkeypatch):
     monkeypatch.setattr("nautilus_kad._files.PAGE", 1)
     first, second = await a.put(b"1", name="docs"), await a.put(b"2", name="docs")
     assert {pin.key for pin in await a.pins(name="docs")} == {first.key, second.key}
@@ -270,7 +270,7 @@ def test_a_connection_outlasts_its_event_loop(pair):
     assert asyncio.run(node.status()).contacts == 1
 
 
-async def test_a_service_admits_its_peers_and_ends_with_its_block(a, b):
+async def test_a_service_admits_only_allowed_peers_and_ends_with_its_context_manager(a, b):
     async with a.serve("shout", shout, allow=b.id) as address:
         assert await ask(b, address, b"x" * 500_000) == b"X" * 500_000
         async with b.forward(address) as port:
@@ -297,7 +297,7 @@ async def test_a_failed_handler_resets_its_caller(a, b, caplog):
 
 
 @pytest.mark.long
-async def test_an_old_connection_ends_regularly_among_many_new_connections(a):
+async def test_an_old_connection_closes_cleanly_among_many_new_connections(a):
     async with a.serve("many", shout, allow=a.id) as address:
         reader, writer = await a.connect(address)
         for _ in range(1030):
@@ -378,5 +378,5 @@ def test_each_code_of_the_api_has_its_exception():
     assert {error.code for error in errors if type(error) is kad.KadError} == {"internal", "malformed"}
 
 
-def test_the_blocking_node_has_all_other_calls():
+def test_the_blocking_node_has_every_method_except_serve_and_connect():
     assert {name for name in set(dir(Node)) - set(dir(sync.Node)) if name[0] != "_"} == {"serve", "connect"}

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_header_of_a_response_is_invalid_before_a_request() {
+    fn a_response_packet_that_contains_a_request_is_invalid() {
         let ping = 0x01;
         let pong = 0x81;
         let is_valid = |kind: u8| {

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_cannot_aim_a_node_at_a_host() {
+    fn a_response_cannot_make_a_node_flood_a_host_with_dials() {
         let liars = (1..=30)
             .map(|n| contact(n, (VICTIM, 2000 + n as u16)))
             .collect();
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_victim_that_is_named_second_is_dialled_as_rarely_as_one_that_is_named_first() {
+    fn dial_limits_also_protect_the_second_address_of_a_contact() {
         let id = |n: u64| NodeId::from_limbs([n << 32, 0, 0, 0]);
         let liars = (1..=30).map(|n| Contact::new(id(n), both(n, n as u8, 2000 + n as u16)));
         let (mut machine, mut out) = answered_by(
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_nodes_on_one_public_host_all_are_asked_a_few_at_a_time() {
+    fn all_nodes_on_one_public_host_are_queried_a_few_at_a_time() {
         let id = |n: u64| NodeId::from_limbs([n << 32, 0, 0, 0]);
         let there =
             (1..=20).map(|n| Contact::new(id(n), SocketAddr::from((VICTIM, 2000 + n as u16))));

@@ -501,7 +501,7 @@ mod tests {
     use crate::{NodeId, Now};
 
     #[test]
-    fn a_ping_that_was_not_sent_says_so() {
+    fn a_ping_blocked_by_dial_limits_fails_as_not_asked() {
         let now = Now::default();
         let mut machine = Kademlia::new(NodeId::default(), Arc::new(Config::default()), 1, now);
         let mut out = Outbox::new();

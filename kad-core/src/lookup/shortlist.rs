@@ -311,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_is_named_at_a_hostile_address_keeps_its_turn() {
+    fn a_hostile_address_for_a_node_does_not_lower_its_rank_in_the_shortlist() {
         let hostile = [66, 0, 0, 1];
         let honest = [11, 0, 0, 1];
         let id = |distance| NodeId::from_limbs([distance, 0, 0, 0]);

@@ -101,7 +101,7 @@ fn wrong_addresses_from_one_host_do_not_displace_the_right_one() {
 }
 
 #[test]
-fn with_a_small_k_the_last_living_seed_is_found() {
+fn a_lookup_with_a_small_k_finds_the_only_live_seed() {
     let mut lookup = lookup(2, nodes(1..65));
     loop {
         let waiting = asked(&mut lookup);
@@ -119,14 +119,14 @@ fn with_a_small_k_the_last_living_seed_is_found() {
 }
 
 #[test]
-fn alpha_are_asked_at_once_closest_first() {
+fn a_lookup_starts_with_the_alpha_closest_contacts() {
     let mut lookup = lookup(20, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     assert_eq!(lookup.next(), Step::Wait);
 }
 
 #[test]
-fn alpha_answers_without_progress_widen_to_k() {
+fn alpha_responses_without_progress_raise_parallelism_to_k() {
     let mut lookup = lookup(8, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     answer(&mut lookup, 1, 0..0);
@@ -139,7 +139,7 @@ fn alpha_answers_without_progress_widen_to_k() {
 }
 
 #[test]
-fn progress_narrows_to_alpha_again() {
+fn progress_lowers_parallelism_to_alpha_again() {
     let mut lookup = lookup(8, nodes(10..30));
     for id in asked(&mut lookup) {
         answer(&mut lookup, id, 0..0);
@@ -171,7 +171,7 @@ fn a_slow_request_is_hedged_and_its_response_still_counts() {
 }
 
 #[test]
-fn a_slow_peer_counts_among_the_closest_but_not_among_those_in_time() {
+fn a_late_peer_counts_among_the_closest_but_not_among_the_closest_in_time() {
     let mut lookup = lookup(3, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     lookup.on_late(node(2).id);
@@ -192,7 +192,7 @@ fn a_slow_peer_counts_among_the_closest_but_not_among_those_in_time() {
 }
 
 #[test]
-fn among_the_closest_the_fastest_are_asked_first() {
+fn the_fastest_of_the_closest_contacts_are_asked_first() {
     let rtt = |n: u64| Some(Duration::from_millis(if n < 6 { 10 * (10 - n) } else { 1 }));
     let seeds = nodes(1..9).map(|contact| Seed {
         rtt: rtt(contact.id.to_limbs()[3]),
@@ -204,7 +204,7 @@ fn among_the_closest_the_fastest_are_asked_first() {
 }
 
 #[test]
-fn a_hop_less_outweighs_a_faster_contact() {
+fn a_closer_contact_is_preferred_unless_its_rtt_outweighs_the_saved_hops() {
     let seed = |n, millis| Seed {
         contact: node(n),
         rtt: Some(Duration::from_millis(millis)),
@@ -231,7 +231,7 @@ fn a_hop_less_outweighs_a_faster_contact() {
 }
 
 #[test]
-fn within_the_result_radius_all_are_asked_at_once() {
+fn all_contacts_within_the_result_radius_are_asked_at_once() {
     let radius = Distance::from_limbs([0, 0, 0, 7]);
     let config = LookupConfig {
         result_radius: radius,
@@ -381,7 +381,7 @@ fn a_likely_holder_is_asked_alone_until_it_answers_fails_or_is_late() {
 }
 
 #[test]
-fn without_a_likely_holder_alpha_are_asked_at_once() {
+fn without_a_likely_holder_alpha_contacts_are_asked_at_once() {
     assert_eq!(asked(&mut asking_one(11..30)), [11, 12, 13]);
 }
 
@@ -571,14 +571,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(10_000))]
 
     #[test]
-    fn honest_networks_give_the_k_closest(world in worlds(0..1)) {
+    fn a_lookup_in_an_honest_network_returns_the_k_closest_nodes(world in worlds(0..1)) {
         let mut closest = world.alive();
         closest.truncate(world.k);
         prop_assert_eq!(world.run()?, closest);
     }
 
     #[test]
-    fn the_dead_among_the_seeds_change_nothing_while_one_lives(world in worlds(0..2)) {
+    fn dead_seeds_do_not_change_the_result_if_one_seed_is_alive(world in worlds(0..2)) {
         let found = world.run()?;
         let mut closest = world.alive();
         let one_lives = world.ids.iter().rev().take(world.seeds).any(|seed| closest.contains(seed));

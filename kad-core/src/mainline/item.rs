@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_vectors_of_bep_44_verify_and_no_changed_one_does() {
+    fn the_bep_44_vectors_verify_and_altered_vectors_do_not() {
         let immutable = Item::immutable(b"Hello World!").unwrap();
         assert_eq!(
             immutable.target().to_string(),

@@ -261,7 +261,7 @@ fn queries_are_encoded_as_in_bep_5_and_marked_as_read_only() {
 }
 
 #[test]
-fn an_announcement_goes_to_the_eight_closest_nodes_that_live_and_have_room_in_both_families() {
+fn an_announcement_reaches_the_eight_closest_available_nodes_in_both_families() {
     for is_v6 in [false, true] {
         let mut dht = Dht::new(200, is_v6, |_| true);
         let closest = dht.closest(&HASH.0);
@@ -374,7 +374,7 @@ fn a_response_counts_only_with_the_address_and_the_transaction_of_its_query() {
 }
 
 #[test]
-fn a_node_that_answers_with_another_id_is_not_believed() {
+fn a_response_with_an_unexpected_node_id_is_ignored() {
     let mut dht = Dht::new(30, false, |_| true);
     dht.lie = |_, results| replace(results, "id", string(&HASH.0));
     assert_eq!(dht.run(|client, now| client.get_peers(now, HASH)), []);
@@ -412,7 +412,7 @@ fn nothing_is_sent_to_private_addresses_and_system_ports() {
 }
 
 #[test]
-fn a_host_that_names_itself_under_ever_closer_ids_hides_no_node() {
+fn a_host_that_returns_ever_closer_sybil_ids_hides_no_node() {
     let mut dht = Dht::new(200, false, |_| true);
     let closest = dht.closest(&HASH.0);
     dht.sybil = Some((closest[0], 0));
@@ -438,7 +438,7 @@ fn an_unanswered_query_is_sent_twice() {
 }
 
 #[test]
-fn the_rate_limit_holds_and_is_no_reason_to_drop_contacts() {
+fn the_rate_limit_is_enforced_without_dropping_contacts() {
     let mut dht = Dht::new(200, false, |_| true);
     let contacts: BTreeSet<_> = dht.client.contacts().collect();
     for number in 0..200 {
@@ -456,7 +456,7 @@ fn the_rate_limit_holds_and_is_no_reason_to_drop_contacts() {
 }
 
 #[test]
-fn an_idle_client_sends_next_to_nothing() {
+fn an_idle_client_sends_at_most_five_pings_an_hour() {
     let mut dht = Dht::new(200, false, |_| true);
     dht.announce(HASH);
     let before = dht.sent.len();

@@ -279,7 +279,7 @@ proptest! {
     }
 
     #[test]
-    fn among_honest_nodes_a_record_goes_to_the_closest_and_to_few_others(seed: u64) {
+    fn without_sybils_a_record_is_stored_on_the_closest_nodes_and_few_others(seed: u64) {
         let mut world = World::new(seed, 0);
         let put = world.put(Some(World::network_size()));
         prop_assert_eq!(world.honest_holders(K), K);

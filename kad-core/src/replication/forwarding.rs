@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn each_store_pays_for_its_replicas_and_only_recent_values_are_remembered() {
+    fn each_store_grants_forwarding_credit_and_only_recent_values_keep_it() {
         let mut credit = ForwardingCredit::default();
         assert!(!credit.take(key(0)));
         for _ in 0..2 {

@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_fast_responses_do_not_shorten_the_deadlines_of_a_young_node() {
+    fn a_few_fast_responses_do_not_shorten_the_deadlines_of_a_new_node() {
         let mut timeouts = TimeoutEstimator::default();
         let config = RequestTimeouts::default();
         for _ in 0..MIN_SAMPLES - 1 {

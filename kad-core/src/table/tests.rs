@@ -85,7 +85,7 @@ fn in_group(n: u64, wide: u32, narrow: u32) -> Contact<TestAddress> {
 }
 
 #[test]
-fn a_bucket_takes_two_of_a_narrow_group_and_five_of_a_wide_one() {
+fn a_bucket_accepts_two_contacts_per_narrow_group_and_five_per_wide_group() {
     let mut table = table_of(20);
     let refused = InsertResult::Refused(RejectReason::Diversity);
     for (n, wide, narrow, takes) in [
@@ -114,7 +114,7 @@ fn a_bucket_takes_two_of_a_narrow_group_and_five_of_a_wide_one() {
 }
 
 #[test]
-fn a_contact_that_moves_into_a_full_group_stays_where_it_was() {
+fn a_contact_that_moves_into_a_full_group_keeps_its_old_address() {
     let mut table = table_of(20);
     for (n, narrow) in [(0, 1), (1, 1), (2, 2)] {
         assert_eq!(
@@ -207,7 +207,7 @@ fn a_contact_that_answers_becomes_the_most_recently_seen() {
 }
 
 #[test]
-fn a_contact_seen_this_very_moment_is_not_probed() {
+fn a_contact_that_was_just_seen_is_not_probed() {
     let mut table = table_of(1);
     let _ = table.on_response(at(5), &far(0), None);
     assert_eq!(
@@ -229,7 +229,7 @@ fn the_own_id_is_refused() {
 }
 
 #[test]
-fn a_table_takes_65535_contacts_and_no_more_whatever_its_buckets_would() {
+fn a_table_holds_at_most_65535_contacts_regardless_of_bucket_size() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(300));
     let mut full = None;
     for n in 0..230 * 300 {

@@ -88,7 +88,7 @@ fn truncated_and_relabelled_datagrams_are_not_amplified() {
 }
 
 #[test]
-fn a_request_behind_the_header_of_an_awaited_response_is_ignored() {
+fn a_request_disguised_as_an_awaited_response_is_ignored() {
     let (mut medium, captured) = eavesdrop();
     medium.call(0, |node, now| node.bootstrap(now, &[contact(READER)]));
     let id = medium.sent[0].bytes.slice(1..9);

@@ -73,7 +73,7 @@ fn a_banned_subnet_gets_no_datagram_until_its_ban_is_lifted() {
 }
 
 #[test]
-fn a_client_of_the_rule_reads_and_holds_nothing_and_a_refused_peer_is_not_served() {
+fn client_access_allows_reads_without_replicas_and_refused_peers_are_not_served() {
     let mut medium = Medium::new(config(), 3).with_nodes(5);
     let rule = |peer: &kad_core::Contact<_>| match peer.id {
         id if id == contact(3).id => Access::Client,

@@ -92,7 +92,7 @@ fn nodes(closer: Vec<Peer>) -> Response<SocketAddr> {
 }
 
 #[test]
-fn a_newcomer_is_pinged_while_eight_hosts_answer_no_ping() {
+fn a_new_peer_is_pinged_while_eight_hosts_ignore_pings() {
     let mut node = Node::new();
     for id in 1..320 {
         node.receive(peer(id, (id / 40) as u8), false, Request::Ping);
@@ -103,7 +103,7 @@ fn a_newcomer_is_pinged_while_eight_hosts_answer_no_ping() {
 }
 
 #[test]
-fn offers_of_one_host_do_not_block_others_and_the_surplus_is_renewed_or_asked_for_its_bytes() {
+fn excess_offers_from_one_host_are_not_fetched_and_do_not_block_other_hosts() {
     let mut node = Node::new();
     let mut offer = |from| {
         let key = Key::default();
@@ -141,7 +141,7 @@ fn offers_of_one_host_do_not_block_others_and_the_surplus_is_renewed_or_asked_fo
 }
 
 #[test]
-fn a_liar_cannot_clear_its_record_with_the_ids_that_it_made_up() {
+fn a_liar_cannot_reset_its_dial_limit_with_forged_ids() {
     let mut node = Node::new();
     let liar = peer(999, 1);
     let mut dials = 0;

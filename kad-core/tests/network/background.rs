@@ -35,7 +35,7 @@ fn pin_due(world: &mut Simulation, node: u32, records: &[Record]) {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn large_records_that_all_holders_lack_are_republished_for_little_more_than_their_bytes() {
+fn republishing_large_records_uploads_each_value_about_once() {
     for megabits in [10, 2] {
         let mut world = Simulation::joined(801, 60, &Config::default());
         world.run_for(Duration::from_secs(60));
@@ -103,7 +103,7 @@ fn a_store_that_lost_replies_is_asked_again_and_keeps_no_peer_waiting() {
 }
 
 #[test]
-fn a_store_that_refuses_each_write_is_asked_for_due_records_once_a_minute() {
+fn a_store_that_refuses_all_writes_is_scanned_for_due_records_once_a_minute() {
     let mut world = Simulation::joined(803, 30, &Config::default());
     world.run_for(Duration::from_secs(60));
     let records = chunks(&world, 8);
@@ -167,7 +167,7 @@ fn naming(world: &Simulation, record: &Record) -> usize {
 }
 
 #[test]
-fn an_announcement_is_renewed_for_as_long_as_it_was_made_and_ends_soon_after_its_worker() {
+fn an_announcement_is_renewed_with_its_lifetime_and_expires_after_a_crash() {
     for secs in [10, 20, 45, 60, 100, 240, 7200] {
         let lifetime = Duration::from_secs(secs);
         let (mut world, record) = worker(804, lifetime);
@@ -197,7 +197,7 @@ fn an_announcement_is_renewed_for_as_long_as_it_was_made_and_ends_soon_after_its
 }
 
 #[test]
-fn a_node_that_is_slower_than_a_tenth_of_the_others_does_not_hold_up_a_bulk_write() {
+fn one_slow_node_does_not_delay_a_bulk_write() {
     let mut world = Simulation::joined(805, 60, &Config::default());
     world.run_for(Duration::from_secs(60));
     let records = chunks(&world, 60);
@@ -228,7 +228,7 @@ fn a_node_that_is_slower_than_a_tenth_of_the_others_does_not_hold_up_a_bulk_writ
 }
 
 #[test]
-fn a_bulk_write_over_a_stalled_line_reaches_all_of_the_closest() {
+fn a_bulk_write_over_a_stalled_link_reaches_all_closest_nodes() {
     for seed in 806..811 {
         let mut world = Simulation::stalled(seed, 60, |_| vec![0, 1, 2]);
         let value = |number: u8| immutable(&[number], world.unix(), DAY);
@@ -254,7 +254,7 @@ fn a_bulk_write_over_a_stalled_line_reaches_all_of_the_closest() {
 }
 
 #[test]
-fn records_that_are_republished_over_a_stalled_line_reach_all_of_the_closest() {
+fn republishing_over_a_stalled_link_reaches_all_closest_nodes() {
     for seed in 811..816 {
         let mut world = Simulation::stalled(seed, 60, |_| vec![0, 1, 2]);
         let value = |number: u8| immutable(&[number], world.unix(), DAY);

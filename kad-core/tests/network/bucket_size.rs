@@ -79,7 +79,7 @@ fn buckets_larger_than_the_network_cost_a_few_lookups_more() {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn tables_with_large_buckets_lose_the_dead_and_fill_again() {
+fn tables_with_large_buckets_drop_dead_contacts_and_refill() {
     let mut world = Simulation::joined(402, 300, &config());
     (0..100).for_each(|node| world.kill(node));
     world.run_for(Duration::from_secs(6 * 3600));

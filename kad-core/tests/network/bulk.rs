@@ -61,7 +61,7 @@ fn well_placed(world: &Simulation, record: &Record) -> usize {
 }
 
 #[test]
-fn many_records_take_a_tenth_of_the_requests_and_lie_as_well_as_those_stored_one_by_one() {
+fn a_bulk_write_places_records_like_single_writes_with_a_tenth_of_the_requests() {
     let mut world = Simulation::joined(601, 150, &Config::default());
     world.run_for(Duration::from_secs(60));
     let records = values(&world, 1200);
@@ -135,7 +135,7 @@ fn dead_holders_are_replaced_and_live_ones_are_reported_by_id() {
 }
 
 #[test]
-fn holders_that_die_while_they_are_sent_records_are_made_up_for_without_waiting_for_their_deaths() {
+fn holders_that_die_during_a_bulk_write_are_replaced_before_they_time_out() {
     let mut world = Simulation::joined(610, 80, &Config::default());
     world.run_for(Duration::from_secs(60));
     let records = values(&world, 100);
@@ -207,7 +207,7 @@ fn a_node_that_cannot_pin_reports_it_for_single_and_bulk_writes() {
 }
 
 #[test]
-fn a_node_whose_disk_is_broken_refuses_all_and_costs_no_record_its_other_holders() {
+fn nodes_with_broken_disks_refuse_all_records_and_are_replaced_as_holders() {
     let mut world = Simulation::joined(603, 60, &Config::default());
     world.run_for(Duration::from_secs(60));
     let broken: Vec<u32> = (10..20).collect();
@@ -255,7 +255,7 @@ fn soon_due(world: &Simulation, node: u32, records: &[Record]) -> usize {
 }
 
 #[test]
-fn records_pinned_in_bulk_are_republished_and_soon_if_too_few_accepted_them() {
+fn records_pinned_in_bulk_are_republished_and_sooner_if_under_replicated() {
     let mut world = Simulation::joined(604, 40, &Config::default());
     world.run_for(Duration::from_secs(60));
     let records = values(&world, 150);
@@ -322,7 +322,7 @@ fn records_of_all_regions_in_one_command_are_stored_region_by_region() {
 }
 
 #[test]
-fn in_a_network_that_has_grown_since_all_holders_are_found_nevertheless() {
+fn a_bulk_write_finds_all_holders_despite_an_outdated_network_size() {
     let mut world = Simulation::joined(608, 600, &Config::default());
     // The first nodes joined when there were few, and believe that there still are.
     let reported = world.nodes[3]
@@ -355,7 +355,7 @@ fn in_a_network_that_has_grown_since_all_holders_are_found_nevertheless() {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn republishing_in_a_network_that_has_grown_since_reaches_all_holders() {
+fn republishing_reaches_all_holders_despite_an_outdated_network_size() {
     let mut world = Simulation::joined(609, 500, &Config::default());
     // Some early nodes have measured the network again while the later nodes joined.
     let is_outdated = |node: &Node| {
@@ -403,7 +403,7 @@ fn a_node_without_contacts_holds_its_records_and_an_empty_bulk_write_ends_at_onc
 }
 
 #[test]
-fn a_bulk_that_is_cancelled_stores_no_more() {
+fn a_cancelled_bulk_write_stores_no_further_records() {
     let mut world = Simulation::joined(607, 60, &Config::default());
     let records = values(&world, 200);
     let command = Command::StoreMany {
@@ -445,7 +445,7 @@ fn repetitions(seed: u64, odd: &[u32], config: &Config, full: bool) -> u64 {
 }
 
 #[test]
-fn a_record_that_some_refuse_for_good_is_stored_again_no_more_often_than_others() {
+fn permanent_refusals_do_not_make_a_record_republish_more_often() {
     let median_rtt = Config::default();
     let mut idle = Config::default();
     idle.stores = false;
@@ -464,7 +464,7 @@ fn a_record_that_no_peer_accepts_is_offered_again_every_few_hours() {
 }
 
 #[test]
-fn pinned_records_that_no_peer_accepted_are_soon_stored_however_the_bulk_ended() {
+fn pinned_records_without_holders_are_republished_soon_after_any_bulk_write() {
     let records_of = |world: &Simulation| values(world, 200);
     let pin = |world: &mut Simulation, records: &[Record]| {
         let records = records.to_vec();

@@ -27,7 +27,7 @@ fn found_of_closest(world: &mut Simulation, requester: u32) -> (usize, Duration)
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn lookups_survive_the_sudden_death_of_a_quarter() {
+fn lookups_survive_the_sudden_failure_of_a_quarter_of_the_nodes() {
     let mut right = 0;
     let mut all = 0;
     // With five networks the sum was left to chance: it is 99.3 of 100 in the long run.
@@ -47,7 +47,7 @@ fn lookups_survive_the_sudden_death_of_a_quarter() {
 }
 
 #[test]
-fn tables_lose_the_dead() {
+fn dead_contacts_are_removed_from_all_tables() {
     let mut world = Simulation::joined(102, 80, &Config::default());
     (0..20).for_each(|node| world.kill(node));
     let held = |world: &Simulation| -> usize {
@@ -67,7 +67,7 @@ fn tables_lose_the_dead() {
 }
 
 #[test]
-fn the_last_survivor_reports_that_it_is_alone() {
+fn the_last_surviving_node_reports_isolation_once() {
     let mut world = Simulation::joined(103, 12, &Config::default());
     (1..12).for_each(|node| world.kill(node));
     world.run_for(Duration::from_secs(3 * 3600));
@@ -157,7 +157,7 @@ fn refresh_fills_the_buckets_of_the_earliest_nodes() {
 }
 
 #[test]
-fn half_of_a_network_may_come_and_go() {
+fn lookups_work_while_half_of_the_nodes_are_replaced() {
     let mut world = Simulation::joined(105, 60, &Config::default());
     let config = world.nodes[0].config.clone();
     for round in 0..6 {
@@ -232,7 +232,7 @@ fn a_node_that_has_just_died_delays_neither_joins_nor_lookups_of_other_nodes() {
 }
 
 #[test]
-fn in_a_small_network_a_client_that_asks_has_the_dead_found() {
+fn a_joining_client_makes_a_small_network_detect_a_dead_node() {
     let mut world = Simulation::joined(53, 6, &Config::default());
     let is_silent = |world: &Simulation, node: u32| world.id(node).to_key().to_limbs()[3] % 2 == 1;
     let dead = (1..6).find(|&node| is_silent(&world, node)).unwrap();

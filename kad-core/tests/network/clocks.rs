@@ -176,8 +176,7 @@ fn a_quarter_of_a_network_that_lies_about_its_clocks_causes_no_report() {
 }
 
 #[test]
-fn a_clock_that_jumps_back_is_noticed_within_a_minute_or_so_and_one_that_jumps_ahead_when_others_were_asked()
- {
+fn clock_jumps_are_detected_within_90_s_backwards_and_300_s_forwards() {
     let mut world = Simulation::joined(709, 30, &Config::default());
     world.run_for(Duration::from_secs(3600));
     clock_events(&mut world, 3);
@@ -199,7 +198,7 @@ fn a_clock_that_jumps_back_is_noticed_within_a_minute_or_so_and_one_that_jumps_a
 }
 
 #[test]
-fn a_node_that_slept_while_its_monotonic_clock_stood_still_does_not_take_its_clock_for_wrong() {
+fn a_sleep_that_stops_the_monotonic_clock_is_not_reported_as_clock_skew() {
     let mut world = Simulation::joined(710, 30, &Config::default());
     world.run_for(Duration::from_secs(2 * 3600));
     // To every node it looks as if the clocks of the others had continued and its own monotonic one

@@ -83,7 +83,7 @@ fn run(seed: u64, nodes: usize, churn: u64) {
 }
 
 #[test]
-fn no_contact_of_any_table_is_idle_for_a_refresh_in_quiet_networks() {
+fn no_contact_is_idle_for_a_refresh_interval_in_quiet_networks() {
     for (seed, nodes) in [(801, 2), (802, 25), (803, 70), (804, 160)] {
         run(seed, nodes, 0);
     }
@@ -91,7 +91,7 @@ fn no_contact_of_any_table_is_idle_for_a_refresh_in_quiet_networks() {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn no_contact_of_any_table_is_idle_for_a_refresh_under_churn() {
+fn no_contact_is_idle_for_a_refresh_interval_under_churn() {
     for (seed, nodes, churn) in [
         (811, 10, 100),
         (812, 60, 30),
@@ -103,7 +103,7 @@ fn no_contact_of_any_table_is_idle_for_a_refresh_under_churn() {
 }
 
 #[test]
-fn those_that_died_are_in_no_table_any_more_after_a_refresh() {
+fn dead_nodes_leave_all_tables_within_a_refresh_interval() {
     for (seed, nodes) in [(821, 40), (822, 120)] {
         let config = Config::default();
         let mut world = Simulation::joined(seed, nodes, &config);

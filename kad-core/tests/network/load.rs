@@ -129,7 +129,7 @@ fn a_node_joins_with_one_contact_for_each_bucket_and_fills_them_before_it_repair
 }
 
 #[test]
-fn a_repair_of_the_application_does_not_wait_for_pauses() {
+fn a_repair_requested_by_the_application_starts_without_delay() {
     let mut world = Simulation::joined(905, 130, &Config::default());
     let newcomer = start_join(&mut world, &Arc::default());
     let started = world.monotonic();

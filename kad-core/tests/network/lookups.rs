@@ -117,7 +117,7 @@ fn one_contact_is_enough_to_join() {
 }
 
 #[test]
-fn a_node_without_contacts_says_so() {
+fn queries_of_a_node_without_contacts_fail_with_no_contacts() {
     let mut world = Simulation::new(51);
     let id = world.rng.key().to_node_id();
     let alone = world.add(id, &Arc::new(Config::default()));
@@ -187,7 +187,7 @@ fn a_lookup_without_responses_returns_its_trace() {
 }
 
 #[test]
-fn bootstrap_from_the_dead_ends_unanswered() {
+fn bootstrapping_from_dead_nodes_fails_as_unanswered() {
     let mut world = Simulation::joined(52, 3, &Config::default());
     let id = world.rng.key().to_node_id();
     let dead = vec![world.contact(1), world.contact(2)];
@@ -277,7 +277,7 @@ fn idle_nodes_stay_quiet() {
 }
 
 #[test]
-fn a_lookup_reports_when_the_closest_had_answered() {
+fn a_lookup_reports_how_long_the_closest_nodes_took_to_answer() {
     let mut world = Simulation::joined(21, 60, &config_of(8));
     // With full tables, a lookup does not need the slow peers to learn of the closest.
     world.run_for(Duration::from_secs(600));

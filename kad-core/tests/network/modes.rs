@@ -65,7 +65,7 @@ fn after_ten_mode_changes_no_peer_routes_through_a_client() {
 }
 
 #[test]
-fn after_ten_mode_changes_its_neighbourhood_knows_a_server() {
+fn after_ten_mode_changes_a_server_is_known_to_its_neighbours() {
     for seed in 710..716 {
         let (mut world, node) = with_mode_changes(seed, false);
         let id = world.id(node);
@@ -172,7 +172,7 @@ fn a_contact_that_answers_as_a_client_is_removed_at_once() {
 }
 
 #[test]
-fn a_node_that_becomes_a_client_hands_off_what_it_alone_holds_and_keeps_its_own() {
+fn a_node_that_becomes_a_client_hands_off_sole_copies_and_keeps_its_pins() {
     let mut world = Simulation::joined(723, 60, &Config::default());
     let now = world.unix();
     let records: Vec<_> = (0..60_u8).map(|n| immutable(&[n; 9], now, DAY)).collect();

@@ -84,7 +84,7 @@ fn under_churn(config: &Config) -> (usize, usize) {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn neighbourhoods_stay_whole_while_half_of_a_network_comes_and_goes() {
+fn neighbourhoods_stay_complete_while_half_of_the_nodes_are_replaced() {
     let mut config = config_of(8);
     config.table.neighbourhood = 0;
     let (without, _) = under_churn(&config);

@@ -21,7 +21,7 @@ fn network_size(world: &Simulation, node: u32) -> NetworkSize {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn every_node_knows_how_many_there_are_soon_after_it_joined() {
+fn every_node_estimates_the_network_size_soon_after_joining() {
     for (seed, nodes, k) in [(501, 300, 8), (502, 200, 20)] {
         let mut world = Simulation::joined(seed, nodes, &config_of(k));
         // While the others were joining there were fewer.
@@ -69,7 +69,7 @@ fn a_small_network_is_counted_exactly() {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn a_network_that_shrinks_to_a_half_is_noticed() {
+fn size_estimates_follow_a_network_that_shrinks_by_half() {
     let mut world = Simulation::joined(520, 160, &config_of(8));
     world.run_for(Duration::from_secs(3600));
     (0..80).for_each(|node| world.kill(node));
@@ -87,7 +87,7 @@ fn a_network_that_shrinks_to_a_half_is_noticed() {
 }
 
 #[test]
-fn a_node_that_looks_up_what_others_want_all_day_goes_on_taking_samples() {
+fn a_node_that_is_busy_with_application_lookups_keeps_taking_samples() {
     let mut world = Simulation::joined(530, 100, &config_of(8));
     world.run_for(Duration::from_secs(3600));
     let before = network_size(&world, 7).samples;

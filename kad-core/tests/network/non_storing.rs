@@ -42,7 +42,7 @@ fn holders(world: &Simulation, key: Key, stores_nothing: impl Fn(u32) -> bool) -
 }
 
 #[test]
-fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_lookups() {
+fn non_storing_nodes_are_skipped_by_writes_but_queried_by_lookups() {
     let (mut world, stores_nothing) = with_non_storing(608, 90);
     let mut found_holders = 0;
     for _ in 0..60 {
@@ -146,7 +146,7 @@ fn republishing_replaces_nodes_that_store_nothing_by_the_next_closest() {
 }
 
 #[test]
-fn a_node_that_stores_nothing_says_so_to_peers_that_compare() {
+fn a_non_storing_node_rejects_compare_and_fetch_requests() {
     let (mut world, _) = with_non_storing(610, 2);
     let parts = vec![(
         kad_core::raw::Prefix::ALL.into(),

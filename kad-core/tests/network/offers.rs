@@ -146,7 +146,7 @@ fn an_offer_does_not_make_a_node_contact_unknown_peers() {
 }
 
 #[test]
-fn offers_of_a_stranger_make_a_holder_send_no_more_than_the_publisher_has_paid_for() {
+fn offers_cannot_make_a_holder_send_more_than_its_forwarding_credit() {
     let mut world = Simulation::joined(921, 6, &Config::default());
     world.run_for(Duration::from_secs(60));
     let records = chunks(&world, 16);

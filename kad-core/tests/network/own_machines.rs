@@ -267,7 +267,7 @@ fn a_machine_no_longer_counts_once_another_one_answers_at_its_address() {
 }
 
 #[test]
-fn a_write_waits_for_late_machines_that_no_other_can_replace() {
+fn a_write_waits_for_late_machines_that_cannot_be_replaced() {
     for (nodes, stall) in [(1, 300), (3, 300), (3, 1500), (5, 1500)] {
         let mut world = Simulation::new(706);
         world.longest_way = Duration::from_millis(2);
@@ -289,7 +289,7 @@ fn a_write_waits_for_late_machines_that_no_other_can_replace() {
 }
 
 #[test]
-fn a_machine_that_returns_gets_the_next_put_whenever_it_was_last_pinged() {
+fn a_returning_machine_gets_the_next_put_regardless_of_its_last_ping() {
     for tenths in (150..270).step_by(5) {
         let mut world = machines(tenths.into(), 2);
         world.kill(1);
@@ -405,7 +405,7 @@ fn a_new_machine_fetches_everything_at_once_and_only_then_are_two_copies_counted
 }
 
 #[test]
-fn the_count_equals_that_of_an_oracle_whatever_the_nodes_hold() {
+fn the_count_of_under_replicated_records_matches_an_oracle() {
     for seed in 0..12 {
         let nodes = 2 + seed as usize;
         let mut world = machines(seed, nodes);
@@ -598,7 +598,7 @@ fn a_client_stops_counting_a_machine_that_has_left() {
 }
 
 #[test]
-fn a_pinned_record_that_no_peer_has_taken_is_republished_within_ten_minutes() {
+fn a_pinned_record_that_no_peer_accepted_is_republished_within_ten_minutes() {
     let mut world = machines(711, 3);
     let record = chunks(&mut world, 1, DAY).remove(0);
     (1..3).for_each(|node| world.nodes[node].store.refuses = true);

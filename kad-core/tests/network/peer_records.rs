@@ -213,7 +213,7 @@ fn a_node_without_contacts_still_checks_its_own_store() {
 }
 
 #[test]
-fn a_peer_record_is_found_over_a_stalled_line() {
+fn a_peer_record_is_found_over_a_stalled_link() {
     for seed in 807..817 {
         let owner = Keypair::from_secret(&[7; 32]);
         let key = owner.node_id().to_key();
@@ -233,7 +233,7 @@ fn a_peer_record_is_found_over_a_stalled_line() {
 }
 
 #[test]
-fn a_quorum_read_over_a_stalled_line_finds_the_newest_version() {
+fn a_quorum_read_over_a_stalled_link_finds_the_newest_version() {
     for seed in 817..827 {
         let owner = Keypair::from_secret(&[7; 32]);
         let key = owner.node_id().to_key();
@@ -256,7 +256,7 @@ fn a_quorum_read_over_a_stalled_line_finds_the_newest_version() {
 }
 
 #[test]
-fn a_single_request_is_answered_over_a_stalled_line() {
+fn a_single_request_is_answered_over_a_stalled_link() {
     let mut world = Simulation::stalled(827, 60, |_| Vec::new());
     for node in 10..30 {
         let contact = world.contact(node);

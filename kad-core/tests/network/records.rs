@@ -99,7 +99,7 @@ pub(crate) fn holds(world: &Simulation, node: u32, record: &Record) -> bool {
 }
 
 #[test]
-fn all_of_the_k_closest_hold_what_was_put() {
+fn the_k_closest_nodes_hold_each_stored_record() {
     let mut world = Simulation::joined(201, 100, &Config::default());
     let now = world.unix();
     let file = immutable(b"a value", now, DAY);
@@ -122,7 +122,7 @@ fn all_of_the_k_closest_hold_what_was_put() {
 }
 
 #[test]
-fn every_node_can_read_what_was_put() {
+fn every_node_can_read_stored_records() {
     let mut world = Simulation::joined(202, 80, &Config::default());
     let now = world.unix();
     let file = immutable(b"a value", now, DAY);
@@ -189,7 +189,7 @@ fn found_at_a_late_holder(seed: u64, providers: u8) -> usize {
 }
 
 #[test]
-fn a_provider_is_found_where_its_only_holder_answers_late() {
+fn a_provider_is_found_although_its_only_holder_answers_late() {
     for seed in 220..240 {
         assert_eq!(found_at_a_late_holder(seed, 1), 1, "seed {seed}");
     }
@@ -197,14 +197,14 @@ fn a_provider_is_found_where_its_only_holder_answers_late() {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn further_pages_of_providers_are_waited_for_where_their_only_holder_answers_late() {
+fn all_pages_of_providers_are_read_although_their_only_holder_answers_late() {
     for seed in 240..260 {
         assert_eq!(found_at_a_late_holder(seed, 200), 200, "seed {seed}");
     }
 }
 
 #[test]
-fn of_many_providers_each_is_found_about_as_often() {
+fn each_of_many_providers_is_found_about_equally_often() {
     let mut world = Simulation::joined(209, 30, &Config::default());
     let now = world.unix();
     let file = immutable(b"popular", now, DAY);
@@ -319,7 +319,7 @@ fn a_write_that_expects_an_earlier_version_is_a_conflict() {
 }
 
 #[test]
-fn reads_survive_the_sudden_death_of_a_quarter_of_the_holders() {
+fn reads_survive_the_sudden_failure_of_a_quarter_of_the_holders() {
     let mut world = Simulation::joined(207, 100, &Config::default());
     let now = world.unix();
     let file = immutable(b"a value", now, DAY);
@@ -343,7 +343,7 @@ fn reads_survive_the_sudden_death_of_a_quarter_of_the_holders() {
 }
 
 #[test]
-fn an_hour_later_the_closest_hold_it_again() {
+fn repair_restores_replicas_on_the_closest_nodes_after_holders_die() {
     let mut world = Simulation::joined(208, 80, &Config::default());
     let record = immutable(b"lasting", world.unix(), 2 * DAY);
     put(&mut world, 5, &record, false);
@@ -359,7 +359,7 @@ fn an_hour_later_the_closest_hold_it_again() {
 }
 
 #[test]
-fn what_has_expired_is_gone_everywhere() {
+fn an_expired_record_is_removed_from_all_nodes() {
     let mut world = Simulation::joined(210, 40, &Config::default());
     let record = immutable(b"fleeting", world.unix(), Duration::from_secs(2 * 3600));
     put(&mut world, 5, &record, false);
@@ -404,8 +404,7 @@ fn the_owner_of_a_signed_record_is_notified_before_it_expires() {
 }
 
 #[test]
-fn a_signed_record_that_is_not_renewed_is_not_republished_ever_more_often_and_takes_no_others_with_it()
- {
+fn an_expiring_signed_record_causes_no_burst_of_republishing() {
     let mut world = Simulation::joined(222, 30, &Config::default());
     let now = world.unix();
     put(&mut world, 5, &version(1, 1, b"ends in a day", now), true);
@@ -486,7 +485,7 @@ fn wall_clocks_may_jump() {
 }
 
 #[test]
-fn a_node_whose_disk_is_broken_does_not_flood_the_regions_of_its_records() {
+fn a_node_with_a_broken_disk_republishes_at_most_once_a_minute() {
     let mut world = Simulation::joined(214, 20, &Config::default());
     for number in 0..8 {
         let record = immutable(&[number], world.unix(), DAY);

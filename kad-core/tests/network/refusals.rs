@@ -49,7 +49,7 @@ fn not_near(world: &Simulation) -> u64 {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn the_results_of_a_lookup_never_refuse_its_record_as_not_near() {
+fn the_closest_nodes_never_refuse_a_record_as_not_near() {
     let mut world = Simulation::joined(601, 300, &few_holders());
     let mut given = 0;
     for round in 0..3 {
@@ -73,7 +73,7 @@ fn the_results_of_a_lookup_never_refuse_its_record_as_not_near() {
 }
 
 #[test]
-fn a_node_takes_what_is_near_and_names_closer_nodes_for_what_is_not() {
+fn a_node_accepts_near_records_and_returns_closer_nodes_for_far_records() {
     let mut world = Simulation::joined(602, 400, &few_holders());
     world.run_for(Duration::from_secs(3600));
     let mut taken = 0;
@@ -126,7 +126,7 @@ fn a_node_takes_what_is_near_and_names_closer_nodes_for_what_is_not() {
 }
 
 #[test]
-fn in_a_small_network_every_node_is_near() {
+fn in_a_small_network_no_record_is_refused_as_not_near() {
     let mut world = Simulation::joined(603, 120, &Config::default());
     world.run_for(Duration::from_secs(3600));
     for _ in 0..10 {
@@ -181,7 +181,7 @@ fn a_node_that_saw_the_closer_nodes_die_accepts_records_whatever_the_earlier_net
 }
 
 #[test]
-fn a_sybil_cluster_around_a_node_that_has_measured_nothing_does_not_make_it_refuse() {
+fn a_sybil_cluster_does_not_make_a_node_without_size_samples_refuse_records() {
     let mut world = Simulation::new(612);
     let config = Arc::new(few_holders());
     let own = world.rng.key();

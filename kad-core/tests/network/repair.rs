@@ -56,7 +56,7 @@ pub(crate) fn insert_directly(world: &mut Simulation, node: u32, record: &Record
 }
 
 #[test]
-fn where_nothing_changes_no_record_moves_and_an_hour_costs_a_few_requests() {
+fn in_a_stable_network_repair_moves_no_records_and_sends_few_requests() {
     let (mut world, _) = filled(501, 60, 80);
     world.run_for(HOUR);
     let before = sum(&world, |stats| stats.records_pulled + stats.records_pushed);
@@ -73,7 +73,7 @@ fn where_nothing_changes_no_record_moves_and_an_hour_costs_a_few_requests() {
 }
 
 #[test]
-fn a_newcomer_fetches_what_it_is_responsible_for_and_nothing_is_pushed_to_it() {
+fn a_new_node_fetches_the_records_it_is_responsible_for_and_none_are_pushed() {
     let (mut world, records) = filled(502, 60, 200);
     let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
@@ -195,7 +195,7 @@ fn when_most_holders_die_the_replicas_are_restored_and_each_value_moves_once() {
 }
 
 #[test]
-fn a_node_that_leaves_gives_its_records_to_those_that_move_up() {
+fn a_leaving_node_hands_its_records_over_to_the_next_closest_nodes() {
     let (mut world, records) = filled(504, 60, 100);
     let leaving = world.closest(records[0].key())[3];
     let its: Vec<_> = records
@@ -224,7 +224,7 @@ fn a_node_that_leaves_gives_its_records_to_those_that_move_up() {
 }
 
 #[test]
-fn of_versions_the_newest_spreads_to_all_holders_and_so_does_a_deletion() {
+fn the_newest_version_spreads_to_all_holders() {
     let mut world = Simulation::joined(505, 50, &Config::default());
     let now = world.unix();
     let first = version(1, 1, b"first", now);

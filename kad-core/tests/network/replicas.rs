@@ -43,7 +43,7 @@ fn is_found(world: &mut Simulation, node: u32, record: &Record) -> bool {
 }
 
 #[test]
-fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
+fn the_replica_count_of_a_record_matches_its_class_despite_churn() {
     let mut world = Simulation::joined(801, 120, &Config::default());
     world.run_for(Duration::from_secs(60));
     let mut records = Vec::new();
@@ -90,7 +90,7 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
 }
 
 #[test]
-fn more_replicas_of_chunks_keep_their_keys_and_come_from_repair() {
+fn repair_adds_replicas_of_chunks_when_their_configured_count_is_raised() {
     let mut config = Config::default();
     config.chunk_replicas = 2;
     let mut world = Simulation::joined(802, 8, &config);

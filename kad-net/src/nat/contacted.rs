@@ -82,7 +82,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_host_counts_for_ten_minutes_and_not_for_twenty(
+        fn a_host_stays_contacted_for_ten_to_twenty_minutes(
             notes in prop::collection::vec((0u64..400, 0u32..5), 0..40),
             asked in 0u32..5,
             later in 0u64..1500,
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_list_treats_every_host_as_contacted_until_it_knows_them_all_again() {
+    fn after_an_overflow_every_host_counts_as_contacted_for_ten_minutes() {
         let mut contacted = ContactedHosts::default();
         for n in 0..=MAX_CONTACTED as u32 {
             contacted.insert(at(1), ip(n));
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_to_forged_addresses_make_no_host_a_contacted_one() {
+    fn responses_to_forged_addresses_do_not_mark_hosts_as_contacted() {
         let mut contacted = ContactedHosts::default();
         contacted.insert(at(1), ip(0));
         for n in 0..=MAX_CONTACTED as u32 {

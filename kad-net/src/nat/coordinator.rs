@@ -90,7 +90,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn both_begin_at_the_same_moment(near in 0u64..1000, far in 0u64..1000) {
+        fn both_peers_start_punching_at_the_same_moment(near in 0u64..1000, far in 0u64..1000) {
             let waits = Coordinator::new().introduce(at(0), party(1, near), party(2, far)).unwrap();
             let begins = |rtt: u64, wait: Duration| Duration::from_millis(rtt) / 2 + wait;
             prop_assert_eq!(begins(near, waits[0]), begins(far, waits[1]));

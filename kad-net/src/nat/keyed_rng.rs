@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn draws_repeat_with_the_seed_and_differ_by_purpose() {
+    fn random_numbers_repeat_with_the_seed_and_differ_by_purpose() {
         let draw = |seed, purpose| KeyedRng::new(&[seed; 32], purpose).nonce();
         assert_eq!(draw(1, "a"), draw(1, "a"));
         assert_ne!(draw(1, "a"), draw(1, "b"));
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pick_is_below_its_bound() {
+    fn pick_returns_every_value_below_its_bound() {
         let mut rng = KeyedRng::new(&[1; 32], "a");
         assert_eq!(rng.pick(0), None);
         let picked: std::collections::BTreeSet<_> = (0..200).filter_map(|_| rng.pick(7)).collect();
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn lengthening_adds_an_eighth_at_most() {
+    fn jitter_adds_at_most_an_eighth() {
         let mut rng = KeyedRng::new(&[1; 32], "a");
         for _ in 0..100 {
             let long = rng.with_jitter(Duration::from_secs(8));

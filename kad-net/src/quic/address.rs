@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_four_from_the_wire_are_cut() {
+    fn a_received_address_is_truncated_to_four_sockets() {
         let many: Vec<SocketAddr> = (1..=9)
             .map(|port| SocketAddr::from(([192, 0, 2, 1], port)))
             .collect();
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_those_of_the_first_socket() {
+    fn the_groups_of_an_address_come_from_its_first_socket() {
         let address: QuicAddress = "8.8.8.8:1,[2001:db8::1]:1".parse().unwrap();
         assert_eq!(
             address.groups(),

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn few_dials_wait_at_first_and_more_after_answers() {
+    async fn the_limit_of_concurrent_dials_starts_low_and_grows_with_answers() {
         let dials = Dials::new(64);
         let quick = Duration::from_millis(50);
         assert_eq!(

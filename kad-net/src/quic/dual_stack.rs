@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_has_the_addresses_at_which_it_was_reached_as_long_as_they_are_fresh() {
+    fn the_addresses_at_which_a_peer_was_reached_are_kept_until_they_expire() {
         let reached = AddressBook::default();
         let v4: SocketAddr = "8.8.8.8:4001".parse().unwrap();
         let v6: SocketAddr = "[2001:db8::1]:4001".parse().unwrap();
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_begin_with_the_same_family_and_each_is_the_first_for_half_of_the_peers() {
+    fn both_ends_prefer_the_same_family_and_peers_split_evenly_between_families() {
         let id = |n: u8| kad_core::Keypair::from_secret(&[n; 32]).node_id();
         let first: Vec<Family> = (2..130).map(|n| preferred_family(id(1), id(n))).collect();
         assert!((2..130).all(|n| preferred_family(id(n), id(1)) == first[usize::from(n) - 2]));
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_reaches_itself() {
+    fn localhost_has_a_route() {
         assert!(has_route(Ipv4Addr::LOCALHOST.into()));
         assert!(!is_unroutable(Ipv4Addr::LOCALHOST.into()));
     }

@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certificate_holds_the_key_of_the_node() {
+    fn the_certificate_holds_the_key_of_the_node() {
         let keypair = Keypair::from_secret(&[7; 32]);
         let one = certificate(&pkcs8(&keypair)).unwrap();
         assert_eq!(public_key(&one).unwrap(), keypair.public());
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_of_another_kind_of_key_is_refused() {
+    fn a_certificate_with_another_key_type_is_refused() {
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let der = rcgen::CertificateParams::default()
             .self_signed(&key)
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_are_refused() {
+    fn certificate_chains_are_refused() {
         let one = certificate(&pkcs8(&Keypair::from_secret(&[7; 32]))).unwrap();
         assert!(Ed25519Only::check(&one, &[]).is_ok());
         assert!(Ed25519Only::check(&one, std::slice::from_ref(&one)).is_err());

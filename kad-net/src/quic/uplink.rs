@@ -643,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_fills_any_line_and_leaves_its_queue_short() {
+    fn the_window_saturates_any_link_and_keeps_its_queue_short() {
         let ms = Duration::from_millis;
         for (megabits, round_trip) in [
             (0.5, 25),
@@ -705,7 +705,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_loses_packets_before_they_wait_is_used_for_more_than_half() {
+    fn a_link_with_a_shallow_buffer_is_more_than_half_utilised() {
         let ms = Duration::from_millis;
         let (delivered, _) = line(1_250_000, ms(15), ms(10));
         assert!(delivered * 2 >= 1_250_000, "{delivered}");

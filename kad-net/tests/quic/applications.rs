@@ -50,7 +50,7 @@ fn reason(error: std::io::Error) -> StreamError {
 }
 
 #[tokio::test]
-async fn what_one_writes_the_other_reads_whichever_end_opened_the_stream() {
+async fn data_flows_both_ways_whichever_end_opened_the_stream() {
     let a = node(1);
     let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
@@ -81,7 +81,7 @@ async fn what_one_writes_the_other_reads_whichever_end_opened_the_stream() {
 }
 
 #[tokio::test]
-async fn what_was_shut_down_arrives_although_stream_and_connection_are_dropped() {
+async fn a_finished_stream_is_delivered_after_it_and_its_connection_are_dropped() {
     let a = node(1);
     let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
@@ -99,7 +99,7 @@ async fn what_was_shut_down_arrives_although_stream_and_connection_are_dropped()
 }
 
 #[tokio::test]
-async fn closing_waits_until_the_peer_has_taken_everything() {
+async fn closing_waits_until_the_peer_has_read_all_data() {
     let a = node(1);
     let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
@@ -276,7 +276,7 @@ async fn several_connections_share_a_path_without_mixing_their_data() {
 }
 
 #[tokio::test]
-async fn more_streams_than_may_be_open_wait_for_one_to_end() {
+async fn opening_a_stream_beyond_the_limit_waits_for_another_to_end() {
     let a = node(1);
     let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
@@ -379,7 +379,7 @@ async fn close_a_transport_with_a_connection() -> std::time::Duration {
 }
 
 #[test]
-fn names_of_protocols_have_their_bounds() {
+fn protocol_names_are_1_to_64_bytes_long() {
     for good in ["a", "example.org/chat/1", &"é".repeat(32)] {
         assert_eq!(good.parse::<Protocol>().unwrap().as_str(), good);
     }

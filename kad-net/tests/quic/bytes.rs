@@ -32,7 +32,7 @@ async fn ask_and_answer(a: &QuicTransport, b: &QuicTransport) {
 }
 
 #[tokio::test]
-async fn a_request_costs_some_two_hundred_bytes_and_a_handshake_some_four_thousand() {
+async fn a_request_costs_about_200_bytes_and_a_handshake_about_4000() {
     // As among many nodes, where connections do not probe for a larger MTU.
     let [a, b] = [1, 2].map(|n| {
         let mut config = config(n);

@@ -213,7 +213,7 @@ async fn a_peer_that_shuts_down_closes_its_connections_implicitly() {
 }
 
 #[tokio::test]
-async fn streams_that_the_application_does_not_read_leave_the_others_of_their_connection_alone() {
+async fn unread_streams_do_not_block_other_streams_of_the_connection() {
     let a = node(1);
     let b = node(2);
     let (ours, theirs) = connected(&a, &b).await;
@@ -267,7 +267,7 @@ async fn udp_proxy(to: SocketAddr) -> (SocketAddr, Arc<AtomicBool>) {
 
 /// A path times out after 15 seconds of silence, so the connection has none for a while.
 #[tokio::test]
-async fn an_outage_that_no_path_outlives_loses_no_byte() {
+async fn an_outage_longer_than_the_path_timeout_loses_no_data() {
     let a = node(1);
     let b = node(2);
     let (address, cut) = udp_proxy(b.local().address.sockets()[0]).await;
@@ -296,7 +296,7 @@ async fn an_outage_that_no_path_outlives_loses_no_byte() {
 
 #[tokio::test]
 #[ignore = "slow: .ci/long slow"]
-async fn a_peer_that_is_elsewhere_after_an_outage_is_found_by_its_new_peer_record() {
+async fn a_peer_that_moves_during_an_outage_is_found_by_its_new_peer_record() {
     let a = node(1);
     let b = node(2);
     let new_address = b.local().address.sockets()[0];

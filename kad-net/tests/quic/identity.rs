@@ -34,7 +34,7 @@ async fn both_sides_learn_the_id_of_the_other() {
 }
 
 #[tokio::test]
-async fn another_node_at_the_address_is_not_asked() {
+async fn no_request_is_sent_to_a_node_with_an_unexpected_id() {
     let a = node(1);
     let b = echo(2);
     let to = Contact::new(key(3).node_id(), b.local().address);
@@ -53,7 +53,7 @@ async fn another_node_at_the_address_is_not_asked() {
 }
 
 #[tokio::test]
-async fn member_of_another_network_is_recognised() {
+async fn a_node_of_another_network_is_refused_with_that_reason() {
     let a = node(1);
     let other = NetworkId::new("other", &Parameters::default());
     let b = bind(QuicConfig {
@@ -72,7 +72,7 @@ async fn member_of_another_network_is_recognised() {
 }
 
 #[tokio::test]
-async fn client_without_certificate_is_refused() {
+async fn a_client_without_a_certificate_is_refused() {
     let a = node(1);
     let plain = Plain::new(None, &format!("nkad/12/{}", network()));
     // In TLS 1.3 the client is done first, and is refused a moment later.
@@ -145,7 +145,7 @@ async fn another_protocol_is_refused() {
 }
 
 #[tokio::test]
-async fn own_address_is_not_dialled_into_a_loop() {
+async fn dialling_the_own_address_fails_as_a_self_dial() {
     let a = node(1);
     assert_eq!(
         ask(&a, &a.local(), b"x").await.unwrap_err(),
@@ -159,7 +159,7 @@ async fn own_address_is_not_dialled_into_a_loop() {
 }
 
 #[tokio::test]
-async fn a_reflected_handshake_proves_no_second_process_and_a_real_one_does() {
+async fn a_real_second_process_is_a_key_conflict_and_a_reflected_handshake_is_not() {
     let a = node(1);
     let mut conflicts = a.key_conflicts();
     let own = a.local().address.sockets()[0];
@@ -186,7 +186,7 @@ async fn a_reflected_handshake_proves_no_second_process_and_a_real_one_does() {
 }
 
 #[tokio::test]
-async fn ipv6_and_ipv4_nodes_meet_on_the_family_that_both_have() {
+async fn ipv6_and_ipv4_nodes_connect_over_their_common_family() {
     let v6 = SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], 0));
     let both = bind(QuicConfig {
         listen: vec![config(1).listen[0], v6],

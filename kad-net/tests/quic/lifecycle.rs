@@ -57,7 +57,7 @@ async fn simultaneous_opens_converge_to_one_connection() {
 }
 
 #[tokio::test]
-async fn restarted_peer_is_dialled_again() {
+async fn a_restarted_peer_is_dialled_again() {
     let a = node(1);
     let b = echo(2);
     let to = b.local();
@@ -78,7 +78,7 @@ async fn restarted_peer_is_dialled_again() {
 }
 
 #[tokio::test]
-async fn peer_that_left_is_unreachable() {
+async fn a_peer_that_left_is_unreachable() {
     let limits = QuicLimits {
         handshake_timeout: Duration::from_millis(200),
         ..QuicLimits::default()
@@ -119,7 +119,7 @@ async fn addresses_are_raced() {
 }
 
 #[tokio::test]
-async fn a_blackholed_node_sends_no_datagram_any_more() {
+async fn a_blackholed_node_sends_no_further_datagrams() {
     let a = node(1);
     let b = echo(2);
     // A proxy in between, which sees every datagram of the blackholed node.
@@ -164,7 +164,7 @@ async fn a_blackholed_node_sends_no_datagram_any_more() {
 }
 
 #[tokio::test]
-async fn close_ends_everything() {
+async fn closing_ends_all_requests_dials_and_connections() {
     let a = node(1);
     let b = node(2);
     let to = b.local();

@@ -15,7 +15,7 @@ fn limited(n: u8, limits: QuicLimits) -> std::sync::Arc<kad_net::quic::QuicTrans
 }
 
 #[tokio::test]
-async fn full_pool_closes_the_connection_that_was_idle_longest() {
+async fn a_full_pool_closes_the_connection_that_was_idle_longest() {
     let a = limited(
         1,
         QuicLimits {
@@ -72,7 +72,7 @@ async fn callers_are_answered_while_every_connection_has_a_request_under_way() {
 }
 
 #[tokio::test]
-async fn an_own_dial_fails_while_own_requests_use_every_connection() {
+async fn a_dial_fails_while_outbound_requests_use_every_connection() {
     let a = limited(
         1,
         QuicLimits {
@@ -269,7 +269,7 @@ async fn under_load_addresses_are_validated_first() {
 }
 
 #[tokio::test]
-async fn with_two_handshakes_from_one_address_the_next_has_to_prove_it() {
+async fn further_concurrent_handshakes_from_one_address_need_address_validation() {
     let a = small_pool();
     serve_echo(&a);
     let peers: Vec<_> = (2..8).map(node).collect();
@@ -286,7 +286,7 @@ async fn with_two_handshakes_from_one_address_the_next_has_to_prove_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flood_of_connections_is_bounded() {
+async fn a_flood_of_connections_is_bounded() {
     let limits = QuicLimits {
         connections: 20,
         pending_handshakes: 16,

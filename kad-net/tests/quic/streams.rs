@@ -10,7 +10,7 @@ use kad_net::{MAX_FRAME, Reply, Transport, TransportError};
 use crate::quic::nodes::*;
 
 #[tokio::test]
-async fn frames_of_every_size_come_back_whole() {
+async fn frames_of_every_size_round_trip() {
     let a = node(1);
     let b = echo(2);
     for size in [0, 1, 1199, 1200, 5000, 60_000, MAX_FRAME] {
@@ -27,7 +27,7 @@ async fn frames_of_every_size_come_back_whole() {
 }
 
 #[tokio::test]
-async fn frame_too_large_is_not_sent() {
+async fn an_oversized_frame_is_not_sent() {
     let a = node(1);
     let b = echo(2);
     let size = MAX_FRAME + 1;
@@ -37,7 +37,7 @@ async fn frame_too_large_is_not_sent() {
 }
 
 #[tokio::test]
-async fn request_too_large_is_refused_by_the_receiver() {
+async fn an_oversized_request_is_refused_by_the_receiver() {
     let a = echo(1);
     let connection = Plain::member(2).connect(&a).await;
     let (mut send, mut recv) = connection.open_bi().await.unwrap();
@@ -61,7 +61,7 @@ async fn request_too_large_is_refused_by_the_receiver() {
 }
 
 #[tokio::test]
-async fn answer_too_large_is_refused_by_the_receiver() {
+async fn an_oversized_response_is_refused_by_the_receiver() {
     let a = node(1);
     let connection = Plain::member(2).connect(&a).await;
     eventually("the connection is in the pool", || {
@@ -88,7 +88,7 @@ async fn answer_too_large_is_refused_by_the_receiver() {
 }
 
 #[tokio::test]
-async fn reply_dropped_means_busy() {
+async fn a_dropped_reply_is_reported_as_busy() {
     let a = node(1);
     let b = node(2);
     let to = b.local();
@@ -111,7 +111,7 @@ async fn reply_dropped_means_busy() {
 }
 
 #[tokio::test]
-async fn more_requests_than_may_wait_are_busy() {
+async fn requests_beyond_the_queue_limit_are_refused_as_busy() {
     let limits = QuicLimits {
         // One connection may fill half.
         inbound_requests: 4,
@@ -166,7 +166,7 @@ async fn ask_and_answer(
 }
 
 #[tokio::test]
-async fn request_given_up_is_never_delivered_in_part() {
+async fn a_cancelled_request_is_never_partially_delivered() {
     // Big frames, given up at every stage of their sending.
     let a = node(1);
     let b = node(2);
@@ -199,7 +199,7 @@ async fn request_given_up_is_never_delivered_in_part() {
 }
 
 #[tokio::test]
-async fn peer_that_gives_up_stops_the_answer() {
+async fn cancelling_a_request_stops_its_response() {
     let a = node(1);
     let b = node(2);
     let to = b.local();
@@ -216,7 +216,7 @@ async fn peer_that_gives_up_stops_the_answer() {
 }
 
 #[tokio::test]
-async fn stream_of_an_unknown_kind_is_reset() {
+async fn a_stream_of_an_unknown_kind_is_reset() {
     let a = echo(1);
     let connection = Plain::member(2).connect(&a).await;
     let (mut send, mut recv) = connection.open_bi().await.unwrap();
@@ -258,7 +258,7 @@ async fn silent_streams_are_reaped() {
 }
 
 #[tokio::test]
-async fn datagrams_among_requests_are_thrown_away_and_streams_in_one_direction_are_not_allowed() {
+async fn request_connections_drop_datagrams_and_allow_no_unidirectional_streams() {
     let a = echo(1);
     let connection = Plain::member(2).connect(&a).await;
     for _ in 0..100 {

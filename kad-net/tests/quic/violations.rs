@@ -136,7 +136,7 @@ async fn a_stream_with_an_incomplete_header_times_out() {
 }
 
 #[tokio::test]
-async fn only_the_key_that_opened_a_connection_may_carry_it_and_only_once() {
+async fn a_connection_id_is_bound_to_the_key_that_opened_it_and_has_one_carrier() {
     let victim = Victim::new();
     let plain = member(2);
     let peer = plain.connect(&victim.node).await;
@@ -183,7 +183,7 @@ async fn the_carrier_of_an_unsolicited_connection_is_closed() {
 }
 
 #[tokio::test]
-async fn a_peer_that_does_not_answer_when_it_is_asked_for_a_connection_is_given_up() {
+async fn connecting_fails_if_the_peer_does_not_answer_the_connect_request() {
     let limits = QuicLimits {
         stream_deadline: Duration::from_millis(200),
         ..QuicLimits::default()

@@ -48,7 +48,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn every_request_comes_back(request in request()) {
+    fn every_request_round_trips(request in request()) {
         let frame = request.encode().unwrap();
         prop_assert!(frame.len() <= MAX_NAT_FRAME - MAX_EXTENSION_BYTES);
         match request {
@@ -60,14 +60,14 @@ proptest! {
     }
 
     #[test]
-    fn every_answer_comes_back((asked, answer) in exchange()) {
+    fn every_response_round_trips((asked, answer) in exchange()) {
         let frame = answer.encode(&asked).unwrap();
         prop_assert!(frame.len() <= MAX_NAT_FRAME - MAX_EXTENSION_BYTES);
         prop_assert_eq!(NatResponse::decode(&frame, &asked, Scope::Any), Ok(answer));
     }
 
     #[test]
-    fn an_answer_to_something_else_is_refused((asked, answer) in exchange(), other in request()) {
+    fn a_response_to_another_kind_of_request_is_refused((asked, answer) in exchange(), other in request()) {
         let frame = answer.encode(&asked).unwrap();
         let fits = std::mem::discriminant(&asked) == std::mem::discriminant(&other);
         let is_refusal = matches!(answer, NatResponse::Refused(_));
@@ -161,14 +161,14 @@ fn every_reason_to_refuse_a_frame_has_a_name() {
 }
 
 #[test]
-fn a_refusal_says_what_is_wrong_with_a_request() {
+fn decode_errors_map_to_the_matching_refusal() {
     let of = |error| NatRefusal::of_error(&error);
     assert_eq!(of(DecodeError::UnknownKind(9)), NatRefusal::Unsupported);
     assert_eq!(of(DecodeError::Truncated), NatRefusal::Malformed);
 }
 
 #[test]
-fn a_wait_is_never_longer_than_can_be_written() {
+fn a_wait_is_clamped_to_the_longest_encodable_value() {
     let sync = NatRequest::Sync {
         circuit: CircuitId(1),
         wait: Duration::from_secs(3600),
@@ -217,7 +217,7 @@ fn id_of(seed: u8) -> NodeId {
 }
 
 #[test]
-fn what_the_document_prints_is_what_the_codec_writes_and_reads() {
+fn the_codec_encodes_and_decodes_the_documented_vectors() {
     let mut written = Vec::new();
     for (name, request) in requests() {
         written.push((name.to_owned(), hex(&request.encode().unwrap())));

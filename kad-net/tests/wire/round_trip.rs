@@ -15,7 +15,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn every_request_comes_back(request in request(), client_mode: bool) {
+    fn every_request_round_trips(request in request(), client_mode: bool) {
         let frame = codec().encode_request(NOW, client_mode, &request).unwrap();
         prop_assert!(frame.len() <= MAX_FRAME);
         let expected = IncomingRequest { client_mode, external_address: None, request };
@@ -23,7 +23,7 @@ proptest! {
     }
 
     #[test]
-    fn every_answer_comes_back((asked, response) in exchange(Family::Both)) {
+    fn every_response_round_trips((asked, response) in exchange(Family::Both)) {
         let frame = codec().encode_response(NOW, &response).unwrap();
         prop_assert!(frame.len() <= MAX_FRAME);
         prop_assert_eq!(codec().decode_response(NOW, frame, &asked), Ok(response));
@@ -75,7 +75,7 @@ fn the_largest_messages_fit_into_a_frame() {
 }
 
 #[test]
-fn what_is_beyond_the_bounds_of_the_core_is_not_encoded() {
+fn messages_that_exceed_the_limits_of_the_core_are_not_encoded() {
     let encode = |response: &Response<Sockets>| codec().encode_response(NOW, response).unwrap_err();
     let closer = widest_contacts(MAX_CLOSER + 1);
     assert_eq!(
@@ -149,7 +149,7 @@ fn records_share_the_memory_of_their_frame() {
 }
 
 #[test]
-fn an_immutable_record_loses_the_time_that_passes() {
+fn an_immutable_record_is_sent_with_its_remaining_lifetime() {
     let record = Record::immutable(b"value", NOW + LONGEST, &rules(), NOW).unwrap();
     let store = Request::Store {
         entries: vec![StoreEntry {
@@ -177,7 +177,7 @@ fn an_immutable_record_loses_the_time_that_passes() {
 }
 
 #[test]
-fn a_record_that_has_just_ended_is_left_out_of_an_answer() {
+fn a_record_that_has_just_expired_is_left_out_of_a_response() {
     let record = Record::immutable(b"value", NOW + LONGEST, &rules(), NOW).unwrap();
     let asked = Request::FindValue(kad_core::raw::FindValue {
         key: record.key(),

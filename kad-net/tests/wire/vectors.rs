@@ -587,7 +587,7 @@ fn records() -> Vec<(&'static str, Record)> {
 }
 
 #[test]
-fn what_the_document_prints_is_what_the_codec_writes() {
+fn the_codec_encodes_the_documented_vectors() {
     let mut written = names();
     for (name, record) in records() {
         written.push((name.into(), hex(record.as_bytes())));
@@ -623,7 +623,7 @@ fn what_the_document_prints_is_what_the_codec_writes() {
 }
 
 #[test]
-fn what_the_document_prints_is_what_the_codec_reads() {
+fn the_codec_decodes_the_documented_vectors() {
     let printed = printed("vectors");
     let frame = |name: &str| Bytes::from(unhex(&printed[name]));
     for (name, client_mode, request) in requests() {
@@ -650,7 +650,7 @@ fn what_the_document_prints_is_what_the_codec_reads() {
 }
 
 #[test]
-fn the_limits_of_the_document_are_those_of_the_code() {
+fn the_documented_limits_match_the_code() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md");
     let text = std::fs::read_to_string(path).expect("docs/protocol.md");
     for (limit, value) in [
@@ -709,7 +709,7 @@ fn the_limits_of_the_document_are_those_of_the_code() {
 }
 
 #[test]
-fn the_kinds_of_records_are_those_of_the_document() {
+fn record_kinds_have_their_documented_numbers() {
     let kinds = [
         Kind::Immutable,
         Kind::Mutable,

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_ticket_ends_by_use_by_age_or_at_the_limit() {
+    async fn a_ticket_is_invalid_once_redeemed_expired_or_evicted() {
         let tickets = Tickets::new(Duration::from_secs(60));
         let texts: Vec<_> = (0..=MAX_TICKETS)
             .map(|value| tickets.issue(value).unwrap())

@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_paused_download_fails_only_if_another_request_needs_its_turn() {
+    async fn a_paused_download_fails_only_if_another_request_needs_its_permit() {
         let queue = Queue::new(1, Duration::from_secs(5));
         for is_needed in [false, true] {
             let pieces = stream::repeat(Ok(Bytes::from("piece"))).take(9).boxed();
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_long_queue_has_less_patience_with_stalled_clients() {
+    async fn a_long_queue_shortens_the_timeout_of_stalled_clients() {
         let queue = Queue::new(8, Duration::from_secs(30));
         let began = Instant::now();
         let _waiting = queue.waiting.subscribe();
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_trickle_does_not_keep_a_turn_but_the_minimum_rate_does() {
+    async fn a_client_keeps_its_permit_only_at_the_minimum_rate_or_above() {
         for (bytes, keeps) in [(1, false), (MIN_RATE as usize / 2, true)] {
             let queue = Queue::new(1, Duration::from_secs(5));
             let mut turn = queue.turn(Connection::default()).await;

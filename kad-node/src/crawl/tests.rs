@@ -182,7 +182,7 @@ fn a_node_gets_about_one_request_for_each_bucket() {
 }
 
 #[test]
-fn a_full_crawl_only_counts_further_nodes() {
+fn a_crawl_at_its_node_limit_counts_further_nodes_without_querying_them() {
     let mut world = World::new(2, 100, 8, 0);
     let mut crawler = world.crawler(30);
     world.run(&mut crawler, 8);

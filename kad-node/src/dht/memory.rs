@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_of_the_machine_and_the_control_groups_counts() {
+    fn the_limit_is_the_minimum_of_physical_memory_and_cgroup_limits() {
         let root = tempfile::tempdir().unwrap();
         assert_eq!(limit_below(root.path()), None);
         for (file, text, expected) in [

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_long_path_is_filled_and_a_slow_one_has_a_short_queue() {
+    async fn the_window_saturates_a_long_path_and_keeps_the_queue_of_a_slow_path_short() {
         let (used, _) = transfer(100, Duration::from_millis(400)).await;
         assert!(used > 0.85, "{used}");
         let (used, longest) = transfer(10, Duration::from_millis(40)).await;

@@ -257,7 +257,7 @@ fn removed_bodies_return_their_space_at_once() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_removal_of_many_scattered_bodies_leaves_holes_to_the_maintenance_and_rewrites_nothing() {
+fn a_large_scattered_removal_defers_freeing_to_maintenance_and_rewrites_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records");
     let mut store = Store::open(
@@ -305,7 +305,7 @@ fn without_holes_a_pack_is_compacted_once_it_is_mostly_garbage() {
 
 #[test]
 #[cfg(unix)]
-fn a_deleted_pack_takes_no_further_bodies_and_its_records_are_found_at_the_next_start() {
+fn a_deleted_pack_is_not_appended_to_and_its_records_are_reported_as_damaged() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records");
     let open = || RedbBackend::open(&path, &RedbConfig::default()).unwrap();

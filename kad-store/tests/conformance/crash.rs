@@ -67,7 +67,7 @@ fn redb_survives_kills() {
 
 #[test]
 #[should_panic = "a crash leaves no part of a commit"]
-fn bodies_that_are_written_late_are_noticed() {
+fn bodies_that_are_written_late_are_detected() {
     run("bodies_that_are_written_late", |backend| WritesBehind {
         backend,
         late_tables: &[Table::Bodies],
@@ -77,6 +77,6 @@ fn bodies_that_are_written_late_are_noticed() {
 
 #[test]
 #[should_panic = "a finished commit survives a crash"]
-fn commits_that_stay_in_memory_are_noticed() {
+fn commits_that_stay_in_memory_are_detected() {
     run("commits_that_stay_in_memory", |_| MemoryBackend::default());
 }

@@ -153,7 +153,7 @@ fn the_packs_of_another_store_are_refused() {
 }
 
 #[test]
-fn the_marker_that_the_error_names_gives_up_only_the_large_records() {
+fn creating_the_marker_named_in_the_error_discards_only_large_records() {
     let halves = Halves::with_pack();
     fs::remove_dir_all(&halves.directory).unwrap();
     let StoreError::MissingBodies { marker, .. } = halves.refusal() else {

@@ -139,7 +139,7 @@ fn the_config_file_selects_the_node_of_each_command_also_in_a_long_path() {
 }
 
 #[test]
-fn a_failed_connection_to_the_socket_has_its_real_reason() {
+fn a_failed_connection_to_the_socket_reports_its_cause() {
     let dir = tempfile::tempdir().unwrap();
     let [file, socket] = ["file", "api.sock"].map(|name| dir.path().join(name));
     fs::write(&file, "").unwrap();

@@ -97,7 +97,7 @@ fn a_tree_has_one_key_and_one_pin_and_returns_with_its_modes_times_and_links() {
 }
 
 #[test]
-fn many_files_with_any_name_are_restored_and_their_list_controls_no_terminal() {
+fn files_with_any_name_are_restored_and_listed_without_control_characters() {
     let dir = tempfile::tempdir().unwrap();
     let [data, tree, copy] = ["data", "tree", "copy"].map(|name| dir.path().join(name));
     let odd: [&[u8]; 8] = [
@@ -140,7 +140,7 @@ fn many_files_with_any_name_are_restored_and_their_list_controls_no_terminal() {
 }
 
 #[test]
-fn an_archive_that_leaves_its_directory_is_refused_by_name() {
+fn an_archive_with_path_traversal_is_refused_and_the_entry_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let [data, tree, copy] = ["data", "tree", "copy"].map(|name| dir.path().join(name));
     fs::create_dir(&tree).unwrap();

@@ -92,7 +92,7 @@ fn nodes_keep_their_data_when_they_create_or_join_a_network_and_names_replace_id
 }
 
 #[test]
-fn a_revocation_reaches_a_member_that_was_off_after_the_authority_has_left() {
+fn a_revocation_reaches_an_offline_member_after_the_authority_has_left() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
     let mut server = Daemon::first_member(root, "server");

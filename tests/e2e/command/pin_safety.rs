@@ -59,7 +59,7 @@ fn damage(data: &Path, content: &[u8]) {
 }
 
 #[test]
-fn keep_drops_versions_only_after_a_whole_put_with_all_copies() {
+fn keep_drops_old_versions_only_after_a_complete_put_with_all_copies() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
     let [home, _server, mut office] = members(root, ["home", "server", "office"]);
@@ -117,7 +117,7 @@ fn keep_drops_versions_only_after_a_whole_put_with_all_copies() {
 }
 
 #[test]
-fn an_unmounted_disk_makes_no_version() {
+fn an_empty_mount_point_creates_no_new_version() {
     let root = tempfile::tempdir().unwrap();
     let node = Daemon::with_data(&root.path().join("node"), None);
     let tree = tree(root.path(), b"photo");
@@ -198,7 +198,7 @@ fn a_member_that_starts_without_its_packs_is_healthy_only_once_it_has_them_again
 }
 
 #[test]
-fn a_thief_removes_only_the_pins_of_its_member_and_one_command_restores_them() {
+fn a_stolen_member_can_remove_only_its_own_pins_and_one_command_restores_them() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
     let mut server = Daemon::first_member(root, "server");

@@ -57,7 +57,7 @@ fn pinned_files_survive_the_loss_of_all_other_holders_and_a_restart() {
 }
 
 #[test]
-fn a_server_that_returns_empty_gets_an_encrypted_file_back_from_the_pin_of_a_client() {
+fn a_wiped_server_gets_an_encrypted_file_back_from_the_pin_of_a_client() {
     let dir = tempfile::tempdir().unwrap();
     let server = Daemon::start::<&str>(&[]);
     let laptop = Daemon::start_in(dir.path(), &["--mode=client", &server.bootstrap()]);

@@ -123,7 +123,7 @@ fn denied_records_are_removed_refused_and_not_served() {
 }
 
 #[test]
-fn a_daemon_without_storage_routes_to_those_that_store() {
+fn a_daemon_without_storage_routes_to_storing_nodes() {
     let mut storing = Daemon::start::<&str>(&[]);
     let mut idle = Daemon::start(&["--no-store", "--bootstrap", &storing.address]);
     idle.wait_for_log("joined the network");

@@ -25,7 +25,7 @@ fn refused(arguments: &[&str], expected_text: &[&str]) {
 }
 
 #[test]
-fn files_that_cannot_be_read_or_written() {
+fn unreadable_and_unwritable_files_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let none = dir.path().join("none");
     refused(
@@ -65,7 +65,7 @@ fn files_that_cannot_be_read_or_written() {
 }
 
 #[test]
-fn invalid_arguments() {
+fn invalid_arguments_are_refused() {
     refused(&["get", "x y z", "-o", "out"], &["64 hexadecimal digits"]);
     refused(&["get", &KEY[1..], "-o", "out"], &["64 hexadecimal digits"]);
     refused(
@@ -124,7 +124,7 @@ fn invalid_arguments() {
 }
 
 #[test]
-fn no_bootstrap_node() {
+fn a_missing_or_unresolvable_bootstrap_node_is_reported() {
     refused(
         &["put", "-"],
         &["no bootstrap node is known", "--bootstrap", "KAD_BOOTSTRAP"],
@@ -136,7 +136,7 @@ fn no_bootstrap_node() {
 }
 
 #[test]
-fn a_bootstrap_node_that_does_not_answer() {
+fn an_unresponsive_bootstrap_node_is_reported() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let at = silent.local_addr().unwrap().to_string();
     refused(
@@ -157,7 +157,7 @@ fn a_ping_without_an_answer_gives_exit_status_1() {
 }
 
 #[test]
-fn another_network_and_another_node() {
+fn a_bootstrap_node_with_another_network_or_id_is_refused() {
     let daemon = Daemon::start::<&str>(&[]);
     let at = daemon.address.as_str();
     refused(
@@ -172,7 +172,7 @@ fn another_network_and_another_node() {
 }
 
 #[test]
-fn values_and_lifetimes_above_the_limits_of_the_network() {
+fn values_and_lifetimes_above_the_network_limits_are_refused() {
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
     let dir = tempfile::tempdir().unwrap();
@@ -195,7 +195,7 @@ fn values_and_lifetimes_above_the_limits_of_the_network() {
 }
 
 #[test]
-fn a_port_in_use() {
+fn a_port_in_use_is_reported() {
     let daemon = Daemon::start::<&str>(&[]);
     refused(
         &["run", "--listen", &daemon.address],
@@ -204,7 +204,7 @@ fn a_port_in_use() {
 }
 
 #[test]
-fn a_data_directory_that_is_a_file() {
+fn a_data_directory_that_is_a_file_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "precious").unwrap();
@@ -221,7 +221,7 @@ fn a_data_directory_that_is_a_file() {
 }
 
 #[test]
-fn a_records_file_that_cannot_be_opened() {
+fn a_records_file_that_cannot_be_opened_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let records = dir.path().join("records.redb");
     // A link to itself cannot be opened, even by root.
@@ -233,7 +233,7 @@ fn a_records_file_that_cannot_be_opened() {
 }
 
 #[test]
-fn a_data_directory_in_use() {
+fn a_data_directory_in_use_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(dir.path(), None);
     refused(
@@ -244,7 +244,7 @@ fn a_data_directory_in_use() {
 }
 
 #[test]
-fn an_unknown_mode() {
+fn an_unknown_mode_is_refused() {
     let refused = run(&["run", "--mode", "king"]);
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
     assert!(
@@ -254,7 +254,7 @@ fn an_unknown_mode() {
 }
 
 #[test]
-fn a_config_file_with_mistakes() {
+fn an_invalid_config_file_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("node.toml");
     for (text, expected_text) in [
@@ -284,7 +284,7 @@ fn a_config_file_with_mistakes() {
 }
 
 #[test]
-fn a_deny_list_with_mistakes() {
+fn an_invalid_deny_list_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let list = dir.path().join("denied");
     let run = ["run", "--listen", "127.0.0.1:0", "--deny", path(&list)];

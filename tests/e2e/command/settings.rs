@@ -35,7 +35,7 @@ fn saved(data: &Path) -> String {
 }
 
 #[test]
-fn a_bare_restart_has_the_settings_of_the_last_start() {
+fn a_restart_without_flags_uses_the_settings_of_the_last_start() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let made = run(&[
@@ -100,7 +100,7 @@ fn flags_override_saved_settings_and_reset_restores_their_defaults() {
 }
 
 #[test]
-fn a_key_that_leaves_the_config_file_is_reset_unless_it_names_the_network() {
+fn a_key_removed_from_the_config_file_is_reset_unless_it_names_the_network() {
     let dir = tempfile::tempdir().unwrap();
     let [data, config] = ["data", "node.toml"].map(|name| dir.path().join(name));
     start(

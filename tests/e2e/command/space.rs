@@ -128,7 +128,7 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
 }
 
 #[test]
-fn a_killed_put_leaves_chunks_for_an_hour_and_a_complete_one_for_their_lifetime() {
+fn chunks_live_an_hour_after_a_killed_put_and_their_lifetime_after_success() {
     let machines = Machines::start(&[LARGE; 2]);
     let machine = &machines.all[0];
     let bytes = noise(0, 1_000_000);

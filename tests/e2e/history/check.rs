@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_without_fault_has_none() {
+    fn a_correct_history_has_no_violations() {
         let history = one_after_another(vec![
             (1, read(0, "")),
             (0, wrote(1, "a", WriteResult::Acknowledged)),
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_is_called_by_its_name() {
+    fn each_violation_is_detected_and_named() {
         type Done = Vec<(usize, Action)>;
         let faults: [(&str, Done, u64); 12] = [
             (
@@ -571,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nodes_come_and_go_less_is_promised() {
+    fn the_guarantee_under_churn_is_weaker_than_in_a_stable_network() {
         let history = one_after_another(vec![
             (0, swapped(1, "a", WriteResult::Acknowledged)),
             (1, swapped(1, "b", WriteResult::Acknowledged)),

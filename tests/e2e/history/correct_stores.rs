@@ -11,7 +11,7 @@ use crate::history::network::World;
 const NODES: usize = 24;
 
 #[test]
-fn readers_of_one_writer_meet_what_was_acknowledged_and_never_go_back() {
+fn readers_of_one_writer_see_acknowledged_writes_and_never_regress() {
     for seed in 1..=3 {
         testing::run(seed, async |network| {
             let world = World::new(network, NODES, || None).await;
@@ -86,7 +86,7 @@ fn at_most_one_concurrent_compare_and_swap_wins_each_time() {
 }
 
 #[test]
-fn writers_that_race_on_both_sides_of_a_partition_end_in_one_value_everywhere() {
+fn writers_on_both_sides_of_a_partition_converge_to_one_value() {
     testing::run(21, async |network| {
         let world = World::new(network, NODES, || None).await;
         let left = world.client(1);
@@ -123,7 +123,7 @@ fn writers_that_race_on_both_sides_of_a_partition_end_in_one_value_everywhere() 
 }
 
 #[test]
-fn while_nodes_come_and_go_no_reader_goes_back_and_the_end_is_the_same_for_all() {
+fn under_churn_reads_never_regress_and_all_readers_converge() {
     for seed in 31..=32 {
         testing::run(seed, async |network| {
             let mut world = World::new(network, NODES, || None).await;

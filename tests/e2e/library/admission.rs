@@ -52,7 +52,7 @@ async fn staker(network: &Network, stakes: &Stakes, number: u16) -> TestNode {
 }
 
 #[test]
-fn a_peer_without_stake_leaves_all_tables_and_holders_and_a_new_peer_gets_in() {
+fn a_peer_that_loses_its_stake_is_evicted_and_a_new_staker_is_admitted() {
     testing::run(1, async |network| {
         network.set_latency(Duration::from_millis(30)..=Duration::from_millis(70));
         let stakes = Stakes::default();
@@ -108,7 +108,7 @@ fn the_example_of_stakes_runs_over_quic() {
 }
 
 #[test]
-fn a_network_without_a_rule_pays_no_round_trip() {
+fn a_network_without_a_rule_needs_no_extra_round_trip() {
     let join_and_ping = |builder: Builder| {
         testing::run(2, async |network| {
             network.set_latency(Duration::from_millis(50)..=Duration::from_millis(50));
@@ -163,7 +163,7 @@ impl PeerRule for Club {
 }
 
 #[test]
-fn a_stranger_sees_no_metadata_of_a_node_with_a_proof() {
+fn a_refused_peer_cannot_see_the_metadata_of_a_node_that_requires_a_proof() {
     testing::run(4, async |network| {
         let club = Node::builder()
             .metadata("secret")
@@ -444,7 +444,7 @@ fn a_peer_that_keeps_changing_its_role_causes_at_most_one_repair_a_minute() {
 }
 
 #[test]
-fn rules_that_take_most_of_their_time_cost_a_new_writer_no_copy() {
+fn slow_admission_rules_do_not_reduce_the_copies_of_a_new_writer() {
     testing::run(9, async |network| {
         network.set_latency(Duration::from_millis(50)..=Duration::from_millis(50));
         let builder = Node::builder().admit_peers(async |_: Applicant| {

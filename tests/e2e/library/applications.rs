@@ -27,7 +27,7 @@ async fn held(node: &TestNode) -> usize {
 }
 
 #[test]
-fn shells_share_their_pairs() {
+fn key_value_shells_on_different_nodes_share_their_pairs() {
     testing::run(1, async |network| {
         let nodes = network.start_many(3, Node::builder()).await.unwrap();
         let shell = async |node: usize, line| kv_shell::execute(&nodes[node], line).await.unwrap();

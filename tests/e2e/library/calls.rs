@@ -177,7 +177,7 @@ fn each_failure_of_a_call_has_its_own_error() {
 }
 
 #[test]
-fn a_subnet_whose_calls_hang_leaves_the_handler_and_the_dht_to_other_peers() {
+fn hanging_calls_from_one_subnet_block_neither_the_handler_nor_the_dht() {
     testing::run(4, async |network| {
         let slow = protocol("slow");
         let builder = Node::builder().handler(slow.clone(), |call| async move {

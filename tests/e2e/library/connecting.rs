@@ -184,7 +184,7 @@ async fn a_peer_that_restarted_at_another_address_is_found_by_its_new_peer_recor
 }
 
 #[tokio::test]
-async fn impossible_connections_are_explained_in_a_sentence() {
+async fn impossible_connections_fail_with_a_descriptive_error() {
     let (first, peer) = first().await;
     let node = joined(&peer, true).await;
     let name = protocol("echo/1");

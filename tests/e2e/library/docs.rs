@@ -16,7 +16,7 @@ use kad_node::{CrawlOptions, KvOptions, MutableOptions, Node, PutOptions};
 use kad_store::{Limits, RedbConfig};
 
 #[test]
-fn every_default_has_the_value_that_the_table_says() {
+fn every_default_matches_its_documented_value() {
     let mut settings = BTreeMap::new();
     flatten(&mut settings, &Parameters::default(), &[]);
     flatten(&mut settings, &Config::default(), &[]);
@@ -78,7 +78,7 @@ fn every_default_has_the_value_that_the_table_says() {
 }
 
 #[test]
-fn every_flag_has_the_default_that_the_table_says() {
+fn every_flag_has_its_documented_default() {
     let rows = rows("docs/defaults.md");
     let flags: Vec<_> = rows
         .iter()
@@ -111,7 +111,7 @@ fn every_flag_has_the_default_that_the_table_says() {
 }
 
 #[test]
-fn every_reason_to_refuse_a_record_is_documented_and_shown_by_a_test() {
+fn every_reason_to_refuse_a_record_is_documented_and_tested() {
     let rows = rows("docs/security.md");
     let documented: Vec<&str> = rows.iter().map(|row| row[0].as_str()).collect();
     for (reason, _) in kad_core::raw::Refused::default().by_name() {
@@ -121,7 +121,7 @@ fn every_reason_to_refuse_a_record_is_documented_and_shown_by_a_test() {
 }
 
 #[test]
-fn every_attack_on_reaching_is_shown_by_a_test() {
+fn every_documented_attack_on_nat_traversal_names_a_test() {
     let text = fs::read_to_string(root().join("docs/security.md")).expect("docs/security.md");
     let (_, section) = text
         .split_once("## Attacks on NAT traversal")

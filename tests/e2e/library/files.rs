@@ -36,7 +36,7 @@ fn builder(k: u16, copies: usize) -> Builder {
 
 /// Over QUIC, whose flow control has to pass many chunks of the full size, and onto a disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_one_node_stored_comes_back_through_another() {
+async fn a_file_stored_through_one_node_is_read_through_another() {
     let on_loopback = builder(4, 4).listen(([127, 0, 0, 1], 0).into());
     let mut nodes = vec![on_loopback.clone().spawn().await.unwrap()];
     let joining = on_loopback.bootstrap(nodes[0].local().address.sockets()[0]);
@@ -105,7 +105,7 @@ async fn a_file_that_one_node_stored_comes_back_through_another() {
 }
 
 #[test]
-fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
+fn by_default_each_chunk_has_a_quarter_of_k_replicas_and_the_index_has_k() {
     testing::run(1, async |network| {
         let nodes = network.start_many(12, builder(8, 2)).await.unwrap();
         let bytes = noise(0, 1_200_000);
@@ -157,7 +157,7 @@ fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
 }
 
 #[test]
-fn small_values_are_files_and_what_is_not_there_is_not_found() {
+fn small_values_can_be_read_as_files_and_unknown_keys_are_not_found() {
     testing::run(1, async |network| {
         let nodes = network.start_many(3, builder(20, 5)).await.unwrap();
         let value = nodes[0]

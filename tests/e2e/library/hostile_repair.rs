@@ -100,7 +100,7 @@ impl Attacker {
 }
 
 #[test]
-fn junk_that_a_node_passes_on_leaves_the_space_for_its_own_writes() {
+fn junk_that_a_node_replicates_does_not_use_up_the_space_for_its_own_writes() {
     testing::run(1, async |network| {
         let builder = Node::builder().max_storage(20_000_000);
         let nodes = network.start_many(5, builder).await.unwrap();

@@ -269,7 +269,7 @@ fn the_first_node_of_a_network_writes_and_reads_versions_alone() {
 }
 
 #[test]
-fn a_publisher_that_is_denied_is_not_read_from_memory_either() {
+fn records_of_a_denied_publisher_are_not_read_from_the_cache() {
     testing::run(1, async |network| {
         let nodes = nodes(&network, 9, 0).await;
         let owner = Keypair::from_secret(&[93; 32]);

@@ -14,7 +14,7 @@ use super::support::{CHUNK, HOUR, MINUTE, client, eventually, noise, pins, read,
 use crate::members::authority;
 
 #[test]
-fn a_bare_name_is_ones_own_or_the_only_one_and_only_its_owner_changes_it() {
+fn a_bare_name_resolves_to_the_own_or_only_match_and_only_its_owner_changes_it() {
     testing::run(1, async |network| {
         let [a, b, c] = family(&network, ["a", "b", "c"]).await;
         let (_, of_a) = a.put_version(&content(0)).await.unwrap();
@@ -83,7 +83,7 @@ fn an_empty_input_replaces_a_version_with_content_only_on_request() {
 }
 
 #[test]
-fn a_member_that_is_cut_off_for_weeks_never_has_all_copies() {
+fn a_member_that_is_partitioned_for_weeks_still_counts_as_a_missing_copy() {
     testing::run(1, async |network| {
         let [a, b, _] = family(&network, ["a", "b", "c"]).await;
         network.partition([&a.node]);
@@ -242,7 +242,7 @@ fn outside_a_network_of_members_a_removed_name_returns_with_its_versions() {
 }
 
 #[test]
-fn waiting_data_counts_towards_the_limit_until_garbage_is_collected_on_that_node() {
+fn removed_data_counts_towards_the_limit_until_the_node_collects_garbage() {
     testing::run(1, async |network| {
         let [mut a, b] = family(&network, ["a", "b"]).await;
         let [first, second] = [0, 1].map(|seed| noise(seed, MAX_STORAGE as usize / 2));

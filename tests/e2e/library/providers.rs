@@ -31,7 +31,7 @@ async fn nodes(network: &Network) -> Vec<TestNode> {
 }
 
 #[test]
-fn a_node_that_provides_says_where_it_can_be_reached_and_other_signers_do_not() {
+fn an_announcement_has_an_address_only_if_the_providing_node_signed_it() {
     testing::run(1, async |network| {
         let nodes = nodes(&network).await;
         let options = PutOptions::default().wait_for_all(true);

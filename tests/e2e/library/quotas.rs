@@ -21,7 +21,7 @@ fn held(backend: &Arc<MemoryBackend>) -> Vec<StoredRecord> {
 }
 
 #[test]
-fn a_full_store_retains_what_it_has_acknowledged_and_counts_its_refusals() {
+fn a_full_store_keeps_acknowledged_records_and_counts_its_refusals() {
     testing::run(1, async |network| {
         let first = network.start(trusting()).await.unwrap();
         let backend = Arc::new(MemoryBackend::default());

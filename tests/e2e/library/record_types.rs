@@ -111,7 +111,7 @@ fn the_greatest_version_of_each_subkey_wins_in_reads_and_watches_until_it_expire
 }
 
 #[test]
-fn a_check_that_fails_or_panics_is_one_error_and_the_nodes_go_on() {
+fn a_check_that_fails_or_panics_returns_an_error_and_the_nodes_keep_running() {
     testing::run(2, async |network| {
         let nodes = network.start_many(3, player()).await.unwrap();
         let large = "x".repeat(MAX_TYPED_VALUE) + "=1";
@@ -421,7 +421,7 @@ fn the_validator_sees_what_the_application_writes_and_reads_with_its_origin() {
 }
 
 #[test]
-fn a_validator_that_does_not_decide_acknowledges_and_deletes_nothing_and_repair_catches_up() {
+fn an_undecided_validator_neither_acknowledges_nor_deletes_and_repair_catches_up() {
     for mode in ["later", "panic", "hang"] {
         testing::run(6, async |network| {
             let recorder = Recorder::default();

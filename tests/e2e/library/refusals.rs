@@ -29,7 +29,7 @@ fn with_fast_repair() -> Builder {
 }
 
 #[test]
-fn a_node_neither_stores_nor_reads_nor_publishes_what_its_application_refuses() {
+fn a_node_does_not_store_read_or_publish_records_that_its_validator_refuses() {
     testing::run(1, async |network| {
         let strict = network
             .start(Node::builder().validator(Strict))
@@ -103,7 +103,7 @@ fn a_version_that_the_validator_refuses_does_not_replace_the_stored_one() {
 }
 
 #[test]
-fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
+fn repair_skips_refused_records_and_requests_them_only_once() {
     testing::run(3, async |network| {
         let permissive = network.start(with_fast_repair()).await.unwrap();
         let mut keys: Vec<Key> = Vec::new();
@@ -172,7 +172,7 @@ fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
 }
 
 #[test]
-fn repair_fetches_once_a_newer_version_that_the_validator_refuses() {
+fn repair_fetches_a_refused_newer_version_only_once() {
     testing::run(5, async |network| {
         let permissive = network.start(Node::builder()).await.unwrap();
         let strict = network

@@ -110,7 +110,7 @@ async fn a_name_stays_with_its_owner_until_that_member_is_revoked() {
 }
 
 #[tokio::test]
-async fn a_name_that_separated_members_have_both_claimed_leads_to_neither() {
+async fn a_name_claimed_on_both_sides_of_a_partition_is_ambiguous() {
     let [home] = network(["home"]).await;
     let [office] = network(["office"]).await;
     let web = echoing_web().await;

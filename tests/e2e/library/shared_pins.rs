@@ -313,7 +313,7 @@ async fn a_name_of_members_keeps_all_versions_until_they_are_pruned() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_asks_for_full_copies_reads_them_alone() {
+async fn a_member_with_full_copies_reads_them_without_peers() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
     let [a, laptop] = machines.start(["a", "laptop"], &[]).await;
     let pins = laptop.pins().local(true);
@@ -475,7 +475,7 @@ async fn a_new_member_that_has_reached_no_member_acknowledges_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_begins_to_store_retains_the_pins_from_before() {
+async fn a_member_that_begins_to_store_retains_earlier_pins() {
     let machines = Machines::new(LIFETIME);
     let a = machines.start(["a"], &[]).await;
     let b = machines
@@ -500,7 +500,7 @@ async fn a_member_that_begins_to_store_retains_the_pins_from_before() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn full_copies_of_a_name_end_with_the_name() {
+async fn removing_a_name_ends_its_full_copies() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
     let [a, laptop] = machines.start(["a", "laptop"], &[]).await;
     put_version(&a, None, 0).await;

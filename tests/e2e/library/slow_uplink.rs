@@ -10,7 +10,7 @@ use kad_node::{ModePolicy, Node, PutOptions, testing};
 const HOLDERS: usize = 9;
 
 #[test]
-fn a_file_reaches_all_holders_over_a_slow_uplink_and_none_of_them_is_blamed() {
+fn a_file_reaches_all_holders_over_a_slow_uplink_without_timeouts() {
     testing::run(1, async |network| {
         let builder = Node::builder().copies(HOLDERS);
         network.start_many(HOLDERS, builder.clone()).await.unwrap();

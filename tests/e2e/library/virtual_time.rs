@@ -279,7 +279,7 @@ fn latency_and_loss_apply_from_the_next_request() {
 }
 
 #[test]
-fn one_clock_moves_and_keeps_its_offset_across_a_restart() {
+fn a_clock_offset_applies_to_one_node_and_survives_a_restart() {
     testing::run(8, async |network| {
         let nodes = network.start_many(2, Node::builder()).await.unwrap();
         let mut options = MutableOptions::default();

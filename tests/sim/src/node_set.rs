@@ -101,7 +101,7 @@ mod tests {
     use crate::{SimRng, Site};
 
     #[test]
-    fn the_closest_are_those_that_a_full_sort_gives() {
+    fn closest_matches_a_full_sort() {
         let mut rng = SimRng::new(5);
         for nodes in [0, 1, 2, 19, 20, 21, 500] {
             let mut all: Vec<_> = (0..nodes)

@@ -175,7 +175,7 @@ mod tests {
     use crate::SimRng;
 
     #[test]
-    fn events_come_in_the_order_of_time_and_then_of_arrival() {
+    fn events_are_ordered_by_time_and_then_by_insertion() {
         let mut queue = Queue::new();
         let at = Instant::from_micros;
         queue.push(at(5), 'c');
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_time_is_a_time() {
+    fn an_event_can_be_scheduled_at_the_maximum_instant() {
         let mut queue = Queue::new();
         queue.push(Instant::MAX, 'z');
         queue.push(Instant::from_micros(1), 'a');

@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_closest_ranks() {
+    fn quantiles_use_the_nearest_rank() {
         let mut samples = Samples::default();
         (1..=100).rev().for_each(|n| samples.push(f64::from(n)));
         assert_eq!(samples.quantile(0.5), 50.0);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_measured_meets_no_target() {
+    fn an_unmeasured_result_meets_no_target() {
         for target in [
             Target::AtMost(1.0),
             Target::AtLeast(0.0),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_for_people_are_short() {
+    fn numbers_are_rounded_for_display() {
         let shown: Vec<_> = [0.0, 0.123_45, 2.0, 3.456, 123.456, 12_345.6]
             .map(short)
             .into();

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_the_sessions_of_ipfs_end_within_two_hours_and_four_fifths_within_eight() {
+    fn half_of_ipfs_sessions_end_within_2_hours_and_80_percent_within_8() {
         let mut rng = SimRng::new(3);
         let up = Sessions::ipfs().up;
         let durations: Vec<_> = (0..20_000).map(|_| up.sample(&mut rng).as_secs()).collect();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_under_way_are_longer_than_sessions() {
+    fn residual_session_times_exceed_the_mean_session_duration() {
         let mut rng = SimRng::new(4);
         let up = Sessions::ipfs().up;
         let mean = |mut draw: Box<dyn FnMut() -> Duration>| {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn traces_say_which_line_is_wrong() {
+    fn trace_errors_name_the_line() {
         let trace: SessionTrace = "# node up down\n3 10 20.5\n\n0 0 7200\n"
             .parse()
             .expect("a good one");

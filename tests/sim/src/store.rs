@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     #[ignore = "slow: .ci/long slow"]
-    fn a_published_value_is_renewed_with_the_lifetime_that_it_was_put_with() {
+    fn a_published_value_is_renewed_with_its_original_lifetime() {
         let week = 7 * 24 * HOUR;
         let pinned_for = 8 * 24 * HOUR;
         assert_eq!(copies_left(week, pinned_for, week / 4), 11);

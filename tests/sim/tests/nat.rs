@@ -59,7 +59,7 @@ fn answers(world: &mut World, by: usize, to: usize) -> bool {
 }
 
 #[test]
-fn only_nodes_that_strangers_reach_serve_after_five_minutes() {
+fn only_publicly_reachable_nodes_are_servers_after_five_minutes() {
     let mut world = servers(40, 1);
     let mut nodes = Vec::new();
     for kind in KINDS {
@@ -89,7 +89,7 @@ fn only_nodes_that_strangers_reach_serve_after_five_minutes() {
 }
 
 #[test]
-fn each_pair_of_nats_connects_as_in_the_laboratory() {
+fn each_pair_of_nat_types_connects_as_in_the_netns_lab() {
     let mut world = servers(30, 2);
     let sides = [(); 2].map(|()| KINDS.map(|kind| join(&mut world, behind(kind))));
     world.run_for(Duration::from_secs(300));
@@ -115,7 +115,7 @@ fn each_pair_of_nats_connects_as_in_the_laboratory() {
 }
 
 #[test]
-fn a_request_gets_in_only_where_the_nat_has_a_hole_for_it() {
+fn a_request_passes_a_nat_only_through_an_open_mapping() {
     let mut world = servers(1, 3);
     let hidden = add(&mut world, behind(Kind::Cone), ModePolicy::Server);
     assert!(!answers(&mut world, 0, hidden), "nobody has asked for it");
@@ -128,7 +128,7 @@ fn a_request_gets_in_only_where_the_nat_has_a_hole_for_it() {
 }
 
 #[test]
-fn a_node_that_loses_its_relays_has_others_within_two_minutes() {
+fn a_node_that_loses_its_relays_finds_new_relays_within_two_minutes() {
     let mut world = servers(30, 4);
     let hidden = join(&mut world, behind(Kind::Sym));
     world.run_for(Duration::from_secs(200));
@@ -145,7 +145,7 @@ fn a_node_that_loses_its_relays_has_others_within_two_minutes() {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn a_server_whose_router_lets_nobody_in_any_more_finds_out_and_is_in_no_table() {
+fn a_server_that_becomes_unreachable_turns_client_and_leaves_all_tables() {
     for is_notified in [true, false] {
         let mut world = servers(40, 5);
         let node = join(&mut world, Front::OPEN);
@@ -170,7 +170,7 @@ fn a_server_whose_router_lets_nobody_in_any_more_finds_out_and_is_in_no_table() 
 }
 
 #[test]
-fn the_same_seed_is_the_same_run_behind_nats_too() {
+fn the_same_seed_gives_the_same_run_behind_nats() {
     let run = |seed| {
         let mut world = servers(20, seed);
         let nodes = KINDS.map(|kind| join(&mut world, behind(kind)));

@@ -330,7 +330,7 @@ fn ids_that_reject_requests_do_not_push_honest_nodes_out_of_a_lookup() {
 }
 
 #[test]
-fn made_up_hosts_give_an_address_group_no_further_replica() {
+fn decoy_hosts_give_an_address_group_no_further_replica() {
     let contacts = Contacts::WithDecoys;
     check([1], |seed| {
         Attack {
@@ -342,7 +342,7 @@ fn made_up_hosts_give_an_address_group_no_further_replica() {
 }
 
 #[test]
-fn honest_nodes_that_are_named_at_a_hostile_address_keep_their_turn() {
+fn honest_nodes_listed_at_a_hostile_address_keep_their_rank() {
     let honest = 100;
     let contacts = Contacts::HonestAtOwnAddress;
     check([1], |seed| {
@@ -385,7 +385,7 @@ fn no_attack_from_one_address_group_hides_a_file() {
 }
 
 #[test]
-fn liars_at_one_address_that_find_no_difference_do_not_keep_records_from_a_new_node() {
+fn liars_at_one_address_that_report_no_difference_do_not_block_repair() {
     check(1..=3, |seed| {
         let mut world = honest_network(seed, 10);
         let mut stored = records(&mut world, 100, ReplicaClass::Chunk);

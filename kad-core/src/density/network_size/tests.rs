@@ -115,7 +115,7 @@ fn off_by(estimates: &[u64], truth: usize, percent: usize) -> i64 {
 }
 
 #[test]
-fn estimates_are_near_the_truth_and_their_intervals_hold_it() {
+fn estimates_are_close_to_the_true_size_and_their_intervals_contain_it() {
     for nodes in [100, 1_000, 10_000, 100_000] {
         for (lookups, most) in [
             (1, 550),
@@ -159,7 +159,7 @@ fn estimates_are_near_the_truth_and_their_intervals_hold_it() {
 }
 
 #[test]
-fn a_network_that_one_lookup_sees_is_counted_exactly() {
+fn a_network_that_fits_in_one_lookup_is_counted_exactly() {
     for nodes in 2..=K {
         let mut rng = Rng::new(nodes as u64);
         let network = Network::random(&mut rng, nodes);
@@ -183,7 +183,7 @@ fn a_network_that_one_lookup_sees_is_counted_exactly() {
 }
 
 #[test]
-fn the_last_distance_with_a_third_less_is_the_best_sample() {
+fn the_kth_distance_gives_the_least_biased_and_most_precise_sample() {
     const NODES: usize = 10_000;
     let mut rng = Rng::new(5);
     let mut last = Vec::new();
@@ -217,7 +217,7 @@ fn the_last_distance_with_a_third_less_is_the_best_sample() {
 }
 
 #[test]
-fn a_third_of_poisoned_samples_moves_the_median_no_farther_than_honest_ones_spread() {
+fn poisoning_a_third_of_the_samples_keeps_the_median_in_the_honest_range() {
     const NODES: usize = 10_000;
     let single: Vec<u64> = estimates(1, NODES, 1)
         .iter()
@@ -249,7 +249,7 @@ fn a_third_of_poisoned_samples_moves_the_median_no_farther_than_honest_ones_spre
 }
 
 #[test]
-fn made_up_nodes_around_one_point_move_next_to_nothing() {
+fn a_sybil_cluster_barely_changes_the_estimate() {
     const NODES: usize = 10_000;
     let mut rng = Rng::new(10);
     for around_self in [false, true] {
@@ -296,7 +296,7 @@ fn made_up_nodes_around_one_point_move_next_to_nothing() {
 }
 
 #[test]
-fn only_lookups_that_say_something_are_samples() {
+fn empty_and_incomplete_lookups_are_not_samples() {
     let mut samples = Samples::new();
     let take = |samples: &mut Samples, found, contacts| {
         samples.take(Instant::ZERO, found, K, distance(1 << 60), contacts);
@@ -311,7 +311,7 @@ fn only_lookups_that_say_something_are_samples() {
 }
 
 #[test]
-fn samples_lie_evenly_in_the_space() {
+fn samples_are_uniformly_distributed_over_the_keyspace() {
     let mut rng = Rng::new(11);
     let own = NodeId::from_limbs([rng.next_u64(), 0, 0, 0]);
     let mut counted = [0; 16];
@@ -344,7 +344,7 @@ fn the_oldest_sample_is_dropped() {
 }
 
 #[test]
-fn one_more_sample_is_wanted_while_there_are_few_and_when_the_last_is_old() {
+fn a_sample_is_needed_while_there_are_too_few_or_the_latest_is_old() {
     let mut samples = Samples::new();
     let at = Instant::from_micros;
     let hour = Duration::from_secs(3600);
@@ -357,7 +357,7 @@ fn one_more_sample_is_wanted_while_there_are_few_and_when_the_last_is_old() {
 }
 
 #[test]
-fn intervals_of_ranks_miss_the_median_in_fewer_than_one_of_twenty_cases() {
+fn trimmed_ranks_match_the_tables_for_95_percent_confidence() {
     let ranks = [1, 5, 6, 9, 16, 32].map(trimmed);
     // The tables of order statistics for 95 % begin with the least and the greatest of six.
     assert_eq!(ranks, [0, 0, 0, 1, 3, 9]);
@@ -373,7 +373,7 @@ fn network_size(nodes: u64) -> NetworkSize {
 }
 
 #[test]
-fn ranks_and_radii_of_simple_numbers() {
+fn rank_and_radius_match_known_values() {
     let of_1000 = network_size(1000);
     assert_eq!(of_1000.rank(distance(1 << 63)), 500);
     assert_eq!(of_1000.rank(Distance::ZERO), 0);
@@ -406,7 +406,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(10_000))]
 
     #[test]
-    fn a_radius_is_the_least_distance_of_its_rank(nodes in 1..u64::MAX, share in any::<u64>()) {
+    fn a_radius_is_the_smallest_distance_with_its_rank(nodes in 1..u64::MAX, share in any::<u64>()) {
         let network_size = network_size(nodes);
         let k = ((u128::from(nodes) * u128::from(share)) >> 64) as u64;
         let radius = network_size.radius(k);
@@ -430,7 +430,7 @@ proptest! {
     }
 
     #[test]
-    fn no_distance_breaks_an_estimate(
+    fn estimates_stay_within_their_intervals_for_arbitrary_distances(
         found in prop::collection::vec((0..40usize, any_distance(), 0..60usize), 0..70),
         k in 1..33usize,
     ) {

@@ -107,7 +107,7 @@ proptest! {
 }
 
 #[test]
-fn order_statistics_have_the_means_that_theory_says() {
+fn order_statistics_have_their_theoretical_means() {
     let mut rng = Rng::new(9);
     let nodes = 500;
     let draws = 2_000;

@@ -258,7 +258,7 @@ fn late() -> Duration {
 }
 
 #[test]
-fn a_put_next_to_the_dead_waits_until_a_store_and_a_ping_are_late() {
+fn a_put_waits_for_dead_peers_only_until_a_store_and_a_ping_are_late() {
     let mut harness = Harness::new();
     let ids = closest(record(b"one").key());
     harness.dead.extend([ids[0], ids[5]]);
@@ -297,13 +297,13 @@ fn early_end(record: Record) -> Duration {
 }
 
 #[test]
-fn an_early_end_of_a_put_waits_for_the_dead_until_they_are_late() {
+fn an_early_ending_put_waits_for_dead_peers_only_until_they_are_late() {
     let elapsed = early_end(record(b"one"));
     assert!(elapsed <= late() + 5 * ROUND_TRIP, "{elapsed:?}");
 }
 
 #[test]
-fn an_early_end_of_a_versioned_put_waits_until_dead_peers_are_unresponsive() {
+fn an_early_ending_versioned_put_waits_until_dead_peers_are_unresponsive() {
     let elapsed = early_end(version(b"one"));
     let pinged = ROUND_TRIP + Config::default().tuning.timeouts.hedge_floor / 2;
     assert!(elapsed > late() + pinged - ROUND_TRIP, "{elapsed:?}");
@@ -325,7 +325,7 @@ fn the_next_put_does_not_wait_for_a_peer_that_was_late_once() {
 }
 
 #[test]
-fn a_live_peer_that_was_unresponsive_is_a_holder_like_any_other() {
+fn an_unresponsive_peer_that_recovers_becomes_a_holder_again() {
     let mut harness = Harness::new();
     let ids = closest(record(b"one").key());
     harness.dead.insert(ids[1]);
@@ -392,7 +392,7 @@ fn a_single_request_to_an_unresponsive_peer_has_the_usual_timeout() {
 }
 
 #[test]
-fn while_the_own_uplink_is_the_queue_nothing_is_late() {
+fn requests_queued_on_the_local_uplink_are_not_hedged_or_timed_out() {
     let mut harness = Harness::new();
     let before = harness.machine.stats();
     // Ten times as long as a query may take without progress.
@@ -421,7 +421,7 @@ fn while_the_own_uplink_is_the_queue_nothing_is_late() {
 }
 
 #[test]
-fn an_uplink_that_stands_still_is_no_fault_of_the_peers() {
+fn a_stalled_uplink_does_not_count_against_peers() {
     let mut harness = Harness::new();
     harness.uplink = Some(Duration::from_secs(100_000));
     let (outcome, stats) = harness.run::<outcome::Stored<_>>(Command::Store {
@@ -463,7 +463,7 @@ fn a_read_with_no_peer_left_to_ask_waits_for_late_answers() {
 }
 
 #[test]
-fn a_lookup_of_the_closest_waits_for_the_dead_no_longer_than_a_ping_takes() {
+fn a_lookup_waits_for_dead_peers_no_longer_than_a_ping_takes() {
     let mut harness = Harness::new();
     let target = record(b"one").key();
     let ids = closest(target);

@@ -211,7 +211,7 @@ fn endless_pages_of_a_holder_are_read_until_they_wrap_around() {
 }
 
 #[test]
-fn a_holder_whose_pages_never_end_does_not_use_up_those_of_the_others() {
+fn endless_pages_from_one_holder_do_not_starve_other_holders() {
     let (key, records) = providers(50);
     let request = FindValue {
         key,
@@ -242,7 +242,7 @@ fn a_holder_whose_pages_never_end_does_not_use_up_those_of_the_others() {
 }
 
 #[test]
-fn a_quorum_counts_holders_among_the_closest_and_no_others() {
+fn a_quorum_counts_only_holders_among_the_closest_nodes() {
     let key = Key::default();
     let request = FindValue {
         key,

@@ -91,7 +91,7 @@ fn pulled(all: &[Record], verdict_of: impl Fn(usize) -> Verdict) -> [usize; 2] {
 }
 
 #[test]
-fn a_full_store_fetches_one_page_from_each_and_no_more() {
+fn a_full_store_fetches_only_one_page_from_each_peer() {
     let all = records(300);
     assert_eq!(pulled(&all, |_| Verdict::Full), [MAX_RECORDS; 2]);
     // A store that accepts most of them, or has them already, continues.
@@ -104,7 +104,7 @@ fn a_full_store_fetches_one_page_from_each_and_no_more() {
 }
 
 #[test]
-fn a_peer_is_asked_for_as_long_as_it_sends_records() {
+fn fetching_continues_for_as_long_as_a_peer_sends_records() {
     // Large records take one request each.
     let all = records(MAX_IDLE_REQUESTS as u64 + 500);
     let segment = Segment::from(Prefix::ALL);
@@ -145,7 +145,7 @@ fn a_peer_is_asked_for_as_long_as_it_sends_records() {
 }
 
 #[test]
-fn peers_that_send_no_records_are_replaced_by_the_next_ones_whatever_they_answer() {
+fn peers_that_report_differences_but_send_no_records_are_replaced() {
     /// An honest peer behind six that say for ever that all parts differ, a second after each
     /// request.
     const HONEST: u32 = 7;

@@ -58,7 +58,7 @@ fn records(request: Request) -> Vec<Record> {
 
 proptest! {
     #[test]
-    fn large_values_leave_once_however_many_replicas_they_get(
+    fn a_large_value_is_uploaded_once_regardless_of_its_replica_count(
         seed: u64,
         nodes in 1_usize..12,
         // Of each node: whether it is alive, whether it can fetch from others, and whether it only
@@ -144,7 +144,7 @@ proptest! {
     }
 
     #[test]
-    fn the_closest_that_live_get_each_record_once_in_stores_that_are_small_enough(
+    fn the_closest_live_nodes_get_each_record_once_in_size_limited_requests(
         seed: u64,
         nodes in 0_usize..12,
         holder_id: bool,
@@ -199,7 +199,7 @@ proptest! {
 }
 
 #[test]
-fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is_known() {
+fn a_region_with_more_nodes_than_the_lookup_found_is_narrowed_to_its_target() {
     let policy = PlacementPolicy {
         chunk_replicas: 5,
         k: K,
@@ -249,7 +249,7 @@ fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is
 }
 
 #[test]
-fn a_node_has_one_store_at_a_time_and_its_late_answer_counts() {
+fn each_node_has_one_store_in_flight_and_its_late_response_counts() {
     let mut placement = placement(1, 2, false);
     (0..100).for_each(|number| placement.add(Payload::Record(record(number, 8))));
     placement.assign_all();
@@ -284,7 +284,7 @@ fn unknown_nodes_and_too_many_verdicts_change_nothing() {
 }
 
 #[test]
-fn a_limited_number_of_failed_nodes_get_no_records_of_further_regions() {
+fn a_bounded_list_of_failed_nodes_is_excluded_from_later_regions() {
     let mut placement = placement(3, 0, false);
     let lookup = |ids: core::ops::Range<u64>| {
         let seeds = ids.map(|id| Contact::new(NodeId::from_limbs([id, 0, 0, 0]), 0).into());

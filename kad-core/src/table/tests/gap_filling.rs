@@ -79,7 +79,7 @@ fn frequent_activity_does_not_protect_a_contact() {
 }
 
 #[test]
-fn among_dense_subranges_a_failed_contact_is_evicted_first_then_one_of_the_densest() {
+fn eviction_prefers_a_failed_contact_and_then_the_densest_subrange() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(8));
     let subrange = |subrange: u64, n: u64| from(subrange, 0, n);
     for bucket in 1..4 {
@@ -160,7 +160,7 @@ fn buckets_in_and_near_the_neighbourhood_do_not_fill_gaps() {
 }
 
 #[test]
-fn a_bucket_of_one_has_one_subrange() {
+fn a_bucket_of_size_one_has_one_subrange() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(1));
     for bucket in 0..4 {
         assert_eq!(
@@ -176,7 +176,7 @@ proptest! {
 
     #[test]
     #[ignore = "slow: .ci/long slow"]
-    fn an_attacker_that_chooses_ids_and_is_fast_gets_its_share_of_a_far_bucket_and_no_more(
+    fn a_fast_attacker_with_chosen_ids_gets_at_most_its_share_of_a_far_bucket(
         moves in moves((0..4u64, 0..2u32, 100..160u64).prop_map(|(subrange, bucket, n)| from(subrange, bucket, n))),
         share in 0..=100u8,
     ) {

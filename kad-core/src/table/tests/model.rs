@@ -419,7 +419,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(10_000))]
 
     #[test]
-    fn whatever_happens_the_table_is_the_naive_one(actions in actions(), config in configs()) {
+    fn the_table_matches_a_naive_model_for_any_sequence_of_actions(actions in actions(), config in configs()) {
         let mut table = RoutingTable::new(LOCAL, config.clone());
         let mut model = Model::default();
         for (step, action) in actions.into_iter().enumerate() {
@@ -454,7 +454,7 @@ proptest! {
     }
 
     #[test]
-    fn closest_is_a_full_sort(
+    fn closest_matches_a_full_sort(
         local in any::<[u8; 32]>(),
         ids in prop::collection::vec(any::<[u8; 32]>(), 0..80),
         narrow in prop::collection::vec(any::<u8>(), 0..40),

@@ -68,7 +68,7 @@ fn a_contact_evicted_for_a_neighbour_waits_and_returns() {
 }
 
 #[test]
-fn a_bucket_of_neighbours_only_grows_to_their_number() {
+fn a_bucket_of_neighbours_grows_only_to_the_neighbourhood_size() {
     let mut table = full_of([0, 1, 2], 5);
     for n in [4, 5] {
         assert!(table.would_accept(&far(n)));
@@ -95,7 +95,7 @@ fn a_bucket_of_neighbours_only_grows_to_their_number() {
 }
 
 #[test]
-fn nearness_is_no_way_around_the_limits_of_groups() {
+fn address_group_limits_also_apply_to_neighbours() {
     let mut table = table_of(3);
     for n in [5, 6, 7] {
         let _ = table.on_response(at(n), &in_group(n, 1, n as u32 / 2), None);
@@ -107,7 +107,7 @@ fn nearness_is_no_way_around_the_limits_of_groups() {
 }
 
 #[test]
-fn among_those_that_wait_a_neighbour_comes_before_the_freshest() {
+fn a_neighbour_is_promoted_before_the_freshest_replacement() {
     let mut table = full_of([0, 1, 2], 3);
     for (seen, n) in [(5, 4), (6, 3), (7, 5)] {
         let _ = table.on_response(at(seen), &far(n), None);
@@ -133,7 +133,7 @@ proptest! {
 
     #[test]
     #[ignore = "slow: .ci/long slow"]
-    fn a_peer_that_answered_is_in_the_table_unless_it_left_or_as_many_were_closer(
+    fn a_neighbour_stays_in_the_table_until_it_leaves_or_closer_peers_displace_it(
         actions in actions(),
         config in configs(),
     ) {
@@ -170,7 +170,7 @@ proptest! {
     }
 
     #[test]
-    fn while_no_contact_leaves_the_table_has_the_closest_of_all_that_ever_answered(
+    fn without_removals_the_table_contains_the_closest_peers_that_ever_answered(
         seed in any::<u64>(),
         nodes in 1..400usize,
         k in 1..9usize,

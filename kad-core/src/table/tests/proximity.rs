@@ -217,7 +217,7 @@ proptest! {
 
     #[test]
     #[ignore = "slow: .ci/long slow"]
-    fn an_attacker_with_any_number_of_fast_nodes_gets_its_share_of_a_far_bucket_and_no_more(
+    fn an_attacker_with_many_fast_nodes_gets_at_most_its_share_of_a_far_bucket(
         moves in moves((0..2u32, 100..160u64).prop_map(|(bucket, n)| of_bucket(bucket, n))),
         share in 0..=100u8,
     ) {
@@ -234,7 +234,7 @@ proptest! {
 
     #[test]
     #[ignore = "slow: .ci/long slow"]
-    fn an_attacker_with_few_groups_of_addresses_gets_what_groups_get(
+    fn address_group_limits_also_apply_to_fast_attackers(
         moves in moves((100..160u64, 1..3u32, 0..3u32).prop_map(|(n, wide, narrow)| in_group(n, wide, narrow))),
     ) {
         let mut table = settled();

@@ -56,7 +56,7 @@ proptest! {
 }
 
 #[test]
-fn with_buckets_of_twenty_no_node_has_too_many_parts_to_list() {
+fn with_k_20_responsibilities_stay_below_their_limit() {
     for seed in 0..200 {
         let (table, ..) = table(seed, 2_000, 20);
         let found = table.responsibilities(20, crate::raw::NetworkKind::Open);
@@ -69,7 +69,7 @@ fn with_buckets_of_twenty_no_node_has_too_many_parts_to_list() {
 }
 
 #[test]
-fn among_few_nodes_each_is_responsible_for_everything_and_for_the_own_id_always() {
+fn responsibilities_cover_the_own_id_and_in_a_small_network_all_keys() {
     let (few, ..) = table(1, 19, 20);
     assert_eq!(
         few.responsibilities(20, crate::raw::NetworkKind::Open),

@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_of_one_family_if_the_addresses_of_the_other_are_as_they_were() {
+    fn a_change_affects_one_family_if_the_addresses_of_the_other_are_unchanged() {
         let network = |lan: &[&str]| LocalNetwork {
             lan: lan.iter().map(|ip| ip.parse().unwrap()).collect(),
             ..LocalNetwork::default()

@@ -216,7 +216,7 @@ fn a_server_whose_connection_has_ended_is_forgotten() {
 }
 
 #[test]
-fn a_change_of_the_network_voids_addresses_and_refreshes_reservations_at_once() {
+fn a_network_change_clears_addresses_and_refreshes_reservations_at_once() {
     let mut node = Node::settled();
     let network = |changes, last| {
         Event::LocalNetwork(LocalNetwork {

@@ -139,7 +139,7 @@ proptest! {
 }
 
 #[test]
-fn unsolicited_packets_pass_where_the_kind_admits_them() {
+fn unsolicited_packets_pass_only_nat_types_that_admit_them() {
     for kind in KINDS {
         for forwarded in [false, true] {
             let mut nat = Nat::new(kind, OWN);

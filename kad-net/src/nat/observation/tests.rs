@@ -74,7 +74,7 @@ fn an_address_group_has_one_vote() {
 }
 
 #[test]
-fn another_port_for_every_peer_is_endpoint_dependent_mapping() {
+fn a_different_port_for_each_observer_means_endpoint_dependent_mapping() {
     let mut observations = Observations::new(Scope::Global);
     let ports = [
         "198.51.100.7:1",

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_count_only_if_enough_servers_lie_in_too_few_subnets() {
+    fn servers_are_grouped_by_host_only_if_there_are_enough_in_too_few_subnets() {
         let among = |servers: &[&str]| {
             let servers = servers.iter().map(|ip| ip.parse().unwrap());
             Grouping::among(servers, Family::V4, Scope::Global)

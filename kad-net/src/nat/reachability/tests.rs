@@ -199,7 +199,7 @@ fn probes_from_contacted_hosts_prove_nothing() {
 }
 
 #[test]
-fn targets_beside_their_helper_and_contacted_callers_prove_nothing() {
+fn probes_from_the_subnet_of_the_helper_or_from_contacted_hosts_prove_nothing() {
     let mut node = Node::new(4);
     while node.checks < 30 {
         node.now = node.machine.poll_timeout().unwrap();
@@ -327,7 +327,7 @@ fn the_third_missing_probe_makes_an_address_unreachable() {
 }
 
 #[test]
-fn a_server_stays_one_while_another_address_is_reachable() {
+fn a_node_stays_a_server_while_another_address_is_reachable() {
     let mut node = Node::new(4);
     node.run(at(200), OPEN);
     node.set_addresses(vec![socket(US), socket("[2001:db8::7]:4001")]);

@@ -124,7 +124,7 @@ fn a_circuit_continues_when_an_end_asks_over_the_other_address_family() {
 }
 
 #[test]
-fn a_peer_that_asks_over_a_new_connection_has_moved() {
+fn a_request_over_a_new_connection_moves_the_circuit_end_of_a_peer() {
     let mut relay = relay(RelayConfig::default());
     reserve(&mut relay, 0, 1);
     let circuit = open(&mut relay, 0, 2, 1);
@@ -165,7 +165,7 @@ fn relays_are_not_chained() {
 }
 
 #[test]
-fn a_few_hosts_that_hold_all_reservations_give_one_up_to_a_newcomer() {
+fn hosts_that_hold_all_reservations_lose_one_to_each_new_peer() {
     let got =
         |relay: &mut Relay, n: u64, address| relay.reserve(at(0), id(n), address, false).is_ok();
     let mut relay = relay(RelayConfig::default());
@@ -194,7 +194,7 @@ fn a_few_hosts_that_hold_all_reservations_give_one_up_to_a_newcomer() {
 }
 
 #[test]
-fn one_peer_gets_a_part_of_the_circuits() {
+fn circuits_are_limited_per_initiator_and_per_target() {
     let mut relay = relay(RelayConfig::default());
     for n in 0..30 {
         reserve(&mut relay, 0, n);
@@ -220,7 +220,7 @@ fn one_peer_gets_a_part_of_the_circuits() {
 }
 
 #[test]
-fn a_few_hosts_that_hold_all_circuits_lose_the_oldest_to_a_newcomer() {
+fn hosts_that_hold_all_circuits_lose_the_oldest_to_a_new_peer() {
     let mut relay = relay(RelayConfig::default());
     for n in 0..30 {
         reserve(&mut relay, 0, n);
@@ -263,7 +263,7 @@ fn a_node_that_allows_no_reservations_relays_nothing() {
 }
 
 #[test]
-fn circuits_end_with_their_time_their_bytes_or_their_peers() {
+fn circuits_end_at_their_time_limit_or_byte_limit_or_when_a_peer_leaves() {
     let mut relay = relay(RelayConfig {
         circuit_bytes: 5000,
         ..RelayConfig::default()
@@ -304,7 +304,7 @@ fn circuits_end_with_their_time_their_bytes_or_their_peers() {
 }
 
 #[test]
-fn all_circuits_together_send_no_faster_than_the_node_allows() {
+fn all_circuits_together_stay_within_the_rate_limit_of_the_relay() {
     let mut relay = relay(RelayConfig::default());
     let mut circuits = Vec::new();
     for n in 0..16 {
@@ -326,7 +326,7 @@ fn all_circuits_together_send_no_faster_than_the_node_allows() {
 }
 
 #[test]
-fn a_circuit_sends_no_faster_than_it_may_and_others_do_not_suffer() {
+fn a_circuit_is_rate_limited_without_slowing_other_circuits() {
     let mut relay = relay(RelayConfig::default());
     for n in 0..2 {
         reserve(&mut relay, 0, n);
@@ -353,7 +353,7 @@ fn a_circuit_sends_no_faster_than_it_may_and_others_do_not_suffer() {
 }
 
 #[test]
-fn circuits_that_are_opened_and_closed_at_once_are_soon_refused() {
+fn rapidly_opening_and_closing_circuits_is_rate_limited() {
     let mut relay = relay(RelayConfig::default());
     reserve(&mut relay, 0, 1);
     // Opens and closes circuits at full speed, to test the limits per minute on one target: per
@@ -415,7 +415,7 @@ fn releasing_a_reservation_keeps_running_circuits() {
 }
 
 #[test]
-fn one_host_with_many_ids_does_not_keep_others_from_a_peer() {
+fn one_host_with_many_ids_cannot_block_circuits_to_a_peer() {
     for closes_at_once in [false, true] {
         let mut relay = relay(RelayConfig::default());
         reserve(&mut relay, 0, 1);

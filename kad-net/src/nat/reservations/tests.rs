@@ -114,7 +114,7 @@ const fn reserve(relay: NodeId) -> Request {
 }
 
 #[test]
-fn a_node_reserves_in_both_ip_families() {
+fn a_node_makes_reservations_in_both_ip_families() {
     let six = |n: u64| Input::RelayKnown {
         relay: id(n),
         address: ([0x2001, 0xdb8, n as u16, 0, 0, 0, 0, 1], 4001).into(),

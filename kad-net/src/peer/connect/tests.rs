@@ -364,7 +364,7 @@ async fn a_stream_continues_through_the_relay_while_the_silent_path_is_still_ope
 }
 
 #[tokio::test]
-async fn both_may_connect_to_each_other_at_once() {
+async fn two_peers_can_connect_to_each_other_simultaneously() {
     let topology = Topology::new(139, generous_relay()).await;
     let back = topology.one.listen(protocol()).unwrap();
     let peer_record = topology

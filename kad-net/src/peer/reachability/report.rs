@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_record_names_each_address_once_and_as_the_best_that_it_is_known_for() {
+    fn a_peer_record_lists_each_address_once_with_its_best_candidate_kind() {
         let socket = |text: &str| text.parse::<SocketAddr>().unwrap();
         let network_report = NetworkReport {
             observed: vec![socket("8.8.8.8:4001"), socket("8.8.8.8:4002")],

@@ -261,7 +261,7 @@ async fn a_stream_moves_to_the_better_path_and_the_other_one_is_closed() {
 }
 
 #[tokio::test]
-async fn a_worse_path_changes_nothing_until_it_is_the_last() {
+async fn a_worse_path_is_used_only_when_no_other_path_is_left() {
     let pair = Pair::new();
     let direct = pair.path(PathKind::DirectV6).await;
     let (ours, _theirs) = pair.connect().await;
@@ -278,7 +278,7 @@ async fn a_worse_path_changes_nothing_until_it_is_the_last() {
 }
 
 #[tokio::test]
-async fn connections_without_a_path_fail_in_time_and_need_a_path_at_once() {
+async fn connections_without_a_path_request_one_at_once_and_time_out() {
     let path_timeout = Duration::from_millis(300);
     let pair = Pair::with_path_timeout(path_timeout);
     let path = pair.path(PathKind::Punched).await;
@@ -432,7 +432,7 @@ async fn the_dialling_end_reports_the_kind_of_a_path_but_not_whether_it_is_relay
 }
 
 #[tokio::test]
-async fn two_hosts_that_hold_all_sessions_lose_one_to_a_newcomer() {
+async fn two_hosts_that_hold_all_sessions_lose_one_to_a_new_peer() {
     let a = node(1, TIMEOUT);
     let call = |id: u8, host: u8| {
         let from = Source::of_host([66, host, 0, 1].into());
@@ -450,7 +450,7 @@ async fn two_hosts_that_hold_all_sessions_lose_one_to_a_newcomer() {
 }
 
 #[tokio::test]
-async fn strangers_reserve_nothing_and_give_way_to_a_named_peer() {
+async fn refused_peers_reserve_no_session_and_are_evicted_for_a_named_peer() {
     let a = node(1, TIMEOUT);
     let friend = NodeId::from_bytes([255; 32]);
     let protocol = Protocol::new("test/1").unwrap();

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_fills_its_share_and_no_other() {
+    fn receive_windows_are_limited_per_peer_and_in_total() {
         let all = Windows::default();
         let peers: Vec<_> = (0..9).map(|_| all.for_new_peer()).collect();
         let mut open = Vec::new();
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_that_follow_each_other_share_one_window() {
+    fn consecutive_streams_share_one_window() {
         let mut window = Windows::default().for_new_peer().open();
         assert!(window.stream_opened().is_some());
         for _ in 0..100 {

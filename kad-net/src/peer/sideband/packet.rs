@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mac_is_of_one_circuit_one_side_and_one_key() {
+    fn a_mac_is_bound_to_its_circuit_side_and_key() {
         let key = PunchKey([1; 32]);
         let mac = key.mac(CircuitId(5), Side::Initiator);
         assert!(key.verify(CircuitId(5), Side::Initiator, mac));

@@ -380,7 +380,7 @@ async fn hosts_count_as_contacted_once_they_were_dialled_or_have_proven_their_ad
 }
 
 #[tokio::test]
-async fn packets_of_no_kind_are_counted_and_get_no_answer() {
+async fn packets_of_unknown_kinds_are_counted_and_not_answered() {
     let [one, other] = [node(2, [127, 0, 0, 2]), node(3, [127, 0, 0, 3])];
     let socket = plain_socket([127, 0, 0, 9]);
     let mut sent = 0;

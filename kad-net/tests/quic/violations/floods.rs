@@ -45,7 +45,7 @@ async fn a_flood_of_connections_and_peers_is_bounded() {
 }
 
 #[tokio::test]
-async fn a_peer_opens_no_more_streams_than_it_may() {
+async fn a_peer_cannot_exceed_its_stream_limit() {
     let victim = Victim::new();
     let plain = member(2);
     let peer = plain.connect(&victim.node).await;

@@ -71,7 +71,7 @@ fn an_unknown_kind_is_unsupported_and_not_malformed() {
 }
 
 #[test]
-fn a_flag_that_must_be_understood_is_refused_and_one_that_may_be_ignored_is() {
+fn unknown_mandatory_flags_are_refused_and_optional_flags_are_ignored() {
     for bit in 4..8 {
         assert_eq!(
             request(&[1, 1, 1 << bit, 0]),
@@ -154,7 +154,7 @@ fn too_many_bytes_of_records_are_refused() {
 }
 
 #[test]
-fn integers_options_and_variants_that_are_none_are_refused() {
+fn invalid_integers_options_and_variants_are_refused() {
     let find_value = |kind: u8, want: u8, min_seq: u8, after: u8| {
         let mut frame = vec![1, 3, 0];
         frame.extend([0; 32]);

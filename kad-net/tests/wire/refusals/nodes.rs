@@ -16,7 +16,7 @@ fn a_pong_without_an_observed_address_is_refused() {
 }
 
 #[test]
-fn a_peer_record_that_is_not_that_of_the_node_is_refused() {
+fn an_invalid_or_mismatched_peer_record_is_refused() {
     let nodes = |peer_record: &Record| {
         let closer = Vec::new();
         let peer_record = Some(peer_record.clone());

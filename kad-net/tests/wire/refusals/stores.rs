@@ -7,7 +7,7 @@ use super::super::messages::{LONGEST, NOW, codec, rules};
 use super::{answer, mutable_at, request};
 
 #[test]
-fn a_bad_record_of_a_store_costs_only_its_own_entry() {
+fn a_bad_record_in_a_store_request_invalidates_only_its_own_entry() {
     let good = mutable_at(NOW, NOW + LONGEST, &rules());
     let good = StoreEntry::from(good);
     let entries = vec![good.clone(), good.clone()];

@@ -8,7 +8,7 @@ use super::super::messages::{LONGEST, NOW, Sockets, codec, rules};
 use super::request;
 
 #[test]
-fn a_prefix_has_one_form_and_every_part_its_difference() {
+fn prefixes_must_be_canonical_and_each_part_needs_one_difference() {
     let compare = |bits: &[u8], length: u8| {
         let body = [&[1, 5, 0, 1], bits, &[length, 0, 0, 0]].concat();
         request(&body)
@@ -48,7 +48,7 @@ fn a_prefix_has_one_form_and_every_part_its_difference() {
 }
 
 #[test]
-fn records_that_were_not_fetched_are_passed_over() {
+fn unrequested_records_in_a_fetch_response_are_skipped() {
     let record = |value: &[u8]| Record::immutable(value, NOW + LONGEST, &rules(), NOW).unwrap();
     let wanted = record(b"wanted");
     let other = record(b"other");

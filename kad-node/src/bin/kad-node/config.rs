@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_as_it_stands_changes_nothing() {
+    fn the_unmodified_example_equals_the_defaults() {
         let file: Settings = toml::from_str(EXAMPLE).unwrap();
         assert_eq!(format!("{file:?}"), format!("{:?}", Settings::default()));
     }

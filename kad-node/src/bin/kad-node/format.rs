@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_and_counts_are_english() {
+    fn durations_and_counts_are_formatted_with_singular_and_plural() {
         assert_eq!(
             [1, 90, 599, 86_399, 604_799].map(duration),
             ["1 second", "90 seconds", "10 minutes", "24 hours", "7 days"]

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_of_an_encrypted_file_is_what_comes_before_its_secret() {
+    fn parsing_a_key_ignores_the_secret_after_it() {
         let key = "ab".repeat(32);
         assert_eq!(
             parse_key(&format!("{key}#{}", "5e".repeat(32))),

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_those_of_the_first_start_and_a_damaged_file_is_an_error() {
+    fn defaults_are_recorded_at_the_first_start_and_a_damaged_file_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let saved = SavedState::new(Some(DataDirectory::open(directory.path()).unwrap()));
         let file = directory.path().join("node.json");

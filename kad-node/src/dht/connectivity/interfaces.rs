@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn bridges_and_temporary_addresses_are_reported_but_are_no_change_of_network() {
+    fn bridges_and_temporary_addresses_are_reported_but_are_not_a_network_change() {
         let mut tracker = Tracker::default();
         let mut clocks = clocks();
         let home = state(&["192.168.1.7"], Some("192.168.1.7"), Some("2001:db8:1::7"));
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sleep_is_a_change_of_network_and_a_delay_is_not() {
+    fn a_sleep_is_a_network_change_and_a_scheduling_delay_is_not() {
         let mut tracker = Tracker::default();
         let mut clocks = clocks();
         let home = state(&["192.168.1.7"], Some("192.168.1.7"), None);

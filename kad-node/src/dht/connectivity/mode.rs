@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_operators_choice_overrides_the_transport() {
+    fn the_configured_mode_overrides_the_transport() {
         let peer_record = PeerRecord::<SocketAddr>::default();
         let (sender, reachability) = watch::channel(Reachability {
             mode: Mode::Client,

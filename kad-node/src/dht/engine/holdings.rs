@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_has_whole_keys_and_no_more_than_its_limit() {
+    fn a_request_is_valid_only_with_whole_keys_up_to_its_limit() {
         let keys = [Key::from_limbs([7, 8, 9, 10]); 17];
         let prefix = Key::from_limbs([7, 0, 0, 0]);
         let index = Check::Index.request(&keys);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_has_one_known_holding_for_each_key() {
+    fn a_response_has_one_valid_state_for_each_key() {
         let holdings = Holdings::parse(&[1, 2, 0, 1], 3).unwrap();
         assert_eq!(
             holdings.by_key,

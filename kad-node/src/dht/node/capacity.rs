@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_nodes_take_as_much_as_the_smallest_of_the_needed_ones() {
+    fn with_few_nodes_the_smallest_required_node_limits_the_capacity() {
         assert_eq!(capacity(vec![70, 70, 70], 5, 2), 70);
         assert_eq!(capacity(vec![900, 0, 40], 5, 2), 40);
         assert_eq!(capacity(vec![900, 0, 40], 5, 1), 900);

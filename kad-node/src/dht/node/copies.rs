@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_needs_more_than_half_of_the_wanted_copies_and_says_why_others_are_missing() {
+    fn a_write_needs_a_majority_of_the_wanted_copies_and_reports_missing_copies() {
         let two = count(
             NetworkKind::Own,
             2,

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_count_if_most_answers_have_them() {
+    fn an_address_is_accepted_if_most_responses_contain_it() {
         let several = |addresses: &[u8]| {
             let addresses: Vec<SocketAddr> = addresses.iter().map(|&n| address(n)).collect();
             kad_net::quic::QuicAddress::new(&addresses).unwrap()

@@ -30,7 +30,7 @@ mod tests {
     const MB: u64 = 1_000_000;
 
     #[test]
-    fn new_data_stops_before_small_signed_records_and_both_before_the_disk_is_full() {
+    fn free_space_thresholds_stop_data_first_and_small_signed_records_later() {
         let megabytes = |size, free| {
             let size = size * MB;
             let free = free * MB;

@@ -355,7 +355,7 @@ fn value(content: Content, value: &[u8]) -> Record {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_store_of_a_closed_network_takes_shared_entries_and_also_when_it_is_full() {
+async fn only_a_closed_network_stores_shared_entries_and_even_when_full() {
     let records = [
         value(Content::SHARED, b"\x03not JSON"),
         value(Content::PLAIN, b"data"),

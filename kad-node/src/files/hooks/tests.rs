@@ -135,7 +135,7 @@ fn a_member_deletes_nothing_before_it_has_compared_the_set_and_retained_its_pins
 }
 
 #[test]
-fn a_member_without_files_deletes_nothing_after_the_first_pin_and_a_later_start_lists_the_pin() {
+fn a_member_without_files_stops_deleting_at_the_first_pin_and_lists_it_on_restart() {
     let mut member = Member::open(empty_store(), false);
     member.members.set_current(true);
     assert!(member.may_delete());

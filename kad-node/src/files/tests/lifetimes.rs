@@ -34,7 +34,7 @@ fn lifetimes(map: &Map) -> (Duration, Duration) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_put_leaves_records_of_an_hour_and_a_complete_one_has_its_lifetime() {
+async fn records_live_an_hour_after_a_failed_put_and_their_lifetime_after_success() {
     let map = Map::default();
     let bytes = contents(40 * CHUNK);
     map.put_failures
@@ -73,7 +73,7 @@ async fn a_chunk_near_a_sybil_cluster_gets_its_lifetime_without_a_renewal() {
 }
 
 #[tokio::test]
-async fn a_chunk_that_has_lost_its_copies_fails_the_put_before_the_root_gets_its_lifetime() {
+async fn a_lost_chunk_fails_the_put_before_the_lifetime_of_the_root_is_extended() {
     let bytes = contents(20 * CHUNK);
     let root = store(&Map::default(), &bytes).await.unwrap().key;
     let map = Map::default();
@@ -94,7 +94,7 @@ async fn a_chunk_that_has_lost_its_copies_fails_the_put_before_the_root_gets_its
 }
 
 #[tokio::test]
-async fn a_put_whose_root_is_refused_leaves_records_of_an_hour() {
+async fn records_live_only_an_hour_if_the_root_is_refused() {
     let bytes = contents(20 * CHUNK);
     let root = store(&Map::default(), &bytes).await.unwrap().key;
     let map = Map::default();
@@ -111,7 +111,7 @@ async fn a_put_whose_root_is_refused_leaves_records_of_an_hour() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_expires_during_an_upload_of_two_days_that_stalls_for_one() {
+async fn no_record_expires_during_a_two_day_upload_with_a_one_day_stall() {
     let map = Map::default();
     let bytes = contents(48 * CHUNK);
     let (mut writer, reader) = tokio::io::duplex(CHUNK as usize);
@@ -132,7 +132,7 @@ async fn nothing_expires_during_an_upload_of_two_days_that_stalls_for_one() {
 }
 
 #[tokio::test]
-async fn a_file_that_cannot_fit_with_its_parity_stores_nothing_unless_it_is_stored_already() {
+async fn a_file_too_large_with_its_parity_stores_nothing_unless_it_is_already_stored() {
     let bytes = contents(20 * CHUNK);
     let (plan, options) = with_parity();
     let put = async |map: &Map| {
@@ -166,7 +166,7 @@ async fn a_file_that_cannot_fit_with_its_parity_stores_nothing_unless_it_is_stor
 }
 
 #[tokio::test]
-async fn a_file_that_has_grown_takes_space_only_if_its_new_part_fits() {
+async fn a_grown_file_is_stored_only_if_its_new_part_fits() {
     let bytes = contents(40 * CHUNK);
     let (plan, options) = with_parity();
     let put = async |map: &Map, size: u64| {

@@ -42,7 +42,7 @@ const HANDSHAKE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10
 
 #[tokio::test]
 #[ignore = "timing: .ci/long slow"]
-async fn ten_thousand_requests_at_once_from_one_peer() {
+async fn a_node_withstands_10000_concurrent_requests_from_one_peer() {
     let mut measurement = Measurement::begin().await;
     let attacker = member(1);
     let to = target(&measurement.daemon);
@@ -63,7 +63,7 @@ async fn ten_thousand_requests_at_once_from_one_peer() {
 
 #[tokio::test]
 #[ignore = "timing: .ci/long slow"]
-async fn a_hundred_peers_with_all_the_requests_they_may_have() {
+async fn a_node_withstands_100_peers_at_their_request_limit() {
     let mut measurement = Measurement::begin().await;
     let clients = Clients::new(quinn::TransportConfig::default());
     let to = target(&measurement.daemon);
@@ -109,7 +109,7 @@ async fn a_hundred_peers_with_all_the_requests_they_may_have() {
 
 #[tokio::test]
 #[ignore = "timing: .ci/long slow"]
-async fn two_thousand_connections_of_as_many_identities() {
+async fn a_node_withstands_connections_from_2000_identities() {
     const IDENTITIES: u64 = 2_000;
     /// The size of the pool, and as many connections that are closing.
     const OPEN_LIMIT: usize = 2 * 128;

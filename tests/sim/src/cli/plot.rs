@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn text_stays_text_and_is_escaped() {
+    fn labels_are_written_as_escaped_svg_text() {
         let points: &[(f64, f64)] = &[(10.0, 1.0), (100.0, 2.0), (20_000.0, 3.0)];
         let svg = draw(
             "one & all",

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_probe_leaves_nothing_behind_and_a_write_only_the_file() {
+    fn probing_and_writing_leave_no_temporary_files() {
         let folder = tempfile::tempdir().expect("a folder for files");
         let file = folder.path().join("plot.svg");
         let names = || {

@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_lost_with_its_sixth_chunk() {
+    fn a_file_is_lost_when_a_stripe_loses_six_chunks() {
         let mut holders = [1; 2 * STRIPE];
         holders[STRIPE - 5..STRIPE + 6].fill(0);
         assert_eq!(without_holder(&holders), (11, 1));

@@ -382,7 +382,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_population_of_a_bucket_is_those_that_share_as_many_bits() {
+    fn the_population_of_a_bucket_is_the_number_of_ids_with_its_common_prefix_length() {
         let mut rng = crate::SimRng::new(9);
         let mut ids: Vec<u64> = (0..1000).map(|_| rng.next_u64()).collect();
         ids.sort_unstable();

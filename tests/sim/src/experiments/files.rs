@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_chance_of_losing_more_than_parity_makes_up_for() {
+    fn the_probability_of_exceeding_parity_matches_known_values() {
         // One of two coins, both, and the example of a die: 1 - (5/6)^4.
         assert!(
             (more_than(0, 2, 0.5) - 0.75).abs() < 1e-12

@@ -99,7 +99,7 @@ fn flooding_adversaries_send_requests() {
 }
 
 #[test]
-fn a_session_trace_lies_beside_the_scenario() {
+fn a_session_trace_is_read_relative_to_the_scenario_file() {
     let folder = tempfile::tempdir().expect("a folder for files");
     let file = folder.path().join("s.toml");
     let trace = folder.path().join("up.txt");

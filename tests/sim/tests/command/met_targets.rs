@@ -24,7 +24,7 @@ fn figure() -> (String, f64) {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn a_planted_loss_is_found_and_named_and_can_be_replayed() {
+fn an_injected_regression_is_reported_and_can_be_replayed() {
     let (metric, result) = figure();
     let folder = tempfile::tempdir().expect("a folder for files");
     let met = folder.path().join("met.toml");
@@ -68,7 +68,7 @@ fn a_planted_loss_is_found_and_named_and_can_be_replayed() {
 }
 
 #[test]
-fn targets_are_recorded_once_and_the_file_stays_as_it_is() {
+fn recording_the_same_targets_again_leaves_the_file_unchanged() {
     let folder = tempfile::tempdir().expect("a folder for files");
     let met = folder.path().join("met.toml");
     let run = [

@@ -132,7 +132,7 @@ fn if_all_servers_are_in_one_subnet_three_hosts_are_a_proof() {
 }
 
 #[test]
-fn a_probe_from_a_contacted_host_is_no_try_and_another_helper_follows() {
+fn a_probe_from_a_contacted_host_is_not_counted_and_another_helper_is_asked() {
     let mut node = Node::new(4);
     let mut asked = Vec::new();
     let mut last = None;
@@ -210,7 +210,7 @@ fn a_connection_to_the_internet_ends_assumed_reachability() {
 }
 
 #[test]
-fn proofs_of_a_private_network_do_not_hold_in_the_internet() {
+fn proofs_from_a_private_network_are_not_valid_on_the_internet() {
     let mut node = Node::with(
         ReachabilityConfig {
             assume_reachable: false,

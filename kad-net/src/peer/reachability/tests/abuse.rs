@@ -51,7 +51,7 @@ async fn a_node_that_moves_from_a_private_network_to_the_internet_limits_its_dia
 }
 
 #[tokio::test]
-async fn a_check_that_is_smaller_than_what_it_causes_is_refused() {
+async fn a_check_request_without_padding_is_refused() {
     let helper = server(113);
     let client = node(114, config(ModePolicy::Client));
     let pooled = connect(&client, &helper.local()).await;
@@ -81,7 +81,7 @@ async fn a_check_that_is_smaller_than_what_it_causes_is_refused() {
 }
 
 #[tokio::test]
-async fn one_peer_has_few_probes_in_a_minute() {
+async fn a_peer_can_request_twelve_probes_a_minute() {
     let target = server(115);
     let client = node(116, config(ModePolicy::Client));
     let victim = host(117);
@@ -118,7 +118,7 @@ async fn a_probe_does_not_come_from_the_port_of_its_sender() {
 }
 
 #[tokio::test]
-async fn a_peer_has_eight_requests_under_way_and_others_have_theirs() {
+async fn each_peer_is_limited_to_eight_concurrent_requests() {
     // A target that never says whether it probes.
     let mute = Scripted::new(
         118,

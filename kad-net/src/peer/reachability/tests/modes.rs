@@ -231,7 +231,7 @@ async fn liars_among_the_observers_are_outvoted() {
 }
 
 #[tokio::test]
-async fn another_network_voids_what_was_proven_in_the_old_one() {
+async fn a_network_change_invalidates_proven_addresses() {
     let subject = node(50, config(ModePolicy::Auto));
     let diallers: Vec<_> = (51..54).map(|n| node(n, NatConfig::default())).collect();
     // The first report to a node does not count as a change.

@@ -77,7 +77,7 @@ fn scripted_relay(n: u8, to_keep: impl Fn() -> NatResponse + Send + Sync + 'stat
 }
 
 #[tokio::test]
-async fn a_relay_that_has_lost_a_reservation_is_left() {
+async fn a_client_drops_a_relay_that_has_lost_its_reservation() {
     let relay = scripted_relay(73, || NatResponse::Refused(NatRefusal::NoReservation));
     let client = node(74, config(ModePolicy::Client));
     connect(&client, &relay.contact).await;
@@ -92,7 +92,7 @@ async fn a_relay_that_has_lost_a_reservation_is_left() {
 }
 
 #[tokio::test]
-async fn a_relay_that_is_busy_for_a_while_is_kept() {
+async fn a_temporarily_busy_relay_is_kept() {
     let refreshes = Arc::new(std::sync::atomic::AtomicU64::new(0));
     let counting = refreshes.clone();
     let relay = scripted_relay(80, move || {

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_terminal_ends_with_the_input_of_the_peer_and_other_inputs_do_not() {
+    async fn a_pipe_stops_reading_when_the_peer_finishes_only_if_its_input_is_a_terminal() {
         for (is_terminal, expected) in [(true, &b""[..]), (false, b"late")] {
             let (one, other) = duplex(1000);
             let (mut writer, silent) = duplex(100);

@@ -182,7 +182,7 @@ async fn a_panic_and_a_timeout_postpone_a_record_which_is_fetched_again() {
 }
 
 #[tokio::test]
-async fn only_a_member_takes_an_entry_of_the_shared_set_past_the_validator() {
+async fn entries_of_the_shared_set_bypass_the_validator_only_on_members() {
     let expiry = NOW + Duration::from_secs(60);
     let entry =
         Record::with_content(Content::SHARED, b"much too long", expiry, &rules(), NOW).unwrap();

@@ -81,7 +81,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn the_pins_are_the_additions_that_their_owner_has_not_removed_in_any_order_and_with_repeats(
+    fn pins_equal_additions_minus_removals_regardless_of_order_and_duplicates(
         edits in history(),
         order in Just(Vec::from_iter((0..16).chain(0..16))).prop_shuffle(),
     ) {

@@ -48,7 +48,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
-    fn no_more_runs_at_a_time_than_there_is_memory_for() {
+    fn parallel_runs_are_limited_by_available_memory() {
         assert_eq!(threads(GIB, 8, Some(4), Some(9 * GIB)), Ok(4));
         assert_eq!(
             threads(GIB, 2, Some(4), Some(2 * GIB)),

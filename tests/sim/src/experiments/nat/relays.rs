@@ -107,7 +107,7 @@ mod tests {
     use super::{gini, top_percent_share};
 
     #[test]
-    fn the_gini_coefficient_is_that_of_all_differences() {
+    fn the_gini_coefficient_matches_its_pairwise_definition() {
         let mut rng = crate::SimRng::new(8);
         for count in [1, 2, 7, 40] {
             let loads: Vec<f64> = (0..count).map(|_| rng.share()).collect();
