@@ -10,7 +10,7 @@ Files:
   /etc/kad-node.toml  settings of the system service
   /var/lib/kad-node  data directory of the system service, for root and the group kad-node
   ~/.local/share/kad-node  data directory of a user's own node, and the key of the authority
-  /usr/share/doc/kad-node/docs  the documents; begin with tutorial.md
+  /usr/share/doc/kad-node/docs  the documents; begin with operating.md
 """
 
 

@@ -16,11 +16,11 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-WITH_SCRIPTS = ["README.md", "docs/tutorial.md", "docs/commands.md", "docs/api.md", "docs/members.md"]
+WITH_SCRIPTS = ["README.md", "docs/commands.md", "docs/api.md", "docs/members.md"]
 WITH_COMMANDS = [*WITH_SCRIPTS, "docs/embedding.md"]
-WITH_LINKS = ["*.md", "docs/*.md", "tests/*.md"]
+WITH_LINKS = ["*.md", "docs/*.md", "tests/*.md", "tests/sim/*.md"]
 
-# tests/netns/test_members.py runs the blocks that are marked with a machine of the tutorial, or `source`;
+# tests/netns/test_members.py runs the blocks that are marked with a machine of docs/members.md, or `source`;
 # tests/packages/test_service.py runs them with `package`.
 MARKS = ["run", "server", "home", "office", "survivor", "source", "package"]
 
@@ -55,14 +55,14 @@ def test_links_lead_to_existing_files_and_headings() -> None:
     assert not broken, "\n".join(broken)
 
 
-def test_the_gate_runs_the_commands_of_other_shell_blocks() -> None:
-    gate = (ROOT / ".ci/run").read_text()
+def test_ci_runs_the_commands_of_other_shell_blocks() -> None:
+    script = (ROOT / ".ci/run").read_text()
     missing = [
         f"{name}: {command}"
         for name in WITH_COMMANDS
         for mark, body in shell_blocks(name)
         for line in body.splitlines()
-        if mark not in MARKS and (command := line.split("#")[0].strip()) not in gate
+        if mark not in MARKS and (command := line.split("#")[0].strip()) not in script
     ]
     assert not missing, "\n".join(missing)
 

@@ -1,4 +1,4 @@
-"""IPv6: dual-stack and single-stack homes, and the loss and return of IPv6. Prints the table of docs/nat-results.md."""
+"""IPv6: dual-stack and single-stack homes, and the loss and return of IPv6. Prints the table of docs/nat.md."""
 
 import ipaddress
 import os

@@ -1,4 +1,4 @@
-"""The commands of docs/tutorial.md, on a server and in two homes.
+"""The walk-through of docs/members.md, on a server and in two homes.
 
 The mark of each shell block of that page names the machine that runs it.
 """
@@ -14,8 +14,8 @@ from lab.members import Machine, Members, family, machines
 from lab.requirements import program
 from processes import until
 
-TUTORIAL = (Path(__file__).resolve().parents[2] / "docs/tutorial.md").read_text()
-BLOCKS = re.findall(r"^```sh (\w+)\n(.*?)^```$", TUTORIAL, re.MULTILINE | re.DOTALL)
+GUIDE = (Path(__file__).resolve().parents[2] / "docs/members.md").read_text()
+BLOCKS = re.findall(r"^```sh (\w+)\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
 
 # The addresses of the first server and of its replacement on that page.
 SERVER, NEW_SERVER = "203.0.113.7", "203.0.113.8"
@@ -24,7 +24,7 @@ SECRET = ("--secret-file", "photos.secret")
 
 
 def type_into(machine: Machine, commands: str) -> str:
-    """Runs commands in a shell, and returns their output. Background jobs end with the laboratory."""
+    """Runs commands in a shell, and returns their output. Background jobs end with the namespaces."""
     script = f'exec >>terminal 2>&1; set -e; PATH="$PWD/bin:$PATH"\n{commands}'
     status = machine.run("bash", "-c", script, check=False).returncode
     output = (machine.directory / "terminal").read_text()
@@ -66,8 +66,8 @@ def set_up_ssh(server: Machine, client: Machine) -> None:
         wrapper.chmod(0o755)
 
 
-def test_the_tutorial_leads_to_three_members_a_stored_folder_and_ssh_by_name(tmp_path: Path) -> None:
-    with machines("tutorial", tmp_path) as members:
+def test_the_walk_through_leads_to_three_members_a_stored_folder_and_ssh_by_name(tmp_path: Path) -> None:
+    with machines("guide", tmp_path) as members:
         kinds = {"server": "open", "home": "cone", "office": "sym"}
         server, home, office = (members.machine(it, members.lab.home(it, kind).client) for it, kind in kinds.items())
         add_photo(home, "beach.jpg")
@@ -84,7 +84,7 @@ def test_the_tutorial_leads_to_three_members_a_stored_folder_and_ssh_by_name(tmp
         assert photos(office) == photos(home)
 
         with (office.directory / "ssh-config").open("a") as config:
-            config.write(re.search(r"^Host home\n.*\n", TUTORIAL, re.MULTILINE)[0])
+            config.write(re.search(r"^Host home\n.*\n", GUIDE, re.MULTILINE)[0])
         assert home.namespace.name in type_into(office, "ssh home ip netns identify")
 
 

@@ -1,5 +1,5 @@
 """The NAT matrix: nodes behind each pair of router kinds connect by id and echo a megabyte. Prints the table of
-docs/nat-results.md.
+docs/nat.md.
 """
 
 import itertools

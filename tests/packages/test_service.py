@@ -10,7 +10,7 @@ import pytest
 from lab.members import machines
 from processes import until
 from systems import build, container, output, virtual_machine
-from test_members import BLOCKS, SERVER, TUTORIAL
+from test_members import BLOCKS, GUIDE, SERVER
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
@@ -18,7 +18,7 @@ INSTALL = dict(BLOCKS)["package"]
 SHOW = "systemctl show kad-node --value --property"
 
 
-def test_the_tutorial_works_word_for_word(tmp_path: Path) -> None:
+def test_the_walk_through_of_members_works_word_for_word(tmp_path: Path) -> None:
     package = build("deb", tmp_path)
     with machines("package", tmp_path) as members, ExitStack() as stack:
         systems = {
@@ -37,9 +37,9 @@ def test_the_tutorial_works_word_for_word(tmp_path: Path) -> None:
                 systems[name].run(f"cat >{name}.join", server.run(f"cat {name}.join", status=None).encode())
             transcript += systems[name].run(commands.replace(SERVER, members["server"].client.address))
         assert "copies   3" in transcript
-        office.run("cat >>.ssh/config", re.search(r"^Host home\n.*\n", TUTORIAL, re.MULTILINE)[0].encode())
+        office.run("cat >>.ssh/config", re.search(r"^Host home\n.*\n", GUIDE, re.MULTILINE)[0].encode())
         office.run("ssh home 'test -e home.join && cat photos/beach.jpg' | cmp - photos/beach.jpg")
-        print(f"the tutorial took {time.monotonic() - began:.0f} s")
+        print(f"the walk-through took {time.monotonic() - began:.0f} s")
 
         assert server.run("sudo kad-node member ls").count("online") == 3
         assert "network join home.join" in home.run("kad-node run --join home.join", status=2)

@@ -73,7 +73,7 @@ def programs(tmp_path):
     return Programs(tmp_path)
 
 
-@pytest.mark.parametrize("example", EXAMPLES, ids=["services", "files", "records"])
+@pytest.mark.parametrize("example", EXAMPLES, ids=["records", "files", "services"])
 def test_an_example_prints_what_its_comments_say(programs, example):
     assert programs.run(example).splitlines() == re.findall(r"print\(.*\)  # (.*)", example)
 
@@ -88,7 +88,7 @@ def test_the_package_and_the_examples_pass_mypy_strict(tmp_path):
 
 
 @pytest.mark.parametrize("starts", [len(ENDINGS), pytest.param(200, marks=pytest.mark.long)])
-def test_starts_and_exits_leave_nothing(programs, starts):
+def test_repeated_starts_and_exits_leak_nothing(programs, starts):
     for number in range(starts):
         programs.run(PROLOGUE + ENDINGS[number % len(ENDINGS)])
 
