@@ -20,8 +20,10 @@ jobs:
           - churn
           - upgrade
           - api
+          - python
           - simulations
           - nat
+          - members
           - roaming
           - slow-links
           - attacks

@@ -1,0 +1,94 @@
+"""How `.ci/long` records its results. It runs in a repository of its own, with three suites that are stubs."""
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+CI = Path(__file__).resolve().parents[2] / ".ci"
+
+# `.ci/long` runs a script for each of these suites.
+SUITES = ["fuzz", "portability", "packaging"]
+
+# Notes that it has run, and then does what the file target/SUITE says.
+STUB = """#!/bin/sh
+basename "$0" >>target/runs
+touch target/"$(basename "$0")"
+. target/"$(basename "$0")"
+"""
+
+
+class Repository:
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        (root / ".ci").mkdir()
+        (root / "target").mkdir()
+        (root / ".gitignore").write_text("target/\n")
+        shutil.copy(CI / "steps.sh", root / ".ci")
+        script = re.sub(r"(?m)^SUITES=.*", f"SUITES=({' '.join(SUITES)})", (CI / "long").read_text())
+        for name, text in {"long": script, **dict.fromkeys(SUITES, STUB)}.items():
+            (root / ".ci" / name).write_text(text)
+            (root / ".ci" / name).chmod(0o755)
+        self.git("init")
+        self.commit()
+
+    def git(self, *arguments: str) -> None:
+        identity = ["-c", "user.name=test", "-c", "user.email=test@example.org"]
+        subprocess.run(["git", *identity, *arguments], cwd=self.root, check=True, capture_output=True)
+
+    def commit(self) -> None:
+        self.git("add", ".")
+        self.git("commit", "--allow-empty", "--message", "A change")
+
+    def set_suite(self, suite: str, script: str) -> None:
+        (self.root / "target" / suite).write_text(script)
+
+    def long(self, *arguments: str) -> tuple[bool, list[str], str]:
+        """Whether the script has succeeded, the suites that it has run, and its output."""
+        runs = self.root / "target/runs"
+        runs.write_text("")
+        options = {"capture_output": True, "text": True, "start_new_session": True}
+        ended = subprocess.run([self.root / ".ci/long", *arguments], check=False, **options)
+        return ended.returncode == 0, runs.read_text().split(), ended.stdout
+
+
+@pytest.fixture
+def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Repository:
+    monkeypatch.delenv("CARGO_TARGET_DIR", raising=False)
+    return Repository(tmp_path)
+
+
+def test_a_stopped_run_goes_on_with_the_interrupted_suite(repository: Repository) -> None:
+    repository.set_suite("portability", "kill -KILL 0")
+    assert repository.long()[:2] == (False, ["fuzz", "portability"])
+    has_passed, runs, table = repository.long("--table")
+    assert (has_passed, runs, table.count("not run")) == (False, [], 2)
+
+    repository.set_suite("portability", "")
+    assert repository.long()[:2] == (True, ["portability", "packaging"])
+    assert repository.long()[:2] == (True, [])
+
+
+def test_a_failed_suite_runs_again_only_by_name_and_stays_in_the_table(repository: Repository) -> None:
+    repository.set_suite("fuzz", "false")
+    assert repository.long()[:2] == (False, SUITES)
+    repository.set_suite("fuzz", "")
+    assert repository.long()[:2] == (False, [])
+
+    has_passed, runs, table = repository.long("fuzz")
+    assert (has_passed, runs) == (True, ["fuzz"])
+    assert "failed before" in table
+
+
+def test_a_result_counts_only_for_its_commit(repository: Repository) -> None:
+    assert repository.long()[:2] == (True, SUITES)
+    (repository.root / "new").touch()
+    for _ in range(2):
+        assert repository.long()[:2] == (True, SUITES)
+
+    repository.commit()
+    has_passed, _, table = repository.long("--table")
+    assert (has_passed, table.count("another commit")) == (False, 3)
+    assert repository.long()[:2] == (True, SUITES)
