@@ -136,7 +136,7 @@ pub use kad_net::{Answer, Transport, TransportStats, WireAddress};
 pub use kad_store::{Backend, Limits, StoreError};
 pub use zeroize::Zeroizing;
 
-/// The code of the READMEs and of the guide for embedding, compiled and run.
+/// The code of the READMEs and of the guides, compiled and run.
 #[cfg(doctest)]
 mod documents {
     #[doc = include_str!("../../README.md")]
@@ -145,4 +145,8 @@ mod documents {
     struct CrateReadme;
     #[doc = include_str!("../../docs/embedding.md")]
     struct Embedding;
+    #[doc = include_str!("../../docs/tutorial.md")]
+    struct Tutorial;
+    #[doc = include_str!("../../docs/from-libp2p.md")]
+    struct FromLibp2p;
 }
