@@ -21,15 +21,16 @@ def chart(tables: list[Table]) -> str:
 
     equal, y = position(0), TOP
     parts = [
-        _text(12, 24, "start", "Nautilus KAD beside its peers, in the same run", 'font-size="15" font-weight="bold"'),
+        _text(12, 24, "start", "Nautilus KAD beside other programs", 'font-size="15" font-weight="bold"'),
         _text(OURS_RIGHT, TOP - 8, "end", "Nautilus KAD"),
-        _text(THEIRS_RIGHT, TOP - 8, "end", "peer"),
+        _text(THEIRS_RIGHT, TOP - 8, "end", "other"),
         _text(equal - 8, TOP - 8, "end", "← worse", f'fill="{WORSE}"'),
         _text(equal + 8, TOP - 8, "start", "better →", f'fill="{BETTER}"'),
     ]
     for table, figures in groups:
         parts.append(f'<rect y="{y}" width="{WIDTH}" height="{ROW_HEIGHT}" fill="#f0f0f0"/>')
-        parts.append(_text(12, y + 15, "start", f"{table.title}; peer: {table.peer}", 'font-weight="bold"'))
+        parts.append(_text(12, y + 15, "start", f"{table.title}, beside {table.peer}", 'font-weight="bold"'))
+        parts.append(_text(WIDTH - 12, y + 15, "end", f"commit {table.commit}"))
         y += ROW_HEIGHT
         for tick in range(low, high + 1):
             line = f"M{position(tick)} {y}v{ROW_HEIGHT * len(figures)}"

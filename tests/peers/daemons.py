@@ -32,6 +32,7 @@ SETTLE_SECONDS, IDLE_SECONDS = 40, 60
 
 
 def syncs(testbed: Testbed, options: Options) -> Table:
+    """Counts the syncs in series from the median time of a put. A commit of the embedded store has two syncs."""
     command = [*testbed.with_delays(sync_ms=SYNC_MS), testbed.program]
     directories = [testbed.directory / f"node{number}" for number in range(DAEMONS)]
     with ExitStack() as stack:
@@ -73,6 +74,7 @@ async def _syncs_in_series(put: Callable[[bytes], Awaitable[object]], pause: flo
 
 
 def idle_members(testbed: Testbed, options: Options) -> Table:
+    """Counts how often the threads of a member without work get a processor."""
     with testbed.members(testbed.client, further=MEMBERS - SERVERS - 1) as network:
         time.sleep(SETTLE_SECONDS)
         pids = [daemon.process.pid for daemon in network.processes]

@@ -46,9 +46,7 @@ def small_values(testbed: Testbed, options: Options) -> Table:
     for _ in range(RUNS):
         ours.append(_scenario(testbed, options, "rates", nodes, "--ops", OPERATIONS))
         theirs.append(_run(testbed, _peer(options, "libp2p-network"), "rates", nodes, OPERATIONS))
-    table = Table(
-        f"Values of 1 kB among {nodes:,} nodes, 32 operations at a time, median of {RUNS} runs", "rust-libp2p"
-    )
+    table = Table(f"Values of 1 kB among {nodes:,} nodes on loopback", "rust-libp2p")
     for kind, target in (("lookups", 5.5), ("puts", 5), ("gets", 7)):
         rates = [median(run[f"{kind}_per_second"] for run in runs) for runs in (ours, theirs)]
         table.rate(f"{kind}/s", *rates, at_least=target)
@@ -69,13 +67,9 @@ def _internet(testbed: Testbed, options: Options, rtt: int) -> Table:
     ours = _latencies(testbed, options, nodes, rtt, INTERNET_OPERATIONS)
     peer = _peer(options, "libp2p-network")
     theirs = _run(testbed, *testbed.with_delays(send_ms=rtt // 2), peer, "latencies", nodes, INTERNET_OPERATIONS)
-    table = Table(f"{nodes:,} young nodes in their own subnets, with a round trip of {rtt} ms", "rust-libp2p")
+    table = Table(f"{nodes:,} nodes with a round trip of {rtt} ms", "rust-libp2p")
     table.cost("join, median ms", ours["join_ms"], theirs["join_ms"])
-    for suffix, state in (("", ""), ("_with_dead", " with 15 % dead")):
-        for kind in ("lookup", "put", "get", "kv_put", "kv_get"):
-            for figure, label in (("ms", "median"), ("p99_ms", "p99")):
-                key = f"{kind}_{figure}{suffix}"
-                table.cost(f"{kind.replace('_', ' ')}{state}, {label} ms", ours[key], theirs.get(key))
+    _add_latencies(table, ("lookup", "put", "get", "kv_put", "kv_get"), ours, theirs)
     # A failed operation of Nautilus KAD fails the row.
     failed = sum(count for key, count in theirs.items() if key.startswith("failed_"))
     table.cost("failed or inexact operations with 15 % dead", 0, failed)
@@ -85,11 +79,18 @@ def _internet(testbed: Testbed, options: Options, rtt: int) -> Table:
 def tail(testbed: Testbed, options: Options) -> Table:
     nodes = options.nodes or 800
     ours = _latencies(testbed, options, nodes, 100, TAIL_OPERATIONS)
-    table = Table(f"p99 among {nodes:,} young nodes in their own subnets, with a round trip of 100 ms", "median")
-    table.cost("lookup, ms", ours["lookup_p99_ms"], ours["lookup_ms"], at_most=1.8)
-    table.cost("get, ms", ours["get_p99_ms"], ours["get_ms"])
-    table.cost("get with 15 % dead, ms", ours["get_p99_ms_with_dead"], ours["get_ms_with_dead"])
+    table = Table(f"{nodes:,} nodes with a round trip of 100 ms")
+    _add_latencies(table, ("lookup", "put", "get"), ours, {})
+    table.cost("lookup, p99 divided by the median", ours["lookup_p99_ms"] / ours["lookup_ms"], at_most=1.8)
     return table
+
+
+def _add_latencies(table: Table, kinds: tuple[str, ...], ours: dict, theirs: dict) -> None:
+    for suffix, state in (("", ""), ("_with_dead", " with 15 % dead")):
+        for kind in kinds:
+            for figure, label in (("ms", "median"), ("p99_ms", "p99")):
+                key = f"{kind}_{figure}{suffix}"
+                table.cost(f"{kind.replace('_', ' ')}{state}, {label} ms", ours[key], theirs.get(key))
 
 
 def _latencies(testbed: Testbed, options: Options, nodes: int, rtt: int, operations: int) -> dict:
@@ -99,6 +100,11 @@ def _latencies(testbed: Testbed, options: Options, nodes: int, rtt: int, operati
 
 
 def pool(testbed: Testbed, options: Options) -> Table:
+    """The cost of requests in a network that exceeds the connection pools, so that most requests need a handshake.
+
+    CPU time, handshakes and bytes are those of the whole network. The bare handshake also authenticates both ends with
+    Ed25519.
+    """
     nodes = options.nodes or 500
     ours = _scenario(testbed, options, "pool", nodes)
     if ours["handshakes_per_lookup"] < 1:
@@ -126,6 +132,7 @@ def joins(testbed: Testbed, options: Options) -> Table:
 
 
 def slow_joins(testbed: Testbed, options: Options) -> Table:
+    """As `joins`, while the process runs on one core for a quarter of the time."""
     nodes = options.nodes or 1000
     core = min(os.sched_getaffinity(0))
     arguments = ["joins", "--nodes", nodes, "--ops", LOOKUPS_AFTER_SLOW_JOINS, "--json"]
@@ -146,6 +153,7 @@ def slow_joins(testbed: Testbed, options: Options) -> Table:
 
 
 def dead_nodes(testbed: Testbed, options: Options) -> Table:
+    """Puts and gets on loopback, before and after 15 % of the nodes begin to drop all packets."""
     nodes = options.nodes or 500
     ours = _scenario(testbed, options, "dead", nodes)
     table = Table(f"Median time for 1 kB, after 15 % of {nodes:,} nodes were killed", "before the kill")

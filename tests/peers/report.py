@@ -1,70 +1,82 @@
 #!/usr/bin/env python3
 """Writes the results of speed.py into docs/performance.md, its chart, and the README.
 
-Rows that were not measured again keep their results from docs/performance.json.
+Rows that were not measured again keep their results from docs/performance.json. Targets are not published.
 """
 
 import argparse
+from dataclasses import replace
 from pathlib import Path
 
 from chart import chart
-from results import ROOT, Table, load, markdown, number, save
-
-BEGIN, END = "<!-- begin of speed results -->", "<!-- end of speed results -->"
+from results import PAGE_ROWS, ROOT, Table, load, markdown, number, save
 
 PUBLISHED = ROOT / "docs/performance.json"
 
-# The figures in the README: their row, their label, their text there, and the peer.
+# The figures in the README: their row, their label, and their text there.
 QUOTED = [
-    ("members-30ms", "put, MB/s", "store a file on three members, over 100 Mbit/s and 30 ms, MB/s", "scp to all three"),
-    ("members-30ms", "get, MB/s", "read it back, MB/s", "scp"),
-    ("members-30ms", "forward, MB/s", "one stream through `forward`, MB/s", "ssh -L"),
-    ("members", "put, MB/s", "store a file on three members, without a limit on the line, MB/s", "scp to all three"),
-    ("members", "get, MB/s", "read it back, MB/s", "scp"),
-    ("members", "forward, MB/s", "one stream through `forward`, MB/s", "ssh -L"),
-    ("small-values", "lookups/s", "lookups among 100 nodes, per second", "rust-libp2p"),
+    ("small-values", "lookups/s", "lookups per second, 100 nodes on loopback"),
+    ("small-values", "puts/s", "puts per second"),
+    ("small-values", "gets/s", "gets per second"),
+    ("internet-100ms", "lookup, median ms", "median lookup, 120 nodes with a round trip of 100 ms"),
+    ("internet-100ms", "put, median ms", "median put"),
+    ("internet-100ms", "get, median ms", "median get"),
+    ("internet-100ms", "put with 15 % dead, median ms", "median put after 15 % of these nodes have died"),
+    ("internet-100ms", "get with 15 % dead, p99 ms", "99th percentile of gets after that"),
+    ("files", "put, MB/s", "store a file of 1 GB on three nodes, over an unlimited link"),
+    ("link-30ms", "get, MB/s", "read a file over a link of 100 Mbit/s"),
 ]
 
-# These rows compare Nautilus KAD with itself.
-NOT_IN_CHART = ("dead-node", "dead-nodes", "tail")
+
+def replace_between_markers(document: Path, name: str, text: str) -> None:
+    begin = f"<!-- begin of {name} -->"
+    end = f"<!-- end of {name} -->"
+    before, rest = document.read_text().split(begin)
+    _, after = rest.split(end)
+    document.write_text(f"{before}{begin}\n\n{text}\n{end}{after}")
 
 
-def replace_results(document: Path, text: str) -> None:
-    before, rest = document.read_text().split(BEGIN)
-    _, after = rest.split(END)
-    document.write_text(f"{before}{BEGIN}\n\n{text}\n{END}{after}")
+def without_targets(table: Table) -> Table:
+    return replace(table, figures=[replace(figure, target=None) for figure in table.figures])
 
 
-def full_results(tables: dict[str, Table]) -> str:
-    parts, setting = ["![Ratios of Nautilus KAD to its peers, from the tables below](performance.svg)\n"], ""
-    for table in tables.values():
-        if table.setting != setting:
-            setting = table.setting
-            parts.append(f"{setting}\n")
-        parts.append(str(table))
-    return "\n".join(parts)
+def page_table(name: str, table: Table | None) -> str:
+    if table is None:
+        return f"### `{name}`\n\nNot measured yet.\n"
+    return f"{table}\nMeasured at commit `{table.commit}`: `speed.py {name}`.\n"
 
 
-def quote(tables: dict[str, Table]) -> str:
-    rows = [["", "Nautilus KAD", "peer"]]
-    for name, label, text, peer in QUOTED:
+def readme_table(tables: dict[str, Table]) -> str:
+    rows = [["", "Nautilus KAD", "compared with"]]
+    commits = set()
+    for name, label, text in QUOTED:
         if table := tables.get(name):
             (figure,) = (figure for figure in table.figures if figure.label == label)
-            rows.append([text, number(figure.ours), f"{peer}: {number(figure.theirs)}"])
-    return markdown(rows)
+            unit = next((f" {unit}" for unit in ("ms", "MB/s") if label.endswith(unit)), "")
+            # A row with files and tunnels names scp first.
+            peer = table.peer.split(",")[0]
+            rows.append([text, f"{number(figure.ours)}{unit}", f"{peer}: {number(figure.theirs)}{unit}"])
+            commits.add(f"`{table.commit}`")
+    return f"{markdown(rows)}\nMeasured at commit {' and '.join(sorted(commits))}.\n"
+
+
+def write_page(tables: dict[str, Table]) -> None:
+    page = ROOT / "docs/performance.md"
+    for name in PAGE_ROWS:
+        replace_between_markers(page, name, page_table(name, tables.get(name)))
+    settings = sorted({table.setting for table in tables.values()})
+    replace_between_markers(page, "setting", "".join(f"{setting}\n" for setting in settings))
+    (ROOT / "docs/performance.svg").write_text(chart([table for table in tables.values() if table.peer]))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("json", type=Path, metavar="FILE", help="results of speed.py, such as target/speed.json")
-    measured = load(parser.parse_args().json)
-    older = {name: table for name, table in load(PUBLISHED).items() if name not in measured}
-    tables = measured | older
+    parser.add_argument("json", nargs="?", type=Path, metavar="FILE", help="new results, such as target/speed.json")
+    results = load(PUBLISHED) | load(parser.parse_args().json or PUBLISHED)
+    tables = {name: without_targets(results[name]) for name in PAGE_ROWS if name in results}
     save(PUBLISHED, tables)
-    compared = [table for name, table in tables.items() if table.peer and name not in NOT_IN_CHART]
-    (ROOT / "docs/performance.svg").write_text(chart(compared))
-    replace_results(ROOT / "docs/performance.md", full_results(tables))
-    replace_results(ROOT / "README.md", quote(tables))
+    write_page(tables)
+    replace_between_markers(ROOT / "README.md", "speed results", readme_table(tables))
 
 
 if __name__ == "__main__":

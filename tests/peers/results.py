@@ -10,6 +10,9 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 
+# The rows that docs/performance.md shows, in its order.
+PAGE_ROWS = ("small-values", "internet-100ms", "tail", "joins", "files", "tunnel", "link-30ms", "members-30ms")
+
 MB, GB, MIB = 10**6, 10**9, 1 << 20
 
 
@@ -48,6 +51,7 @@ class Table:
     peer: str = ""
     figures: list[Figure] = field(default_factory=list)
     setting: str = ""
+    commit: str = ""
 
     def rate(self, label: str, ours: float, theirs: float | None = None, at_least: float | None = None) -> None:
         self.figures.append(Figure(label, ours, theirs, is_rate=True, target=at_least))
@@ -56,10 +60,16 @@ class Table:
         self.figures.append(Figure(label, ours, theirs, is_rate=False, target=at_most))
 
     def __str__(self) -> str:
-        rows = [["", "Nautilus KAD", *([self.peer, "ratio"] if self.peer else []), "target"]]
-        for figure in self.figures:
-            compared = [number(figure.theirs), number(figure.ratio)] if self.peer else []
-            rows.append([figure.label, number(figure.ours), *compared, figure.verdict()])
+        columns = {
+            "": [figure.label for figure in self.figures],
+            "Nautilus KAD": [number(figure.ours) for figure in self.figures],
+        }
+        if self.peer:
+            columns[self.peer] = [number(figure.theirs) for figure in self.figures]
+            columns["ratio"] = [number(figure.ratio) for figure in self.figures]
+        if any(figure.target is not None for figure in self.figures):
+            columns["target"] = [figure.verdict() for figure in self.figures]
+        rows = [list(columns), *map(list, zip(*columns.values()))]
         return f"### {self.title}\n\n{markdown(rows)}"
 
 

@@ -25,6 +25,7 @@ DAY_SECONDS = 86_400
 
 
 def small_files(testbed: Testbed, _: Options) -> Table:
+    """One command for each file, through a running node. Encryption pads small files to hide their size."""
     originals = testbed.directory / "originals"
     originals.mkdir()
     paths = [originals / str(number) for number in range(SMALL_FILES)]

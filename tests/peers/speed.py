@@ -2,7 +2,8 @@
 """Measures Nautilus KAD beside other programs. Prints a table for each row, and saves it in a JSON file.
 
 Run it as root on an otherwise idle machine. A failed or wrong transfer fails the run; a missed target does not.
-docs/performance.md explains the figures, and report.py writes them into the documents.
+Each result records the commit of the checkout, so the measured program must be built from it.
+docs/performance.md explains the rows that it shows, and report.py writes them into the documents.
 """
 
 import argparse
@@ -20,6 +21,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "netns"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "kad-node/python"))
 
+import checkout
 import daemons
 import networks
 import results
@@ -35,9 +37,9 @@ ROWS = {
     "members-30ms": transfers.members_30ms,
     "files": transfers.files,
     "tunnel": transfers.tunnel,
-    "line-30ms": transfers.line_30ms,
-    "line-100ms": transfers.line_100ms,
-    "slow-line": transfers.slow_line,
+    "link-30ms": transfers.link_30ms,
+    "link-100ms": transfers.link_100ms,
+    "slow-link": transfers.slow_link,
     "dead-node": transfers.dead_node,
     "small-files": space.small_files,
     "large-store": space.large_store,
@@ -54,7 +56,7 @@ ROWS = {
 }
 
 # These rows take more than 5 minutes each.
-LONG_ROWS = ("slow-line", "large-store", "small-values", "internet-100ms", "internet-300ms", "tail", "slow-joins")
+LONG_ROWS = ("slow-link", "large-store", "small-values", "internet-100ms", "internet-300ms", "tail", "slow-joins")
 
 UNITS = {"kB": 10**3, "MB": 10**6, "GB": 10**9}
 
@@ -69,17 +71,18 @@ def parse_size(text: str) -> int:
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
-    add("rows", nargs="*", metavar="ROW", help=f"{', '.join(ROWS)}, or all [default: all but {', '.join(LONG_ROWS)}]")
+    rows = f"{', '.join(ROWS)}; page for the rows of docs/performance.md; or all"
+    add("rows", nargs="*", metavar="ROW", help=f"{rows} [default: all but {', '.join(LONG_ROWS)}]")
     add("--program", metavar="FILE", help="program to measure [default: kad-node on PATH]")
     add("--json", type=Path, metavar="FILE", help="results; other rows in the file stay [default: target/speed.json]")
     for flag, default, meaning in (
         ("--size", "1GB", "members, files and tunnel"),
-        ("--line-size", "200MB", "members-30ms, line-30ms and line-100ms"),
-        ("--slow-size", "20MB", "slow-line"),
+        ("--link-size", "200MB", "members-30ms, link-30ms and link-100ms"),
+        ("--slow-size", "20MB", "slow-link"),
         ("--store-size", "10GB", "large-store"),
     ):
         add(flag, type=parse_size, default=default, metavar="SIZE", help=f"size for {meaning} [default: {default}]")
-    add("--fast-rate", type=int, metavar="MBIT", help="Mbit/s of line-100ms [default: the most that the line carries]")
+    add("--fast-rate", type=int, metavar="MBIT", help="Mbit/s of link-100ms [default: the most that the link carries]")
     add("--nodes", type=int, metavar="N", help="nodes of the rows from small-values on [default: 100 to 1000]")
     add(
         "--network-program",
@@ -92,6 +95,8 @@ def parse_options() -> argparse.Namespace:
     options = parser.parse_intermixed_args()
     if options.rows == ["all"]:
         options.rows = list(ROWS)
+    elif options.rows == ["page"]:
+        options.rows = list(results.PAGE_ROWS)
     options.rows = options.rows or [name for name in ROWS if name not in LONG_ROWS]
     if unknown := set(options.rows) - set(ROWS):
         parser.error(f"unknown row: {', '.join(unknown)}; the rows are {', '.join(ROWS)}")
@@ -115,8 +120,10 @@ def main() -> None:
     for name in ("ssh", "scp", "sshd", "iperf3"):
         program(name)
     kad_node = options.program or program("kad-node")
-    setting, failed = describe_setting(kad_node), []
-    print(setting, end="\n\n", flush=True)
+    setting = describe_setting(kad_node)
+    commit = checkout.commit()
+    failed = []
+    print(f"{setting} Commit {commit}.", end="\n\n", flush=True)
     # SIGTERM removes the namespaces and files, as Ctrl-C does.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     for name in options.rows:
@@ -126,6 +133,7 @@ def main() -> None:
             with tempfile.TemporaryDirectory(prefix="speed-") as directory, Lab(options.lab) as lab:
                 table = ROWS[name](Testbed(lab, Path(directory), kad_node), options)
             table.setting = setting
+            table.commit = commit
             print(table, flush=True)
         except (LabError, AssertionError, OSError) as error:
             print(f"error: {name}: {error}\n", file=sys.stderr, flush=True)

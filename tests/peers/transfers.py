@@ -13,10 +13,10 @@ from results import GB, MB, MIB, Table
 from testbed import PEER_RECORD_BYTES, SERVERS, Machine, Network, OpenSsh, Testbed
 from usage import Usage, disk_usage, including, peak_memory, received, sent
 
-# Candidates for the fastest line in Mbit/s, and the share of its rate that TCP must reach in both directions.
+# Candidates for the fastest link in Mbit/s, and the share of its rate that TCP must reach in both directions.
 FAST_RATES, CARRIED_SHARE = (800, 400, 200, 100), 0.85
 
-SLOW_LINE = Line(down=128_000 * 8, up=128_000 * 8, round_trip=30, loss=2)
+SLOW_LINK = Line(down=128_000 * 8, up=128_000 * 8, round_trip=30, loss=2)
 
 SMALL_BYTES = 1000
 
@@ -25,12 +25,12 @@ MIN_SAMPLES, MAX_SAMPLES, SAMPLING_SECONDS = 5, 21, 8
 
 
 def members(testbed: Testbed, options: Options) -> Table:
-    return _members(testbed, testbed.client, options.size, "without delay")
+    return _members(testbed, testbed.client, options.size, "over an unlimited link")
 
 
 def members_30ms(testbed: Testbed, options: Options) -> Table:
     client = testbed.add_machine(_symmetric(megabits=100, round_trip=30))
-    return _members(testbed, client, options.line_size, "over a line of 100 Mbit/s and 30 ms")
+    return _members(testbed, client, options.link_size, "over a link of 100 Mbit/s and 30 ms")
 
 
 def _members(testbed: Testbed, client: Machine, size: int, path: str) -> Table:
@@ -40,7 +40,7 @@ def _members(testbed: Testbed, client: Machine, size: int, path: str) -> Table:
         ssh.download(client, original, download)
         network.get(client, network.put(client, original, put, "--min-copies", SERVERS), original, get)
         forward = _tunnels(testbed, network, ssh, client, original)
-    table = Table(f"{size / MB:,g} MB between a laptop and three members, {path}", "scp, ssh -L")
+    table = Table(f"{size / MB:,g} MB on three members, {path}", "scp, ssh -L")
     for label, (ours, theirs) in {"put": (put, upload), "get": (get, download), "forward": forward}.items():
         table.rate(f"{label}, MB/s", size / MB / ours.seconds, size / MB / theirs.seconds)
     return table
@@ -72,15 +72,15 @@ def files(testbed: Testbed, options: Options) -> Table:
         memory = max(map(peak_memory, network.processes))
 
     copied = SERVERS * size
-    table = Table(f"A file of {size / MB:,g} MB on three nodes, without delay", "scp")
+    table = Table(f"A file of {size / MB:,g} MB on three nodes, over an unlimited link", "scp")
     table.rate("put, MB/s", size / MB / put.seconds, size / MB / upload.seconds)
     table.cost("put, CPU-s per stored GB", put.cpu_seconds / stored * GB, upload.cpu_seconds / copied * GB, at_most=2)
     table.cost("put, bytes written per stored byte", put.written / stored, upload.written / copied)
     table.rate("get, MB/s", size / MB / get.seconds, size / MB / download.seconds)
     table.cost("get, CPU-s per GB", get.cpu_seconds / size * GB, download.cpu_seconds / size * GB, at_most=2)
     table.cost("get, bytes received per byte", get_received / size, download_received / size, at_most=1.1)
-    table.rate("get at a holder, MB/s", size / MB / local_get.seconds)
-    table.cost("get at a holder, bytes received per byte", holder_received / size, at_most=0.01)
+    table.rate("get at a node with a copy, MB/s", size / MB / local_get.seconds)
+    table.cost("get at a node with a copy, bytes received per byte", holder_received / size, at_most=0.01)
     table.cost("stored bytes per byte of the file", stored / size)
     table.cost("disk usage per stored byte", on_disk / stored)
     table.cost("peak memory of a node, MiB", memory / MIB)
@@ -91,25 +91,29 @@ def tunnel(testbed: Testbed, options: Options) -> Table:
     size = options.size
     with testbed.random_file(size) as original, testbed.network() as network:
         ours, theirs = _tunnels(testbed, network, OpenSsh(testbed), testbed.client, original)
-    table = Table(f"A stream of {size / MB:,g} MB through a tunnel, without delay", "ssh -L")
+    table = Table(f"A stream of {size / MB:,g} MB through a tunnel, over an unlimited link", "ssh -L")
     table.rate("forward, MB/s", size / MB / ours.seconds, size / MB / theirs.seconds)
     table.cost("forward, CPU-s per GB", ours.cpu_seconds / size * GB, theirs.cpu_seconds / size * GB)
     return table
 
 
-def line_30ms(testbed: Testbed, options: Options) -> Table:
-    return _line(testbed, options.line_size, megabits=100, round_trip=30)
+def link_30ms(testbed: Testbed, options: Options) -> Table:
+    return _link(testbed, options.link_size, megabits=100, round_trip=30)
 
 
-def line_100ms(testbed: Testbed, options: Options) -> Table:
-    return _line(testbed, options.line_size, options.fast_rate or _fastest_rate(testbed, 100), round_trip=100)
+def link_100ms(testbed: Testbed, options: Options) -> Table:
+    """As `link_30ms`, at the highest of FAST_RATES that the emulated link carries."""
+    return _link(testbed, options.link_size, options.fast_rate or _fastest_rate(testbed, 100), round_trip=100)
 
 
-def slow_line(testbed: Testbed, options: Options) -> Table:
-    """The five transfers run at the same time, each on its own line. The repair fills an empty third node."""
+def slow_link(testbed: Testbed, options: Options) -> Table:
+    """Five transfers at the same time, each on its own link.
+
+    The repair is the time until an empty third node holds a file. That node must then supply the file alone.
+    """
     size, ssh = options.slow_size, OpenSsh(testbed)
     put, get, repair, upload, download = (Usage() for _ in range(5))
-    writer, reader, newcomer, uploader, downloader = (testbed.add_machine(SLOW_LINE) for _ in range(5))
+    writer, reader, newcomer, uploader, downloader = (testbed.add_machine(SLOW_LINK) for _ in range(5))
     with ExitStack() as stack:
         written, read, repaired, copied = (stack.enter_context(testbed.random_file(size)) for _ in range(4))
         to_write, to_read, to_repair = (stack.enter_context(testbed.network(nodes)) for nodes in (3, 3, 2))
@@ -141,13 +145,14 @@ def slow_line(testbed: Testbed, options: Options) -> Table:
             node.process.kill()
         to_repair.get(newcomer, repaired_key, repaired, Usage(), last_holder.entry)
 
-    table = Table(f"{size / MB:,g} MB over a line of 128 kB/s and 30 ms that loses 2 % of all packets", "scp")
+    table = Table(f"{size / MB:,g} MB over a link of 128 kB/s and 30 ms that loses 2 % of all packets", "scp")
     for label, ours, theirs in (("put", put, upload), ("get", get, download), ("repair", repair, download)):
         table.rate(f"{label}, kB/s", size / 1000 / ours.seconds, size / 1000 / theirs.seconds)
     return table
 
 
 def dead_node(testbed: Testbed, _: Options) -> Table:
+    """Commands with `--bootstrap` start a new client each time; commands with `--data` use a running node."""
     with testbed.network() as network:
         first = network.nodes[0]
         entries = {"--bootstrap": (testbed.client, network.entry), "--data": (first.machine, first.entry)}
@@ -168,7 +173,7 @@ def dead_node(testbed: Testbed, _: Options) -> Table:
     return table
 
 
-def _line(testbed: Testbed, size: int, megabits: int, round_trip: int) -> Table:
+def _link(testbed: Testbed, size: int, megabits: int, round_trip: int) -> Table:
     client, ssh = testbed.add_machine(_symmetric(megabits, round_trip)), OpenSsh(testbed)
     put, get, upload, download = Usage(), Usage(), Usage(), Usage()
     with testbed.random_file(size) as original, testbed.network() as network:
@@ -178,9 +183,9 @@ def _line(testbed: Testbed, size: int, megabits: int, round_trip: int) -> Table:
         ssh.upload(client, original, upload, copies=1)
         ssh.download(client, original, download)
         forward, ssh_tunnel = _tunnels(testbed, network, ssh, client, original)
-    title = f"{size / MB:,g} MB over a line of {megabits} Mbit/s ({megabits / 8:g} MB/s) and {round_trip} ms"
+    title = f"{size / MB:,g} MB over a link of {megabits} Mbit/s ({megabits / 8:g} MB/s) and {round_trip} ms"
     table = Table(title, "scp, ssh -L")
-    # OpenSSH is never faster than the line, so its rate is the lower of the two.
+    # OpenSSH is never faster than the link, so its rate is the lower of the two.
     table.rate("put, MB/s with parity", with_parity / MB / put.seconds, size / MB / upload.seconds, at_least=0.85)
     table.rate("get, MB/s", size / MB / get.seconds, size / MB / download.seconds, at_least=0.85)
     table.rate("forward, MB/s", size / MB / forward.seconds, size / MB / ssh_tunnel.seconds, at_least=0.85)
@@ -193,12 +198,12 @@ def _symmetric(megabits: int, round_trip: int) -> Line:
 
 
 def _fastest_rate(testbed: Testbed, round_trip: int) -> int:
-    """The delay of a line is emulated in user space, so the processor limits its rate."""
+    """The delay of a link is emulated in user space, so the processor limits its rate."""
     for megabits in FAST_RATES:
         client = testbed.add_machine(_symmetric(megabits, round_trip))
         if all(testbed.capacity(client, *way) >= CARRIED_SHARE * megabits * 10**6 for way in ([], ["--reverse"])):
             return megabits
-    raise LabError(f"the emulated line does not carry {FAST_RATES[-1]} Mbit/s; use an idle machine, or --fast-rate")
+    raise LabError(f"the emulated link does not carry {FAST_RATES[-1]} Mbit/s; use an idle machine, or --fast-rate")
 
 
 def _tunnels(testbed: Testbed, network: Network, ssh: OpenSsh, client: Machine, original: Path) -> tuple[Usage, Usage]:

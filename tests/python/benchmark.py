@@ -1,6 +1,7 @@
 """Puts and gets per second among 5 nodes, beside `kademlia` and `opendht`. Rewrites the table in docs/python.md.
 
 Each node belongs to a worker process. The second worker puts values, and the third worker gets them.
+The table names the commit of the checkout, so the `kad-node` on PATH must be built from it.
 """
 
 import argparse
@@ -23,7 +24,9 @@ import opendht.aio
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "kad-node/python"))
+sys.path.insert(0, str(ROOT / "tests/peers"))
 
+import checkout  # noqa: E402
 from nautilus_kad import KadError, Node, program  # noqa: E402
 
 NODES = 5
@@ -174,6 +177,8 @@ def row(title, system):
 
 def main():
     argparse.ArgumentParser(description=__doc__).parse_args()
+    commit = checkout.commit()
+    print(f"Commit {commit}.\n")
     columns = ["package", *(f"{kind}, {parallel}" for kind in ("puts", "gets") for parallel in PARALLEL), "failed"]
     header = f"| {' | '.join(columns)} |\n|---|{'--:|' * (len(columns) - 1)}"
     print(header, flush=True)
@@ -184,7 +189,7 @@ def main():
         row(f"`nautilus-kad` {ours}, signed records", records),
         row(f"`kademlia` {version('kademlia')}", with_kademlia),
         row(f"`opendht` {version('opendht')}", with_opendht),
-        f"\nMeasured on {os.cpu_count()} cores with Python {platform.python_version()}, "
+        f"\nMeasured at commit `{commit}`, on {os.cpu_count()} cores with Python {platform.python_version()}, "
         f"in one run of up to {PHASE_SECONDS} s for each figure.\n",
     ]
     guide = ROOT / "docs/python.md"

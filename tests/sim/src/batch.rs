@@ -47,7 +47,7 @@ pub struct Plan {
     pub seed: u64,
     /// The number of consecutive seeds.
     pub seeds: usize,
-    /// The access lines of the nodes, unless [`Lines::Ideal`], which leaves it to the subject.
+    /// The access links of the nodes, unless [`Lines::Ideal`], which leaves it to the subject.
     pub lines: Lines,
     /// The maximum number of parallel runs; results do not depend on it.
     pub threads: usize,
@@ -172,7 +172,7 @@ impl Plan {
                 progress: &*progress,
             });
             if self.lines != Lines::Ideal {
-                report.notes.push(format!("access lines: {}", self.lines));
+                report.notes.push(format!("access links: {}", self.lines));
             }
             let mut metrics: Vec<_> = report.rows.iter().map(|row| &row.metric).collect();
             metrics.sort_unstable();
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_come_in_the_order_of_their_seeds_whatever_the_number_of_threads() {
+    fn runs_are_returned_in_seed_order_for_any_number_of_threads() {
         for threads in [0, 1, 2, 5, 100] {
             let traces = traces(plan(20, 5, threads)).expect("none panics");
             assert_eq!(traces, [20, 21, 22, 23, 24], "{threads} threads");
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_run_at_a_time_than_there_are_seeds() {
+    fn parallel_runs_do_not_exceed_the_number_of_seeds() {
         assert_eq!(plan(1, 3, 8).parallel_runs(), 3);
         assert_eq!(plan(1, 3, 2).parallel_runs(), 2);
         assert_eq!(plan(1, 0, 0).parallel_runs(), 1);

@@ -51,7 +51,7 @@ enum Command {
     List(list::Args),
     /// Run an experiment or a scenario file
     Run(run::Args),
-    /// Write the latest saved results of all experiments to docs/simulation-results.md
+    /// Write the saved results into docs/performance.md
     Docs(docs::Args),
 }
 

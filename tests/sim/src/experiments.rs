@@ -46,14 +46,14 @@ pub struct Setup<'a> {
     pub nodes: usize,
     /// The random seed.
     pub seed: u64,
-    /// The access lines of the nodes, unless [`Lines::Ideal`], which leaves it to the experiment.
+    /// The access links of the nodes, unless [`Lines::Ideal`], which leaves it to the experiment.
     pub lines: Lines,
     /// The observer of the run's progress.
     pub progress: &'a (dyn Progress + Sync),
 }
 
 impl Setup<'_> {
-    /// Creates an empty world with the requested access lines.
+    /// Creates an empty world with the requested access links.
     #[must_use]
     pub fn world(&self, links: Links) -> World {
         let lines = match self.lines {

@@ -28,11 +28,11 @@ pub struct Links {
     pub idle: Duration,
     /// From a STORE's arrival to its records being on the disk.
     pub disk: Duration,
-    /// The access lines of the nodes.
+    /// The access links of the nodes.
     pub lines: Lines,
 }
 
-/// Which access lines nodes have: a rate, a delay and a queue in each direction, as
+/// Which access links nodes have: a rate, a delay and a queue in each direction, as
 /// [`kad_net::line`] describes.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub enum Lines {
@@ -151,7 +151,7 @@ impl Links {
     }
 }
 
-/// The coordinates of a node and the delay of its access line, in milliseconds.
+/// The coordinates of a node and the delay of its access link, in milliseconds.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Position {
     x: f32,
@@ -168,7 +168,7 @@ const CLUSTERS: [(f64, f32, f32); 3] = [
 ];
 /// The deviation of nodes from the centre of their cluster on each axis, in milliseconds.
 const CLUSTER_DEVIATION: f32 = 4.3;
-/// The mean delay of an access line in milliseconds.
+/// The mean delay of an access link in milliseconds.
 const MEAN_ACCESS_DELAY: f32 = 9.6;
 
 /// The cost of a lost packet of a handshake: the first probe timeout of QUIC with its initial round
@@ -178,7 +178,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 const ACK_DELAY: Duration = Duration::from_millis(25);
 
 impl Position {
-    /// This position with an access line that adds no delay of its own.
+    /// This position with an access link that adds no delay of its own.
     pub(crate) const fn without_line(self) -> Self {
         Self { line: 0.0, ..self }
     }
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn each_network_has_its_shares_of_the_lines() {
+    fn each_network_has_the_stated_shares_of_access_links() {
         for nodes in [200, 10_000] {
             for (line, share) in MIX {
                 let has = |&number: &usize| Lines::Mixed.of(number) == line;
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_pool_closes_what_was_used_longest_ago() {
+    fn a_full_pool_closes_the_least_recently_used_connection() {
         let mut pool = Pool::default();
         let at = Instant::from_micros;
         let idle = Duration::from_micros(100);

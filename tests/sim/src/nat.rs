@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_node_has_a_host_in_the_internet_and_each_another() {
+    fn every_node_has_its_own_public_host() {
         let scope = kad_net::wire::Scope::Global;
         for number_ in (0..MAX_HOSTS)
             .step_by(9_973)
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mix_has_the_shares_that_it_says() {
+    fn the_mix_has_its_stated_shares() {
         let mix = Mix::default();
         let mut rng = SimRng::new(3);
         let fronts: Vec<_> = (0..100_000).map(|_| mix.sample(&mut rng)).collect();
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mix_lets_as_many_punches_succeed_as_were_measured() {
+    fn the_nat_mix_reproduces_the_measured_hole_punching_success_rate() {
         let mix = Mix::default();
         let mut rng = SimRng::new(5);
         let hidden = |front: &Front| !front.admits_unsolicited() && front.kind != Kind::Block;

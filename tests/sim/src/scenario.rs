@@ -1,7 +1,7 @@
 //! Scenarios: a network and its load, described in a TOML file.
 //!
 //! `kad-sim run FILE.toml` runs a scenario and reports general figures of the network under load.
-//! `docs/simulation.md` lists every field. For anything else, write an experiment in Rust.
+//! `tests/sim/README.md` lists every field. For anything else, write an experiment in Rust.
 //!
 //! The phases, in order: nodes join one by one; Sybils join; the network settles; attacks start;
 //! values are stored; a share of the nodes crashes; churn starts; the load starts, and is measured

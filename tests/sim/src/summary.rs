@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_means_and_keep_their_extremes() {
+    fn a_summary_has_the_mean_minimum_and_maximum_of_each_figure() {
         let summary = Summary::of(&[run(1, 2.0, 7), run(2, 3.0, 8), run(3, 7.0, 9)]);
         let [figure] = summary.figures.as_slice() else {
             panic!("{summary:?}")
@@ -135,14 +135,14 @@ mod tests {
     }
 
     #[test]
-    fn what_one_seed_could_not_measure_was_not_measured() {
+    fn a_metric_that_one_seed_lacks_counts_as_not_measured() {
         let summary = Summary::of(&[run(1, 2.0, 7), run(2, f64::NAN, 8)]);
         assert!(summary.figures[0].row.result.is_nan());
         assert_eq!(summary.figures[0].high, 2.0);
     }
 
     #[test]
-    fn the_hash_of_one_run_is_its_own_and_that_of_several_knows_their_order() {
+    fn the_combined_hash_keeps_a_single_hash_and_depends_on_the_order() {
         assert_eq!(Summary::of(&[run(1, 0.0, 7)]).trace, 7);
         let [one, other] = [run(1, 0.0, 7), run(2, 0.0, 8)];
         let forth = Summary::of(&[one.clone(), other.clone()]).trace;

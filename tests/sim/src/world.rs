@@ -56,7 +56,7 @@ pub struct World {
     nodes: Vec<Node>,
     positions: Vec<Position>,
     pools: Vec<Pool>,
-    /// The access lines of the nodes; empty where they are ideal.
+    /// The access links of the nodes; empty where they are ideal.
     access: Vec<Access>,
     adversaries: Vec<Box<dyn Adversary>>,
     serving: NodeSet,
@@ -104,7 +104,7 @@ enum SimEvent {
         call: CallId,
         response: Response<SimAddress>,
     },
-    /// A message between the access lines of two nodes.
+    /// A message between the access links of two nodes.
     InTransit(Box<InTransit>),
     /// The peer's host has acknowledged the last byte of a large request.
     Acknowledged {

@@ -1,4 +1,4 @@
-//! Checks `docs/simulation.md` against the code.
+//! Checks `tests/sim/README.md` against the code.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ fn blocks(text: &str, mark: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_example_is_the_one_that_the_library_proves() {
+fn the_example_equals_the_doctest_of_the_library() {
     let library = read("tests/sim/src/lib.rs");
     let lines = library.lines().filter_map(|line| line.strip_prefix("//!"));
     let text: Vec<_> = lines
@@ -37,7 +37,7 @@ fn the_example_is_the_one_that_the_library_proves() {
         .expect("the library has an example");
     let (example, _) = rest.split_once("\n```").expect("it ends");
     assert_eq!(
-        blocks(&read("docs/simulation.md"), "rust"),
+        blocks(&read("tests/sim/README.md"), "rust"),
         [example.to_owned()]
     );
     let lines = example.lines().count();
@@ -45,12 +45,12 @@ fn the_example_is_the_one_that_the_library_proves() {
 }
 
 #[test]
-fn the_scenario_with_every_field_is_one_and_has_every_field() {
-    let document = read("docs/simulation.md");
+fn the_documented_scenario_is_valid_and_has_every_field() {
+    let document = read("tests/sim/README.md");
     let [scenario] = blocks(&document, "toml")
         .try_into()
         .expect("one block of TOML");
-    Scenario::parse(Path::new("docs/simulation.md"), &scenario).expect("it can be used");
+    Scenario::parse(Path::new("tests/sim/README.md"), &scenario).expect("it can be used");
     // Fields that exclude those of the example stand in its comments.
     let source = read("tests/sim/src/scenario/file.rs");
     let mut fields = 0;
@@ -79,7 +79,7 @@ fn the_scenario_with_every_field_is_one_and_has_every_field() {
 }
 
 #[test]
-fn every_knob_of_the_core_can_be_turned_in_a_scenario() {
+fn a_scenario_can_change_every_setting_of_the_core() {
     /// Clients alone form no network, and nodes without stores hold nothing; limits are enabled or
     /// disabled together. Scenarios store no files.
     const OTHERS: [&str; 9] = [
@@ -93,7 +93,7 @@ fn every_knob_of_the_core_can_be_turned_in_a_scenario() {
         "wide_per_bucket",
         "wide_per_table",
     ];
-    let [scenario] = blocks(&read("docs/simulation.md"), "toml")
+    let [scenario] = blocks(&read("tests/sim/README.md"), "toml")
         .try_into()
         .expect("one block of TOML");
     let config = format!("{:#?}", kad_core::raw::Config::default());
@@ -107,13 +107,13 @@ fn every_knob_of_the_core_can_be_turned_in_a_scenario() {
         assert!(
             scenario.lines().any(is_told),
             "scenarios lack the knob {knob}: add it to scenario/file.rs, scenario/parser.rs and \
-             docs/simulation.md"
+             tests/sim/README.md"
         );
     }
 }
 
 #[test]
-fn every_scenario_that_comes_with_it_can_be_used_and_says_what_it_is() {
+fn every_example_scenario_is_valid_and_has_a_title() {
     let mut found = 0;
     for entry in fs::read_dir(checkout("tests/sim/scenarios")).expect("they are there") {
         let path = entry.expect("they can be listed").path();

@@ -48,7 +48,7 @@ fn a_failing_check_prints_the_command_that_repeats_it() {
 }
 
 #[test]
-fn with_a_seed_in_the_environment_only_that_one_is_run() {
+fn a_seed_in_the_environment_replaces_all_other_seeds() {
     assert!(!child(Some("3")).0 && child(Some("4")).0);
 }
 

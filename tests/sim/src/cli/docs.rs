@@ -1,223 +1,135 @@
-//! `kad-sim docs`: writes the latest saved results into `docs/simulation-results.md`.
+//! `kad-sim docs`: writes the saved results into `docs/performance.md`.
 
-use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+mod sections;
 
-use kad_sim::experiments::{ALL, Experiment, find};
+use std::fmt::Display;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+
 use kad_sim::report::short;
 use serde_json::json;
 
-use super::figures::{Figures, RowFigures};
+use self::sections::{SECTIONS, Section};
+use super::figures::{Figures, Saved};
 use super::reply::{Answer, Failure};
-use super::table::{grouped, memory};
+use super::table::grouped;
 use super::{checkout, replace};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  kad-sim run hop-law --save && kad-sim docs
+  kad-sim run hop-law --nodes 100000 --save && kad-sim docs
   kad-sim docs --check")]
 pub(crate) struct Args {
-    /// Folder with the results of 'kad-sim run --save' [default: tests/sim/results]
-    #[arg(long, value_name = "DIR")]
-    results: Option<PathBuf>,
-    /// Document to update [default: docs/simulation-results.md]
-    #[arg(long, value_name = "FILE")]
-    document: Option<PathBuf>,
     /// Write nothing; exit with 1 if the document is out of date
     #[arg(long)]
     check: bool,
 }
 
 /// Markers around the generated part of the document.
-const BEGIN: &str = "<!-- figures: 'kad-sim docs' writes from here -->";
-const END: &str = "<!-- figures: to here -->";
-
-/// Limit for a file with a result, which has a few KB, and more with many seeds.
-const MAX_BYTES: u64 = 64 << 20;
+const BEGIN: &str = "<!-- begin of simulated results, written by 'kad-sim docs' -->";
+const END: &str = "<!-- end of simulated results -->";
 
 pub(crate) fn execute(args: &Args) -> Result<Answer, Failure> {
-    let folder = args
-        .results
-        .clone()
-        .unwrap_or_else(|| checkout::file("tests/sim/results"));
-    let document = args
-        .document
-        .clone()
-        .unwrap_or_else(|| checkout::file("docs/simulation-results.md"));
-    // Without saved results, the tables are empty.
-    let results = if args.results.is_some() || folder.is_dir() {
-        read_all(&folder)?
-    } else {
-        Vec::new()
-    };
-    let unusable = |why: &str| {
-        Failure::usage(format!(
-            "the document {} cannot be used: {why}",
-            document.display()
-        ))
-    };
-    let before = fs::read_to_string(&document).map_err(|error| unusable(&error.to_string()))?;
+    let document = checkout::file("docs/performance.md");
+    let before = fs::read_to_string(&document).map_err(|error| unusable(&document, error))?;
     let parts = before
         .split_once(BEGIN)
         .and_then(|(head, rest)| Some((head, rest.split_once(END)?.1)));
     let Some((head, tail)) = parts else {
-        return Err(unusable(&format!(
-            "it has no '{BEGIN}' with '{END}' after it"
-        )));
+        let reason = format!("it has no '{BEGIN}' with '{END}' after it");
+        return Err(unusable(&document, reason));
     };
-    let after = format!("{head}{BEGIN}\n{}{END}{tail}", figures(&results));
-    let current = before == after;
-    let object = json!({ "document": document, "results": results.len(), "current": current });
+    let sections: String = SECTIONS.iter().map(markdown).collect::<Result<_, _>>()?;
+    let after = format!("{head}{BEGIN}\n\n{sections}{END}{tail}");
+
+    let is_current = before == after;
+    let object = json!({ "document": document, "current": is_current });
     let name = document.display();
-    if current {
+    if is_current {
         return Ok(Answer::new(object, format!("{name} is up to date")));
     }
     if args.check {
-        let late = format!(
-            "{name} does not show the figures in {}; run 'kad-sim docs'",
-            folder.display()
-        );
-        return Ok(Answer::new(object, String::new()).negative(vec![late]));
+        let error = format!("{name} does not show the saved results; run 'kad-sim docs'");
+        return Ok(Answer::new(object, String::new()).negative(vec![error]));
     }
-    replace::write(&document, after.as_bytes()).map_err(|error| unusable(&error.to_string()))?;
-    Ok(Answer::new(
-        object,
-        format!("{name} shows {} results", results.len()),
+    replace::write(&document, after.as_bytes()).map_err(|error| unusable(&document, error))?;
+    Ok(Answer::new(object, format!("updated {name}")))
+}
+
+/// The heading, the text and the results of a section.
+fn markdown(section: &Section) -> Result<String, Failure> {
+    let path = Saved::path(section.experiment, section.nodes);
+    let mut command = format!(
+        "kad-sim run {} --nodes {}",
+        section.experiment, section.nodes
+    );
+    let heading = format!("### {}\n\n{}\n\n", section.title, section.text);
+    let Some(Saved { commit, figures }) = read(&path)? else {
+        return Ok(format!("{heading}Not measured yet: `{command}`.\n\n"));
+    };
+    if (figures.seed, figures.seeds) != (1, 1) {
+        command = format!(
+            "{command} --seed {} --seeds {}",
+            figures.seed, figures.seeds
+        );
+    }
+    let table = table(section, &figures)
+        .map_err(|metric| unusable(&path, format!("it has no metric '{metric}'")))?;
+    let nodes = grouped(section.nodes as u64);
+    Ok(format!(
+        "{heading}{table}\nSimulated with {nodes} nodes at commit `{commit}`: `{command}`.\n\n"
     ))
 }
 
-/// All saved results, ordered by the number of the experiment and then of nodes.
-fn read_all(folder: &Path) -> Result<Vec<(&'static Experiment, Figures)>, Failure> {
-    let unreadable = |path: &Path, why: &dyn std::fmt::Display| {
-        Failure::usage(format!(
-            "the results in {} cannot be used: {why}; name another folder with --results, or save \
-             a new result with 'kad-sim run --save'",
-            path.display()
-        ))
+/// Reads a saved result; `None` if the file does not exist.
+fn read(path: &Path) -> Result<Option<Saved>, Failure> {
+    match fs::read(path) {
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .map(Some)
+            .map_err(|error| unusable(path, error)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(unusable(path, error)),
+    }
+}
+
+/// Formats the table of a section. The error is a metric that `figures` lacks.
+fn table(section: &Section, figures: &Figures) -> Result<String, &'static str> {
+    let find = |metric| figures.row(metric).ok_or(metric);
+    let mut lines = match section.reference_heading {
+        Some(heading) => vec![
+            format!("|  | Nautilus KAD | {heading} |"),
+            "| --- | ---: | ---: |".to_owned(),
+        ],
+        None => vec![
+            "|  | Nautilus KAD |".to_owned(),
+            "| --- | ---: |".to_owned(),
+        ],
     };
-    let mut results = Vec::new();
-    let entries = match fs::read_dir(folder) {
-        Ok(entries) => entries,
-        Err(error) => return Err(unreadable(folder, &error)),
-    };
-    for entry in entries {
-        let path = entry.map_err(|error| unreadable(folder, &error))?.path();
-        if path.extension().is_none_or(|extension| extension != "json") {
-            continue;
+    for row in section.rows {
+        let result = find(row.metric)?.result;
+        let mut cells = vec![
+            row.label.to_owned(),
+            result.map_or_else(|| "not measured".to_owned(), number),
+        ];
+        if section.reference_heading.is_some() {
+            let source = row.reference.map(find).transpose()?;
+            let reference = source.and_then(|source| source.reference);
+            cells.push(reference.map(number).unwrap_or_default());
         }
-        let figures = read(&path).map_err(|error| unreadable(&path, &error))?;
-        let Some(experiment) = find(&figures.experiment) else {
-            let why = format!("there is no experiment '{}'", figures.experiment);
-            return Err(unreadable(&path, &why));
-        };
-        results.push((experiment, figures));
+        lines.push(format!("| {} |", cells.join(" | ")));
     }
-    results.sort_by_key(|(experiment, figures)| (experiment.number, figures.nodes, figures.seeds));
-    Ok(results)
+    Ok(lines.join("\n") + "\n")
 }
 
-fn read(path: &Path) -> io::Result<Figures> {
-    if fs::metadata(path)?.len() > MAX_BYTES {
-        return Err(io::Error::other("it is too large"));
+fn number(value: f64) -> String {
+    if value >= 100.0 {
+        grouped(value.round() as u64)
+    } else {
+        short(value)
     }
-    Ok(serde_json::from_slice(&fs::read(path)?)?)
 }
 
-/// The generated part of the document.
-fn figures(results: &[(&'static Experiment, Figures)]) -> String {
-    let mut text = String::new();
-    // Writing to a string does not fail.
-    let _ = overview(&mut text, results);
-    for (experiment, figures) in results {
-        let _ = section(&mut text, experiment, figures);
-    }
-    text
-}
-
-/// All experiments, with one row for each number of nodes that was run.
-fn overview(text: &mut String, results: &[(&'static Experiment, Figures)]) -> std::fmt::Result {
-    writeln!(
-        text,
-        "\n| # | experiment | nodes | targets met | duration | peak memory | events/s |"
-    )?;
-    writeln!(text, "|---|---|---|---|---|---|---|")?;
-    for experiment in ALL {
-        let mut runs = results
-            .iter()
-            .filter(|(other, _)| other.name == experiment.name)
-            .peekable();
-        if runs.peek().is_none() {
-            writeln!(
-                text,
-                "| {} | `{}` | – | not run yet | – | – | – |",
-                experiment.number, experiment.name
-            )?;
-        }
-        for (_, run) in runs {
-            let met = run.rows.iter().filter(|row| row.met == Some(true)).count();
-            let targets = run.rows.iter().filter(|row| row.met.is_some()).count();
-            writeln!(
-                text,
-                "| {} | `{}` | {} | {met} of {targets} | {} s | {} | {} |",
-                experiment.number,
-                experiment.name,
-                grouped(run.nodes as u64),
-                short(run.wall_s),
-                memory((run.peak_rss_mib * f64::from(1 << 20)) as u64),
-                grouped(run.events_per_s as u64),
-            )?;
-        }
-    }
-    Ok(())
-}
-
-/// One run with all of its results.
-fn section(text: &mut String, experiment: &Experiment, run: &Figures) -> std::fmt::Result {
-    let nodes = grouped(run.nodes as u64);
-    writeln!(
-        text,
-        "\n### {}. `{}`, {nodes} nodes\n",
-        experiment.number, experiment.name
-    )?;
-    writeln!(
-        text,
-        "{} References: {}.\n",
-        experiment.question, experiment.source
-    )?;
-    writeln!(text, "| metric | reference | target | result | met |")?;
-    writeln!(text, "|---|---|---|---|---|")?;
-    for row in &run.rows {
-        let RowFigures {
-            metric,
-            reference,
-            target,
-            ..
-        } = row;
-        let reference = reference.map_or_else(|| "–".to_owned(), short);
-        let target = target.map_or_else(|| "–".to_owned(), |target| target.to_string());
-        let metric = metric.replace('|', "\\|");
-        writeln!(
-            text,
-            "| {metric} | {reference} | {target} | {} | {} |",
-            row.shown(),
-            row.is_met()
-        )?;
-    }
-    for note in &run.notes {
-        writeln!(text, "\nNote: {}.", note.trim_end_matches('.'))?;
-    }
-    writeln!(
-        text,
-        "\n`kad-sim run {} --nodes {} --seed {}{}`, trace `{}`.",
-        experiment.name,
-        run.nodes,
-        run.seed,
-        if run.seeds > 1 {
-            format!(" --seeds {}", run.seeds)
-        } else {
-            String::new()
-        },
-        run.trace_hash
-    )
+fn unusable(path: &Path, reason: impl Display) -> Failure {
+    Failure::usage(format!("{} cannot be used: {reason}", path.display()))
 }

@@ -1,15 +1,30 @@
 //! The results of a run, as JSON and as text.
 
 use std::fmt::{self, Write as _};
+use std::path::PathBuf;
 
 use kad_sim::batch::Run;
 use kad_sim::report::{Target, short};
 use kad_sim::{Figure, Summary};
 use serde::{Deserialize, Serialize};
 
-use super::table;
+use super::{checkout, table};
 
-/// The object that `--json` prints and `--save` writes.
+/// The file that `--save` writes.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Saved {
+    /// The commit of the checkout at the start of the run, from [`checkout::commit`].
+    pub(crate) commit: String,
+    pub(crate) figures: Figures,
+}
+
+impl Saved {
+    pub(crate) fn path(experiment: &str, nodes: usize) -> PathBuf {
+        checkout::file(&format!("tests/sim/results/{experiment}-{nodes}.json"))
+    }
+}
+
+/// The object that `--json` prints.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Figures {
     pub(crate) experiment: String,
@@ -248,7 +263,7 @@ impl RowFigures {
     }
 
     /// Whether the target is met, in a word.
-    pub(crate) const fn is_met(&self) -> &'static str {
+    const fn is_met(&self) -> &'static str {
         match self.met {
             Some(true) => "yes",
             Some(false) => "no",
@@ -315,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_know_what_is_within() {
+    fn bounds_are_compared_with_results_and_with_each_other() {
         assert!(bound(1.0, 2.0).is_met_by(Some(1.0)) && bound(1.0, 2.0).is_met_by(Some(2.0)));
         assert!(!bound(1.0, None).is_met_by(Some(0.9)) && !bound(None, 2.0).is_met_by(Some(2.1)));
         assert!(!bound(None, 2.0).is_met_by(None));
@@ -330,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_measured_is_null_in_json() {
+    fn an_unmeasured_result_is_null_in_json() {
         let figure = Figure {
             row: kad_sim::report::Row::new("x", "ms", f64::NAN).target(Target::AtMost(1.0)),
             low: f64::NAN,

@@ -47,7 +47,7 @@ pub(crate) struct Args {
     /// Number of consecutive seeds to run; results are means over them
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=MAX_SEEDS))]
     seeds: u64,
-    /// Put the nodes behind access lines with a rate and a queue: adsl, cable, fibre, mobile,
+    /// Put the nodes behind access links with a rate and a queue: adsl, cable, fibre, mobile,
     /// satellite, or mixed [default: unlimited bandwidth]
     #[arg(long, value_name = "LINES", conflicts_with_all = ["save", "record"])]
     lines: Option<Lines>,
@@ -58,12 +58,9 @@ pub(crate) struct Args {
     /// Draw the charts of the first seed
     #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
-    /// Save the results for 'kad-sim docs'
+    /// Save the results and the commit in tests/sim/results, for 'kad-sim docs'
     #[arg(long)]
     save: bool,
-    /// Folder for saved results [default: tests/sim/results]
-    #[arg(long, value_name = "DIR")]
-    results: Option<PathBuf>,
     /// Add the targets that this run meets to the file of met targets
     #[arg(long)]
     record: bool,

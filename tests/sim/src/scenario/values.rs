@@ -110,7 +110,7 @@ impl TryFrom<String> for HumanDuration {
     }
 }
 
-/// Which access lines nodes have.
+/// Which access links nodes have.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) struct LinesName(pub(super) Lines);

@@ -1,4 +1,4 @@
-//! The access lines of the nodes: a message takes time for its bytes, and queues in each direction.
+//! The access links of the nodes: a message takes time for its bytes, and queues in each direction.
 
 use kad_core::raw::Request;
 use kad_core::{Duration, Instant};
@@ -27,7 +27,7 @@ impl Access {
     }
 }
 
-/// A message between two access lines.
+/// A message between two access links.
 #[derive(Debug)]
 pub(super) struct InTransit {
     from: u32,
@@ -112,7 +112,7 @@ impl World {
         self.queue.push(received, message.event);
     }
 
-    /// Bytes that a node has sent over its access line; 0 where there are no lines.
+    /// Bytes that a node has sent over its access link; 0 where there are no lines.
     #[must_use]
     pub fn uploaded(&self, number: usize) -> u64 {
         self.access.get(number).map_or(0, |access| access.uploaded)
@@ -128,7 +128,7 @@ impl World {
         })
     }
 
-    /// The one-way delay that two access lines add.
+    /// The one-way delay that two access links add.
     pub(super) fn lines_between(&self, one: u32, other: u32) -> Duration {
         let half = |number: u32| {
             let access = self.access.get(number as usize);

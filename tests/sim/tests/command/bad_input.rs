@@ -34,7 +34,7 @@ fn is_refused(outcome: &Outcome, words: &[&str]) {
 }
 
 #[test]
-fn an_unknown_experiment_is_answered_with_those_that_there_are() {
+fn the_error_for_an_unknown_experiment_lists_the_experiments() {
     let folder = tempfile::tempdir().expect("a folder for files");
     refused(
         folder.path(),
@@ -44,7 +44,7 @@ fn an_unknown_experiment_is_answered_with_those_that_there_are() {
 }
 
 #[test]
-fn numbers_of_nodes_that_cannot_be_are_refused() {
+fn invalid_numbers_of_nodes_are_refused() {
     let folder = tempfile::tempdir().expect("a folder for files");
     let run = |nodes| ["run", EXPERIMENT, "--nodes", nodes];
     refused(folder.path(), &run("0"), &["too few", "200", "--nodes"]);
@@ -61,7 +61,7 @@ fn numbers_of_nodes_that_cannot_be_are_refused() {
 }
 
 #[test]
-fn what_this_machine_cannot_hold_is_refused_with_both_figures() {
+fn a_run_that_exceeds_the_memory_is_refused_with_both_sizes() {
     // Sixteen million nodes with k = 20 take half a terabyte.
     let outcome = kad_sim(&["run", EXPERIMENT, "--nodes", "16000000"]);
     is_refused(
@@ -71,7 +71,7 @@ fn what_this_machine_cannot_hold_is_refused_with_both_figures() {
 }
 
 #[test]
-fn seeds_and_threads_that_cannot_be_are_refused() {
+fn invalid_seeds_and_thread_counts_are_refused() {
     let folder = tempfile::tempdir().expect("a folder for files");
     let run = |flag, value| ["run", EXPERIMENT, "--nodes", NODES, flag, value];
     refused(folder.path(), &run("--seeds", "0"), &["--seeds"]);
@@ -111,7 +111,7 @@ fn an_unwritable_plot_is_refused_before_the_run_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn scenario_files_that_cannot_be_used_are_told_with_file_line_and_field() {
+fn scenario_errors_name_the_file_line_and_field() {
     let folder = tempfile::tempdir().expect("a folder for files");
     let load = "[load]\nlookups = 0.01\nduration = \"1m\"\n";
     for (text, words) in [
@@ -168,7 +168,7 @@ fn scenario_files_that_cannot_be_used_are_told_with_file_line_and_field() {
 }
 
 #[test]
-fn a_file_of_met_targets_that_cannot_be_read_is_refused() {
+fn an_unreadable_file_of_met_targets_is_refused() {
     let folder = tempfile::tempdir().expect("a folder for files");
     fs::write(folder.path().join("met.toml"), "[hop-law.200]\nx = 1\n").expect("it can be written");
     let run = |met| ["run", EXPERIMENT, "--nodes", NODES, "--met", met];
@@ -177,7 +177,7 @@ fn a_file_of_met_targets_that_cannot_be_read_is_refused() {
 }
 
 #[test]
-fn a_command_that_there_is_not_is_refused() {
+fn an_unknown_command_is_refused() {
     let folder = tempfile::tempdir().expect("a folder for files");
     refused(folder.path(), &["simulate"], &["simulate"]);
     refused(folder.path(), &["run"], &["EXPERIMENT"]);

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::command::process::{EXPERIMENT, NODES, checkout, kad_sim, run_in};
 
 #[test]
-fn the_list_names_every_experiment_for_people_and_programs() {
+fn every_experiment_is_listed_in_text_and_json() {
     let names = kad_sim(&["list", "--names"]).done().out();
     assert!(names.lines().any(|name| name == EXPERIMENT), "{names}");
     let table = kad_sim(&["list"]).done().out();
@@ -25,7 +25,7 @@ fn the_list_names_every_experiment_for_people_and_programs() {
 }
 
 #[test]
-fn the_last_line_is_an_object_with_everything() {
+fn the_json_output_has_all_fields() {
     let object = kad_sim(&["run", EXPERIMENT, "--nodes", NODES, "--seed", "7", "--json"])
         .done()
         .json();
@@ -60,7 +60,7 @@ fn the_last_line_is_an_object_with_everything() {
 }
 
 #[test]
-fn people_get_a_table_and_what_it_took() {
+fn the_text_output_has_a_table_and_the_cost_of_the_run() {
     let out = kad_sim(&["run", EXPERIMENT, "--nodes", NODES]).done().out();
     for words in [
         "metric",
@@ -96,7 +96,7 @@ fn the_same_seed_gives_the_same_hash_and_another_seed_another() {
 }
 
 #[test]
-fn nothing_depends_on_how_many_seeds_run_at_a_time() {
+fn results_do_not_depend_on_the_number_of_threads() {
     let [one, three] =
         ["1", "3"].map(|threads| quick(&["--seeds", "5", "--seed", "2", "--threads", threads]));
     assert_eq!(one["trace_hash"], three["trace_hash"]);
@@ -124,7 +124,7 @@ fn nothing_depends_on_how_many_seeds_run_at_a_time() {
 }
 
 #[test]
-fn the_scenarios_that_come_with_it_run() {
+fn the_example_scenarios_run() {
     for name in ["cut", "evening", "sybils"] {
         let file = checkout("tests/sim/scenarios")
             .join(name)

@@ -6,7 +6,7 @@ use std::{fs, io};
 use kad_sim::report::Chart;
 
 use super::{Args, Selection};
-use crate::cli::figures::Figures;
+use crate::cli::figures::{Figures, Saved};
 use crate::cli::met::Met;
 use crate::cli::reply::Failure;
 use crate::cli::table::grouped;
@@ -15,7 +15,8 @@ use crate::cli::{checkout, plot, replace};
 /// The output paths, and the targets met so far.
 pub(super) struct Outputs {
     plot: Option<PathBuf>,
-    saved: Option<PathBuf>,
+    /// The file for `--save`, and the commit that it records.
+    saved: Option<(PathBuf, String)>,
     record: Option<PathBuf>,
     pub(super) met: Met,
 }
@@ -25,7 +26,7 @@ impl Outputs {
     /// folder, if it is missing.
     ///
     /// # Errors
-    /// If a path is not writable or the file of met targets is invalid.
+    /// If a path is not writable, the file of met targets is invalid, or `--save` finds no commit.
     pub(super) fn prepare(
         args: &Args,
         selection: &Selection,
@@ -35,7 +36,7 @@ impl Outputs {
             && (args.save || args.record)
         {
             return Err(Failure::usage(
-                "only experiments that 'kad-sim list' names are kept and have targets; leave out \
+                "only experiments that 'kad-sim list' names are saved and have targets; leave out \
                  --save and --record",
             ));
         }
@@ -50,14 +51,14 @@ impl Outputs {
                 met.display()
             )));
         }
-        let results = args
-            .results
-            .clone()
-            .unwrap_or_else(|| checkout::file("tests/sim/results"));
-        let name = format!("{}-{nodes}.json", selection.subject().name());
+        let saved = if args.save {
+            Some(prepare_save(selection.subject().name(), nodes)?)
+        } else {
+            None
+        };
         let outputs = Self {
             plot: args.plot.clone(),
-            saved: args.save.then(|| results.join(name)),
+            saved,
             met: Met::read(&met)?,
             record: args.record.then_some(met),
         };
@@ -66,15 +67,6 @@ impl Outputs {
         }
         if let Some(path) = &outputs.record {
             replace::probe(path).map_err(|error| unwritable(path, &error, "--met"))?;
-        }
-        if let Some(path) = &outputs.saved {
-            let made = if results.is_dir() {
-                Ok(())
-            } else {
-                fs::create_dir(&results)
-            };
-            made.and_then(|()| replace::probe(path))
-                .map_err(|error| unwritable(path, &error, "--results"))?;
         }
         Ok(outputs)
     }
@@ -96,14 +88,29 @@ impl Outputs {
         if let Some(path) = &self.plot {
             note(path, "--plot", draw(path, selection, figures, charts));
         }
-        if let Some(path) = &self.saved {
-            note(path, "--results", save(path, figures));
+        if let Some((path, commit)) = &self.saved {
+            note(path, "--save", save(path, commit, figures));
         }
         if let Some(path) = &self.record {
             note(path, "--met", record(path, &mut self.met, figures));
         }
         (messages, result)
     }
+}
+
+/// Returns the file for `--save` and the commit of the checkout.
+fn prepare_save(experiment: &str, nodes: usize) -> Result<(PathBuf, String), Failure> {
+    let commit = checkout::commit().map_err(|error| {
+        Failure::usage(format!(
+            "--save needs the commit of the checkout, but git failed: {error}"
+        ))
+    })?;
+    let path = Saved::path(experiment, nodes);
+    path.parent()
+        .map_or(Ok(()), fs::create_dir_all)
+        .and_then(|()| replace::probe(&path))
+        .map_err(|error| unwritable(&path, &error, "--save"))?;
+    Ok((path, commit))
 }
 
 fn draw(
@@ -129,11 +136,15 @@ fn draw(
     Ok(format!("plot: {shown}"))
 }
 
-fn save(path: &Path, figures: &Figures) -> io::Result<String> {
-    let mut bytes = serde_json::to_vec_pretty(figures)?;
+fn save(path: &Path, commit: &str, figures: &Figures) -> io::Result<String> {
+    let saved = Saved {
+        commit: commit.to_owned(),
+        figures: figures.clone(),
+    };
+    let mut bytes = serde_json::to_vec_pretty(&saved)?;
     bytes.push(b'\n');
     replace::write(path, &bytes)?;
-    Ok(format!("kept in {}", path.display()))
+    Ok(format!("saved in {}, with commit {commit}", path.display()))
 }
 
 fn record(path: &Path, met: &mut Met, figures: &Figures) -> io::Result<String> {
@@ -147,7 +158,7 @@ fn record(path: &Path, met: &mut Met, figures: &Figures) -> io::Result<String> {
 
 fn unwritable(path: &Path, error: &io::Error, flag: &str) -> Failure {
     Failure::usage(format!(
-        "{} cannot be written: {error}; give another path with {flag}",
+        "{} cannot be written for {flag}: {error}",
         path.display()
     ))
 }
