@@ -31,8 +31,8 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 pub use self::address::{
-    EncodeAddress, MAX_ADDRESS_BYTES, MAX_SOCKETS, MIN_SOCKET_BYTES, Scope, read_known_socket,
-    read_socket, read_sockets, write_socket, write_sockets,
+    EncodeAddress, FIRST_USER_PORT, MAX_ADDRESS_BYTES, MAX_SOCKETS, MIN_SOCKET_BYTES, Scope,
+    read_known_socket, read_socket, read_sockets, write_socket, write_sockets,
 };
 use self::body::{BodyReader, BodyWriter};
 pub use self::contacts::{MIN_CONTACT_BYTES, read_contact, write_contact};

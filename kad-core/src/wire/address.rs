@@ -25,8 +25,8 @@ pub const MIN_SOCKET_BYTES: usize = 2;
 const IPV4: u32 = 0;
 const IPV6: u32 = 1;
 
-/// First port above the system ports (RFC 6335), on which nodes do not run.
-const FIRST_USER_PORT: u16 = 1024;
+/// First port above the system ports (RFC 6335), which [`Scope::Global`] excludes.
+pub const FIRST_USER_PORT: u16 = 1024;
 
 /// An address that messages can carry.
 ///

@@ -113,6 +113,15 @@ fn a_node_is_not_listed_under_the_address_of_another_host() {
 }
 
 #[test]
+fn a_public_node_does_not_start_with_a_port_that_peers_ignore() {
+    for flag in ["--listen", "--external-address"] {
+        let error = run(&["run", flag, "192.0.2.7:443"]).failure(2);
+        assert!(error.contains("ports below 1024"), "{error}");
+        assert!(error.contains("--listen 0.0.0.0:4000"), "{error}");
+    }
+}
+
+#[test]
 fn an_external_address_must_be_one_that_peers_can_dial() {
     for address in [
         "0.0.0.0:4000",

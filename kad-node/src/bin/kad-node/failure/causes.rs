@@ -59,6 +59,14 @@ impl From<SpawnError> for Failure {
         {
             return error.into();
         }
+        if let SpawnError::SystemPort(_) = error {
+            return Self::usage(&error)
+                .with_hint("give a port from 1024 on, as in --listen 0.0.0.0:4000")
+                .with_hint(
+                    "if you trust all peers, give every node --allow-private-addresses, and every \
+                     node with such a port --mode server",
+                );
+        }
         let hint = match &error {
             SpawnError::InUse { .. } => "; give another directory with --data",
             SpawnError::Bind(_) => "; give another address with --listen (port 0 is any free port)",
