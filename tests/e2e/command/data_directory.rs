@@ -152,6 +152,33 @@ fn a_failed_connection_to_the_socket_reports_its_cause() {
     }
 }
 
+/// Only root can give a directory to another user.
+#[test]
+fn root_leaves_no_file_in_the_directory_of_another_user() {
+    const OTHER: u32 = 65_534;
+    if !Uid::effective().is_root() {
+        return;
+    }
+    let source = tempfile::tempdir().unwrap();
+    Daemon::with_data(source.path(), None).stop(Signal::SIGTERM);
+    let foreign = tempfile::tempdir().unwrap();
+    chown(&foreign, Some(OTHER), None).unwrap();
+    let data = path(foreign.path());
+
+    for arguments in [
+        &["run", "--data", data][..],
+        // The default directory is in a home that sudo has passed on.
+        &["run"],
+        &["store", "copy", path(source.path()), data],
+    ] {
+        let error = finish(&mut at_home(foreign.path(), arguments)).failure(2);
+        assert!(error.contains("sudo -u "), "{error}");
+    }
+    let created = run(&["network", "new", "family", "--data", data]);
+    assert!(!created.status.success(), "{created:?}");
+    assert_eq!(fs::read_dir(&foreign).unwrap().count(), 0);
+}
+
 /// Only root can start a process as another user. A unit test of the command covers the rule for
 /// all users.
 #[test]

@@ -15,7 +15,7 @@ use kad_node::SpawnError;
 use kad_node::api::types::Code;
 use kad_node::atomic_file::{self, Existing};
 use kad_store::{RedbBackend, StoreError};
-use nix::unistd::Uid;
+use nix::unistd::{Uid, User};
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 use tokio::time::sleep;
 
@@ -83,10 +83,37 @@ impl DataDirectory {
         self.path == Path::new(system_service::DIRECTORY) && system_service::exists()
     }
 
-    /// Whether this process must create no file here, because the system service could not read
-    /// that file.
+    /// Whether this process must create no file here, because the directory's owner could not read
+    /// that file. Users other than root may have a shared directory, such as the volume of a container.
     pub(crate) fn is_reserved(&self) -> bool {
-        self.is_system() && !self.is_owned_by(Uid::effective())
+        let user = Uid::effective();
+        let is_foreign = self.owner().is_some_and(|owner| owner != user);
+        is_foreign && (user.is_root() || self.is_system())
+    }
+
+    /// The answer to a command that would write to a [reserved](Self::is_reserved) directory.
+    pub(crate) fn refuse_foreign(&self) -> Failure {
+        let owner = self.owner().unwrap_or(Uid::effective());
+        // sudo takes a number in this form.
+        let name = match User::from_uid(owner) {
+            Ok(Some(user)) => user.name,
+            _ => format!("\\#{owner}"),
+        };
+        Failure::usage(format!(
+            "{self} belongs to the user {name}, who could not use the files that root creates there"
+        ))
+        .with_hint(format!(
+            "run the command with 'sudo -u {name}', or give another directory"
+        ))
+    }
+
+    /// The owner of the directory. A default directory that does not exist yet belongs to the owner
+    /// of the home directory, which `sudo` may pass on to root.
+    fn owner(&self) -> Option<Uid> {
+        let levels = if self.is_default { usize::MAX } else { 1 };
+        let mut paths = self.path.ancestors().take(levels);
+        let existing = paths.find_map(|path| fs::metadata(path).ok())?;
+        Some(Uid::from_raw(existing.uid()))
     }
 
     fn is_owned_by(&self, user: Uid) -> bool {
@@ -328,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_root_trusts_another_user_and_only_the_owner_of_a_named_directory() {
+    fn another_user_is_trusted_only_by_root_and_only_as_owner_of_a_named_directory() {
         let path = tempfile::tempdir().unwrap();
         if Uid::effective().is_root() {
             std::os::unix::fs::chown(&path, Some(1000), None).unwrap();

@@ -11,6 +11,7 @@ use kad_node::api::types::Code;
 use kad_store::{Backend, RedbBackend, RedbConfig};
 use serde_json::json;
 
+use crate::data_directory::DataDirectory;
 use crate::external_store::{self, ExternalStore, RECORDS_FILE};
 use crate::failure::Failure;
 use crate::format::counted;
@@ -79,6 +80,13 @@ async fn copy(args: CopyArgs) -> CommandResult {
         return Err(Failure::usage(
             "the source is neither a data directory with a store, nor a URL",
         ));
+    }
+    let destination = DataDirectory {
+        path: args.to.clone().into(),
+        is_default: false,
+    };
+    if !is_url(&args.to) && destination.is_reserved() {
+        return Err(destination.refuse_foreign());
     }
     let from = open(&args.from, args.from_object_store.as_deref()).await?;
     let source = from.clone();

@@ -175,8 +175,12 @@ impl Args {
         let configured = changes.apply(Keys::default());
         let data = node.directory(&configured);
         let join = self.join_file.clone().or(configured.join);
-        if data.as_ref().is_some_and(DataDirectory::is_reserved) {
-            return Err(system_service::refuse_run(join.as_deref()));
+        if let Some(data) = data.as_ref().filter(|data| data.is_reserved()) {
+            return Err(if data.is_system() {
+                system_service::refuse_run(join.as_deref())
+            } else {
+                data.refuse_foreign()
+            });
         }
         let mut membership = member_files::read(join.as_deref(), data.as_ref())?;
         let mut saved = None;
