@@ -1,60 +1,83 @@
-//! `testnet` with few nodes.
+//! `testnet`. `.ci/run` also runs it with its default of 100 nodes.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::Child;
+use std::process::{Child, Command};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde_json::json;
 
-use crate::command::process::{finish, kad_node, outcome, run, until};
+use crate::command::process::{finish, kad_node, noise, outcome, prepared, run, until};
 
 #[test]
-fn a_small_test_network_reads_its_file_back() {
+fn the_copies_of_a_pair_return_after_half_of_the_nodes_are_killed() {
+    let report = run(&[
+        "testnet", "color", "blue", "--nodes", "44", "--kill", "0.5", "--json",
+    ])
+    .json();
+    assert_eq!(report["killed"], 22);
+    assert_eq!(report["bytes"], 4);
+    assert_eq!(report["records"], 1);
+    // A node that has just joined may fetch a further copy.
+    assert!(report["copies_stored"].as_u64() >= Some(20), "{report}");
+    assert!(report["copies_after_kill"].as_u64() < Some(20), "{report}");
+    assert!(
+        report["copies_after_repair"].as_u64() >= Some(20),
+        "{report}"
+    );
+}
+
+#[test]
+fn the_copies_of_a_file_return() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let temporary = tempfile::tempdir().unwrap();
-    fs::write(file.path(), vec![7; 1_200_000]).unwrap();
+    fs::write(file.path(), noise(1, 1_200_000)).unwrap();
     let mut command = kad_node();
     command.args(["testnet", "--nodes", "8", "--json", "--file"]);
     let report = finish(command.arg(file.path()).env("TMPDIR", temporary.path())).json();
-    assert_eq!(
-        (&report["nodes"], &report["killed"]),
-        (&json!(8), &json!(2))
-    );
-    assert_eq!(
-        (&report["bytes"], &report["chunks"]),
-        (&json!(1_200_000), &json!(5))
-    );
-    // Five nodes hold each chunk, and perhaps the node that uploaded it.
+    assert_eq!(report["nodes"], 8);
+    assert_eq!(report["killed"], 2);
+    assert_eq!(report["bytes"], 1_200_000);
+    let number = |name: &str| report[name].as_u64().unwrap();
+    assert!(number("records") > 5, "{report}");
     assert!(
-        (5..=6).contains(&report["copies"].as_u64().unwrap()),
+        number("copies_after_repair") >= 5 * number("records"),
         "{report}"
     );
     assert_eq!(count_entries(temporary.path()), 0);
 }
 
 #[test]
-fn a_test_network_with_keep_serves_other_commands() {
-    let temporary = tempfile::tempdir().unwrap();
+fn the_commands_of_keep_work_as_printed() {
+    let temporary = tempfile::Builder::new().prefix("a b").tempdir().unwrap();
     let mut command = kad_node();
-    command.args(["testnet", "--nodes", "5", "--keep"]);
+    command.args(["testnet", "--nodes", "5", "--keep", "--", "-it's", "here"]);
     let mut child = command.env("TMPDIR", temporary.path()).spawn().unwrap();
-    let _report = child.stdout.take();
-    let mut usage = BufReader::new(child.stderr.take().unwrap())
-        .lines()
-        .map(Result::unwrap);
-    let get = usage.find(|line| line.contains("kad-node get")).unwrap();
-    let (_, arguments) = get.rsplit_once("kad-node ").unwrap();
-    let arguments: Vec<&str> = arguments
-        .strip_suffix(" -o copy")
-        .unwrap()
-        .split(' ')
+    let _steps = child.stdout.take();
+    let usage = BufReader::new(child.stderr.take().unwrap()).lines();
+    let usage: Vec<String> = usage
+        .map(Result::unwrap)
+        .take_while(|line| !line.contains("Ctrl-C"))
         .collect();
-    let found = run(&arguments);
-    assert_eq!(found.status.code(), Some(0), "{}", found.stderr);
-    assert_eq!(found.stdout.len(), 5_000_000);
+
+    for (name, expected) in [
+        ("ping", "round trip"),
+        ("peers", "shared bits"),
+        ("kv put", "greeting"),
+        ("kv get", "here"),
+        ("lookup --trace", "a record, on 4 nodes"),
+        ("ui", "http://127.0.0.1:"),
+    ] {
+        let marker = format!(" {name} --data ");
+        let line = usage.iter().find(|line| line.contains(&marker));
+        let mut shell = prepared(Command::new("sh"));
+        shell.args(["-c", line.expect(name)]).current_dir("/");
+        let printed = finish(shell.env_remove("DISPLAY").env_remove("WAYLAND_DISPLAY"));
+        assert!(printed.status.success(), "{line:?}: {printed:?}");
+        let stdout = String::from_utf8(printed.stdout).unwrap();
+        assert!(stdout.contains(expected), "{line:?}: {stdout}");
+    }
     interrupt(&child);
     assert_eq!(child.wait().unwrap().code(), Some(0));
     assert_eq!(count_entries(temporary.path()), 0);
@@ -65,7 +88,7 @@ fn an_interrupted_test_network_removes_its_stores() {
     let temporary = tempfile::tempdir().unwrap();
     let mut command = kad_node();
     // Too many nodes to finish before the signal arrives.
-    command.args(["testnet", "--nodes", "200"]);
+    command.args(["testnet", "--nodes", "200", "--file", "/dev/null"]);
     let child = command.env("TMPDIR", temporary.path()).spawn().unwrap();
     until("several stores exist", || {
         let directory = fs::read_dir(temporary.path()).unwrap().next();
@@ -89,6 +112,8 @@ fn invalid_arguments_are_refused() {
         unreadable.contains("/nowhere/at/all cannot be read"),
         "{unreadable}"
     );
+    assert!(run(&["testnet", "", "a"]).failure(2).contains("1 to 1024"));
+    assert_eq!(run(&["testnet", "key"]).status.code(), Some(2));
     for arguments in [["--kill", "0.95"], ["--nodes", "3"]] {
         let refused = run(&[&["testnet"][..], &arguments].concat());
         assert_eq!(refused.status.code(), Some(2), "{arguments:?}");

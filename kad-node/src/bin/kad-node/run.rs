@@ -238,7 +238,7 @@ fn api_options(settings: &Settings, data: Option<&DataDirectory>) -> ApiOptions 
     options
 }
 
-fn raise_file_limit() -> nix::Result<()> {
+pub(crate) fn raise_file_limit() -> nix::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(
         Resource::RLIMIT_NOFILE,

@@ -1,56 +1,74 @@
-//! `testnet`: a demo that checks itself. Nodes in one process store a file, some nodes are killed
-//! without warning, and a surviving node reads the file back.
+//! `testnet`: a demo of Kademlia that checks itself. Nodes in one process join, store a value, look
+//! it up, lose a quarter of their number, read the value, and restore its copies.
 
-use std::net::{Ipv4Addr, SocketAddr};
+mod content;
+mod keep;
+mod network;
+mod route;
+
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use futures::future::join_all;
-use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use indicatif::DecimalBytes;
-use kad_core::Key;
-use kad_net::WireAddress as _;
-use kad_node::api::types::Code;
-use kad_node::files::{self, GetFileOptions, PutFileOptions};
-use kad_node::{Builder, Node, PutOptions, QuicLimits};
-use kad_store::{RedbBackend, RedbConfig};
-use serde_json::json;
+use kad_core::{Key, NodeId};
+use kad_node::Node;
+use serde::Serialize;
 
+use self::content::Content;
+use self::network::{Holders, Network};
+use self::route::Route;
 use crate::failure::Failure;
 use crate::format::counted;
 use crate::output::{self, CommandResult, Output};
-use crate::progress::Progress;
+use crate::run::raise_file_limit;
 use crate::signals::Signals;
 
-/// Each node needs a socket, an open file, some tasks and up to 20 MB of memory.
+/// Each node needs a socket, some tasks and up to 20 MB of memory.
 const MAX_NODES: u64 = 1_000;
 
-/// Nodes that join at a time, all through the first.
-const MAX_JOINING: usize = 8;
-
-/// Size of the file if none is given.
-const DEFAULT_BYTES: usize = 5_000_000;
-
 #[derive(Debug, Clone, clap::Args)]
-#[command(
-    after_help = "Examples:\n  kad-node testnet\n  kad-node testnet --file holiday.jpg --kill 0.5\n  \
-                  kad-node testnet --keep\n\n\
-                  Exit status 0: the file was read back unchanged after the nodes were killed. The nodes store their \
-                  records in a temporary directory, which is removed when the command ends."
-)]
+#[command(after_help = "\
+Examples:
+  kad-node testnet
+  kad-node testnet color blue --keep
+  kad-node testnet --file holiday.jpg --kill 0.5
+
+The nodes have the default settings, and use QUIC on loopback. Nothing stays on the disk when the command ends.
+Exit status 0: the data was read back unchanged after the nodes were killed, and its copies have returned.")]
 pub(crate) struct Args {
-    /// Number of nodes
-    #[arg(long, value_name = "N", default_value_t = 25, value_parser = clap::value_parser!(u64).range(4..=MAX_NODES))]
-    nodes: u64,
-    /// File to store [default: 5 MB of random data]
-    #[arg(long, value_name = "FILE")]
+    /// Key to store, of 1 to 1024 bytes [default: city]
+    #[arg(requires = "value")]
+    key: Option<String>,
+    /// Its value, of at most 64 KiB [default: Paris]
+    #[arg(allow_negative_numbers = true)]
+    value: Option<String>,
+    /// Store this file instead of a key and a value
+    #[arg(long, value_name = "FILE", conflicts_with = "key")]
     file: Option<PathBuf>,
+    /// Number of nodes
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(4..=MAX_NODES))]
+    nodes: u64,
     /// Share of the nodes to kill, from 0 to 0.5
     #[arg(long, value_name = "SHARE", default_value_t = 0.25, value_parser = share)]
     kill: f64,
-    /// Leave the network running, and print how to use it
+    /// Leave the network running, and print commands that use it
     #[arg(long)]
     keep: bool,
+}
+
+/// The result for `--json`. Copies are summed over all records of a file.
+#[derive(Serialize)]
+struct Report {
+    nodes: u64,
+    killed: usize,
+    /// The key in the DHT.
+    key: Key,
+    bytes: usize,
+    records: usize,
+    hops: usize,
+    copies_stored: usize,
+    copies_after_kill: usize,
+    copies_after_repair: usize,
 }
 
 fn share(text: &str) -> Result<f64, String> {
@@ -63,183 +81,188 @@ fn share(text: &str) -> Result<f64, String> {
 
 pub(crate) async fn execute(args: Args) -> CommandResult {
     let mut signals = Signals::new()?;
+    let content = signals.interruptible(Content::of(&args)).await?;
+    // The default number of nodes fits into any usual limit.
+    let _ = raise_file_limit();
     // Dropping it removes the directory, also after an error or a signal.
     let directory = tempfile::tempdir().map_err(|error| {
         Failure::usage(format!("a temporary directory cannot be created: {error}"))
             .with_hint("name a writable directory with TMPDIR")
     })?;
-    let (mut output, nodes, key) = signals.interruptible(run(&args, directory.path())).await?;
+    let demo = demonstrate(&args, &content, directory.path());
+    let (report, network) = signals.interruptible(demo).await?;
+    let output = Output::json_only(&report);
+    signals.interruptible(output.print()).await?;
     if args.keep {
-        signals
-            .interruptible(std::mem::take(&mut output).print())
-            .await?;
-        // After `cargo run`, the program is not in the PATH.
-        let program = std::env::args_os()
-            .next()
-            .unwrap_or_else(|| "kad-node".into());
-        let program = program.display();
-        let network = network_name();
-        let peer = first_address(&nodes);
-        let join = format!("--network {network} --bootstrap {peer}");
-        output::eprint_line("The network is running. In another terminal:");
-        output::eprint_line(&format!("  {program} put FILE {join}"));
-        output::eprint_line(&format!("  {program} get {key} {join} -o copy"));
-        output::eprint_line("Press Ctrl-C to stop it.");
-        signals.recv().await;
-    }
-    join_all(nodes.iter().map(Node::shutdown)).await;
-    Ok(output)
-}
-
-/// Returns the result, the surviving nodes, and the key of the file.
-async fn run(args: &Args, directory: &Path) -> Result<(Output, Vec<Node>, Key), Failure> {
-    let content = match &args.file {
-        Some(path) => tokio::fs::read(path).await.map_err(|error| {
-            let name = path.display();
-            Failure::usage(format!("{name} cannot be read: {error}; give another file"))
-        })?,
-        None => {
-            let mut random = vec![0; DEFAULT_BYTES];
-            getrandom::fill(&mut random).map_err(Failure::usage)?;
-            random
-        }
-    };
-    let started_at = Instant::now();
-    let mut nodes = start(args.nodes as usize, directory).await?;
-    print_step(format!(
-        "started {} nodes on this machine in {:.1} s",
-        args.nodes,
-        started_at.elapsed().as_secs_f64()
-    ))
-    .await?;
-
-    let started_at = Instant::now();
-    let total = Some(content.len() as u64);
-    let bar = Progress::bytes("storing the file", total);
-    let writer = nodes[nodes.len() - 1].files();
-    let report = |done: files::Progress| bar.set_bytes(done.bytes, None);
-    // No copy may still be on its way when the writer is killed.
-    let options = PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
-    let put = writer.put(&content[..], options, report).await;
-    let put = put.map_err(|error| {
-        Failure::new(
-            Code::Internal,
-            format!("the file could not be stored: {error}"),
+        keep::serve_commands(
+            &network,
+            &content,
+            report.key,
+            directory.path(),
+            &mut signals,
         )
-    })?;
-    drop(bar);
-    print_step(format!(
-        "stored a file of {} in {:.1} s: {}, each on at least {}",
-        DecimalBytes(put.bytes),
-        started_at.elapsed().as_secs_f64(),
-        counted(put.chunks, "chunk"),
-        counted(put.min_replicas as u64, "node")
-    ))
-    .await?;
-
-    // The writer is the last node. The first node survives: it is the reader, and the bootstrap
-    // node for `--keep`.
-    let killed = (nodes.len() as f64 * args.kill).round() as usize;
-    for node in nodes.split_off(nodes.len() - killed) {
-        // The node stops sending before it is dropped, so that its peers are not notified. This
-        // returns false only without QUIC.
-        let _ = node.blackhole();
-    }
-    if killed > 0 {
-        print_step(format!(
-            "killed {killed} of the {} nodes without warning, including the node that uploaded the \
-             file",
-            args.nodes
-        ))
         .await?;
     }
-
-    let started_at = Instant::now();
-    let bar = Progress::bytes("reading the file", total);
-    let mut copy = Vec::new();
-    let reader = nodes[0].files();
-    let report = |done: files::Progress| bar.set_bytes(done.bytes, None);
-    let get = reader
-        .get(put.key, &mut copy, GetFileOptions::default(), report)
-        .await;
-    get.map_err(|error| {
-        Failure::new(
-            Code::Internal,
-            format!("the file could not be read back: {error}"),
-        )
-    })?;
-    drop(bar);
-    if copy != content {
-        return Err(Failure::new(
-            Code::Internal,
-            "the file that was read back differs from the original",
-        ));
-    }
-    let text = format!(
-        "read the file back at another node in {:.1} s: every byte matches",
-        started_at.elapsed().as_secs_f64()
-    );
-    let fields = json!({
-        "nodes": args.nodes,
-        "killed": killed,
-        "key": put.key.to_string(),
-        "bytes": put.bytes,
-        "chunks": put.chunks,
-        "copies": put.min_replicas,
-    });
-    Ok((Output::new(fields, text), nodes, put.key))
+    // The nodes have nothing to save, and an orderly shutdown would publish a record for each.
+    drop(network);
+    Ok(Output::default())
 }
 
-/// Prints a step of the demo.
-async fn print_step(text: String) -> Result<(), Failure> {
-    if output::is_quiet() {
-        Ok(())
+/// Runs all steps. Returns their result, and the surviving nodes.
+async fn demonstrate(
+    args: &Args,
+    content: &Content,
+    directory: &Path,
+) -> Result<(Report, Network), Failure> {
+    // A file may be too large for the memory, as the network stores it six times.
+    let stores = args.file.is_some().then_some(directory);
+    let mut network = join(args.nodes as usize, stores).await?;
+
+    let key = store(&network, content).await?;
+    let stored = network.holders().await?;
+    let killed = (args.nodes as f64 * args.kill).round() as usize;
+    let victims = network.choose_victims(key, killed);
+    let reader = network.choose_reader(key, &victims).await?;
+    let hops = look_up(&reader, key).await?;
+
+    let surviving = kill(&mut network, &victims, &stored).await?;
+    read(&reader, content, key).await?;
+    let repaired = repair(&network, &stored, &surviving).await?;
+
+    let report = Report {
+        nodes: args.nodes,
+        killed,
+        key,
+        bytes: content.bytes().len(),
+        records: stored.records(),
+        hops,
+        copies_stored: stored.copies(),
+        copies_after_kill: surviving.copies(),
+        copies_after_repair: repaired.copies(),
+    };
+    Ok((report, network))
+}
+
+async fn join(count: usize, stores: Option<&Path>) -> Result<Network, Failure> {
+    let step = Step::begin("1. Nodes join").await?;
+    let network = Network::start(count, stores).await?;
+    step.end(format!(
+        "{count} nodes have joined through one bootstrap node, over QUIC on this machine.\n\
+         A routing table has {} on average so far.",
+        counted(network.mean_contacts().await? as u64, "contact")
+    ))
+    .await?;
+    Ok(network)
+}
+
+async fn store(network: &Network, content: &Content) -> Result<Key, Failure> {
+    let step = Step::begin("2. A value is stored (STORE)").await?;
+    let writer = network.writer();
+    let (key, placement) = content.store(writer).await?;
+    step.end(format!(
+        "Node {} has stored {content}.\n{placement}",
+        short_id(writer.id())
+    ))
+    .await?;
+    Ok(key)
+}
+
+/// Returns the number of hops to the closest node.
+async fn look_up(reader: &Node, key: Key) -> Result<usize, Failure> {
+    let step = Step::begin("3. A lookup closes in on the key (FIND_NODE)").await?;
+    let route = Route::trace(reader, key).await?;
+    step.end(route.to_string()).await?;
+    Ok(route.hops())
+}
+
+/// Returns the holders that are left.
+async fn kill(
+    network: &mut Network,
+    victims: &BTreeSet<NodeId>,
+    stored: &Holders,
+) -> Result<Holders, Failure> {
+    let step = Step::begin("4. Nodes fail").await?;
+    network.kill(victims);
+    let surviving = network.holders().await?;
+    let text = if victims.is_empty() {
+        "No node was killed.".to_owned()
     } else {
-        Output::new((), text).print().await
+        format!(
+            "Killed {} without warning, including the writer.\nCopies left: {} of {}.",
+            counted(victims.len() as u64, "node"),
+            surviving.copies(),
+            stored.copies()
+        )
+    };
+    step.end(text).await?;
+    Ok(surviving)
+}
+
+async fn read(reader: &Node, content: &Content, key: Key) -> Result<(), Failure> {
+    let step = Step::begin("5. The value is read (FIND_VALUE)").await?;
+    content.verify(reader, key).await?;
+    step.end(format!(
+        "Node {} has read {content}. Every byte matches.",
+        short_id(reader.id())
+    ))
+    .await
+}
+
+/// Returns the holders after the repair.
+async fn repair(
+    network: &Network,
+    stored: &Holders,
+    surviving: &Holders,
+) -> Result<Holders, Failure> {
+    let step = Step::begin("6. The copies return").await?;
+    let repaired = network.repair().await?;
+    let mut text = format!(
+        "Nodes ping their contacts and repair their records once an hour. The demo has started that now.\n\
+         Copies: {} before, {} after the repair. No further copy is needed.",
+        surviving.copies(),
+        repaired.copies()
+    );
+    let lost = stored.records().saturating_sub(repaired.records());
+    if lost > 0 {
+        text += &format!(
+            "\n{} lost all copies. Readers compute such chunks from the file's parity.",
+            counted(lost as u64, "chunk")
+        );
+    }
+    step.end(text).await?;
+    Ok(repaired)
+}
+
+/// A running step of the demo, whose title has been printed.
+struct Step {
+    began: Instant,
+}
+
+impl Step {
+    async fn begin(title: &str) -> Result<Self, Failure> {
+        print(title.to_owned()).await?;
+        Ok(Self {
+            began: Instant::now(),
+        })
+    }
+
+    /// Prints the result of the step, and its duration.
+    async fn end(self, result: String) -> Result<(), Failure> {
+        let seconds = self.began.elapsed().as_secs_f64();
+        let result = format!("{result} ({seconds:.1} s)");
+        let lines = result.lines().map(|line| format!("   {line}\n"));
+        print(lines.collect()).await
     }
 }
 
-/// The name of the network, which differs between test networks on one machine.
-fn network_name() -> String {
-    format!("testnet-{}", std::process::id())
-}
-
-/// The address of the first node.
-fn first_address(nodes: &[Node]) -> SocketAddr {
-    nodes[0].local().address.sockets()[0]
-}
-
-/// A node on loopback, with its store in `directory`.
-///
-/// The node has no data directory: it would save its contacts there in the background, while the
-/// directory is removed.
-fn builder(number: usize, directory: &Path) -> Result<Builder, Failure> {
-    let path = directory.join(format!("{number}.redb"));
-    let store = RedbBackend::open(&path, &RedbConfig::default()).map_err(|error| {
-        Failure::usage(format!("{} cannot be created: {error}", path.display()))
-    })?;
-    let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    Ok(Node::builder()
-        .network(network_name())
-        .listen(listen)
-        // All nodes share the memory of one machine.
-        .quic_limits(QuicLimits::default())
-        .store(store))
-}
-
-async fn start(count: usize, directory: &Path) -> Result<Vec<Node>, Failure> {
-    let bar = Progress::items("starting nodes", count);
-    let mut nodes = vec![builder(0, directory)?.spawn().await?];
-    let peer = first_address(&nodes);
-    let joining = (1..count).map(async |number| {
-        let node = builder(number, directory)?.bootstrap(peer).spawn().await?;
-        node.joined().await?;
-        Ok::<_, Failure>(node)
-    });
-    let mut joining = stream::iter(joining).buffered(MAX_JOINING);
-    while let Some(node) = joining.try_next().await? {
-        nodes.push(node);
-        bar.set_count(nodes.len(), count);
+async fn print(text: String) -> Result<(), Failure> {
+    if output::is_quiet() {
+        return Ok(());
     }
-    Ok(nodes)
+    Output::new((), text).print().await
+}
+
+/// The first 8 hexadecimal digits of an id or a key.
+fn short_id(id: impl ToString) -> String {
+    format!("{:.8}", id.to_string())
 }
