@@ -20,12 +20,12 @@ groups:
           summary: "{{ $labels.instance }} cannot do its work"
           description: "It cannot join its network, or its store fails. 'kad-node status' on that machine says which, and what to do."
       - alert: KadNodeOneCopy
-        expr: kad_chunks_only_here > 0
+        expr: kad_records_only_here > 0
         for: 15m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} chunks are lost if {{ $labels.instance }} is lost"
+          summary: "{{ $value }} records are lost if {{ $labels.instance }} is lost"
           description: "No other node that answers holds them. Start the other nodes, add one, or raise --max-storage on them."
       - alert: KadNodeDegraded
         expr: kad_health_status == 1

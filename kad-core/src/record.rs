@@ -39,8 +39,8 @@ pub use self::versions::{is_renewable, next_key_value, next_seq, next_version, r
 use crate::crypto::{self, Domain, Keypair};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 
-/// The largest immutable value in bytes, 256 KiB: a chunk of a file. `docs/performance.md` compares
-/// other sizes.
+/// The largest immutable value in bytes, 256 KiB: a chunk of a file. `docs/performance.md` gives
+/// the reason.
 pub const MAX_VALUE: usize = 256 * 1024;
 
 /// The largest value of a mutable record or of a key-value pair in bytes, 64 KiB. Its writer sends

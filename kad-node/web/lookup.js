@@ -60,7 +60,7 @@ function summary({ key, closest, holders, node, trace, elapsed_ms }, name) {
       Requests: `${trace.length} in ${millis(elapsed_ms)}`,
       Node: node && [`${node.mode} mode`, ...addresses].join(", "),
       Relays: node?.relays.map(nameOf).join(", "),
-      Holders: !node && closest.length > 0 && (holders.map(name).join(", ") || "none: no file or record was found"),
+      Holders: !node && closest.length > 0 && (holders.map(name).join(", ") || "none: no record was found"),
     }));
 }
 

@@ -11,7 +11,7 @@ import * as routing from "./routing.js";
 import { connect, on, state } from "./state.js";
 
 /** Each screen has a `title` and `draw()`. It may have `enter(argument)`, and `refresh()` for every 5 s. */
-const SCREENS = { overview, files, members, routing, lookup };
+const SCREENS = { overview, routing, lookup, files, members };
 
 let current = "overview";
 let announcedHealth;

@@ -1,4 +1,4 @@
-// The first screen: health with remedies, the machines, space and traffic.
+// The first screen: health with remedies, the peers, the hash table, space and traffic.
 
 import { call } from "./api.js";
 import { $, ICONS, button, card, copyable, empty, facts, failure, h, icon, loading, notice, svg, update } from "./dom.js";
@@ -32,8 +32,7 @@ export function draw() {
   const { status } = state;
   update($("screen-overview"),
     health(status),
-    h("div.columns", network(status), pins(), space(status), traffic(status)),
-    details(status));
+    h("div.columns", network(status), hashTable(status), space(status), traffic(status), details(status), pins()));
 }
 
 function health({ problems, warnings }) {
@@ -88,6 +87,16 @@ function network(status) {
     status.membership
       ? h("a.more", { href: "#members" }, counted(others.length + 1, "member"))
       : h("a.more", { href: "#routing" }, counted(others.length, "peer")));
+}
+
+function hashTable({ contacts, network_size, records }) {
+  return card("Distributed hash table",
+    facts({
+      "Routing table": counted(contacts, "contact"),
+      "Network size": network_size && `about ${counted(network_size, "node")}`,
+      "On this node": counted(records, "record"),
+    }),
+    h("a.more", { href: "#lookup" }, "Trace a lookup"));
 }
 
 function pins() {

@@ -132,7 +132,7 @@ pub struct Commit<'a> {
 /// A table of a [`Backend`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Table {
-    /// The metadata of each record, 49 bytes. [`Store::open`](crate::Store::open) reads the whole
+    /// The metadata of each record, 50 bytes. [`Store::open`](crate::Store::open) reads the whole
     /// table.
     Entries,
     /// The records, up to [`MAX_RECORD`](kad_core::raw::MAX_RECORD) bytes or a megabyte each,

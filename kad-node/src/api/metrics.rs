@@ -109,9 +109,9 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
     let metrics = [
         ("kad_healthy", "Whether any one machine may now be lost", assessed(|health| (health.health == HealthState::Healthy).into())),
         ("kad_health_status", "Exit status of 'kad-node status': 0 healthy, 1 degraded, 3 unhealthy", assessed(|health| health.health.exit_status().into())),
-        ("kad_chunks_under_replicated", "Chunks of this node with too few copies", assessed(|health| health.under_replicated)),
-        ("kad_chunks_only_here", "Chunks that no other node holds", assessed(|health| health.only_here)),
-        ("kad_chunks_left_to_fetch", "Chunks that this node has yet to fetch", assessed(|health| health.left_to_fetch)),
+        ("kad_records_under_replicated", "Records of this node with too few copies", assessed(|health| health.under_replicated)),
+        ("kad_records_only_here", "Records that no other node holds", assessed(|health| health.only_here)),
+        ("kad_records_left_to_fetch", "Records that this node has yet to fetch", assessed(|health| health.left_to_fetch)),
         ("kad_pins_incomplete", "Pinned files of which this node lacks chunks", assessed(|health| health.incomplete_pins)),
         ("kad_pins_unreadable", "Pinned files with chunks that no node which answers has", assessed(|health| health.unreadable_pins)),
         ("kad_unreachable_nodes", "Storing nodes that do not answer", assessed(|health| health.unreachable.len() as u64)),

@@ -87,7 +87,7 @@ fn operations() -> Vec<Operation> {
             .authority().query::<RevokeQuery>().json::<Revoked>(200),
         op("post /v1/members/{member}/restorations", "restoreMemberPins", "Pin again what a revoked member had at a given time")
             .authority().query::<RecoverQuery>().json::<Recovered>(200),
-        op("post /v1/leave", "leave", "Hand all chunks over to the other nodes, and stop")
+        op("post /v1/leave", "leave", "Hand all records over to the other nodes, and stop")
             .query::<LeaveQuery>().json::<Left>(200),
         op("get /v1/events", "watchNode", "Events: status (Status), peers (Peers), pin (PinChange), leaving (Leaving)")
             .events(),

@@ -85,7 +85,7 @@ impl Api {
                 .map(|disk| disk.free),
             bytes_sent: stats.transport.bytes_sent,
             bytes_received: stats.transport.bytes_received,
-            repaired_chunks: stats.core.records_pulled + stats.core.records_pushed,
+            repaired_records: stats.core.records_pulled + stats.core.records_pushed,
             repair_bytes: stats.repair_bytes,
             clock_offset: stats.core.clock_offset,
             uptime_s: self.shared.started.elapsed().as_secs(),
@@ -157,13 +157,13 @@ fn space_warning(storage: &StorageStats) -> Option<String> {
     ))
 }
 
-/// The warning for chunks whose missing copies no node has space for.
-pub(super) fn short_of_space_warning(chunks: u64) -> Option<String> {
-    let noun = if chunks == 1 { "chunk" } else { "chunks" };
+/// The warning for records whose missing copies no node has space for.
+pub(super) fn short_of_space_warning(records: u64) -> Option<String> {
+    let noun = if records == 1 { "record" } else { "records" };
     let remedy = "raise --max-storage on those nodes, or add a node";
-    (chunks > 0).then(|| {
+    (records > 0).then(|| {
         format!(
-            "nodes are full, so there are fewer copies than wanted of {chunks} {noun}; {remedy}"
+            "nodes are full, so there are fewer copies than wanted of {records} {noun}; {remedy}"
         )
     })
 }

@@ -175,7 +175,7 @@ fn with_half_of_twelve_nodes_full_all_copies_are_made_and_return_after_a_wipe() 
     let moved = || {
         machines
             .running()
-            .map(|machine| machine.status()["repaired_chunks"].as_u64().unwrap())
+            .map(|machine| machine.status()["repaired_records"].as_u64().unwrap())
             .sum::<u64>()
     };
     let before = moved();

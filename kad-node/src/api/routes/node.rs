@@ -201,7 +201,7 @@ pub(super) async fn leave(
     let mut warnings = Vec::new();
     if query.force {
         node.leave_now().await?;
-        let warning = "no chunk was handed over, so keep the data directory until the other nodes are healthy";
+        let warning = "no record was handed over, so keep the data directory until the other nodes are healthy";
         warnings.push(warning.to_owned());
     } else {
         let leaving = node.leave(|done| {

@@ -48,8 +48,8 @@ pub struct Status {
     pub bytes_sent: u64,
     /// Bytes of messages received since the start.
     pub bytes_received: u64,
-    /// Chunks that repairs have fetched or sent since the start.
-    pub repaired_chunks: u64,
+    /// Records that repairs have fetched or sent since the start.
+    pub repaired_records: u64,
     /// The traffic of these repairs.
     pub repair_bytes: u64,
     /// Seconds by which the clocks of peers are ahead.
@@ -68,13 +68,13 @@ pub struct Health {
     pub health: HealthState,
     /// Each problem with its remedy, the gravest first.
     pub problems: Vec<String>,
-    /// Chunks with too few copies.
+    /// Records with too few copies.
     pub under_replicated: u64,
-    /// Of these, the chunks that no other node holds.
+    /// Of these, the records that no other node holds.
     pub only_here: u64,
-    /// Chunks that lack copies only because nodes are full.
+    /// Records that lack copies only because nodes are full.
     pub short_of_space: u64,
-    /// Chunks that this node has yet to fetch.
+    /// Records that this node has yet to fetch.
     pub left_to_fetch: u64,
     /// Pinned files with chunks that no node which answers has.
     pub unreadable_pins: u64,
@@ -147,7 +147,7 @@ pub struct IgnoredAddress {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Storage {
-    /// Chunks and signed records.
+    /// Records of all kinds, including the chunks of files.
     pub records: u64,
     /// Their bytes.
     pub record_bytes: u64,
@@ -273,15 +273,15 @@ pub struct LeaveQuery {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Leaving {
-    /// Chunks whose copies the other holders have read.
+    /// Records whose copies the other holders have read.
     pub verified: u64,
     /// Copies that were sent.
     pub sent: u64,
-    /// Chunks that lacked a copy at the start.
+    /// Records that lacked a copy at the start.
     pub total: u64,
 }
 
-/// A node that has handed its chunks over, and now stops.
+/// A node that has handed its records over, and now stops.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Left {

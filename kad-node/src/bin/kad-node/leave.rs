@@ -19,12 +19,12 @@ use crate::session::running_node;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node leave\n\n\
-    The other nodes first read their copies of this node's chunks, so that no damaged copy counts.\n\n\
-    Exit status 0 without --force: other nodes hold all chunks, and the node has stopped; its data directory can be \
+    The other nodes first read their copies of this node's records, so that no damaged copy counts.\n\n\
+    Exit status 0 without --force: other nodes hold all records, and the node has stopped; its data directory can be \
     deleted. After a failure or Ctrl-C, the node continues as before.\n\n\
     A network of members keeps its pins. Otherwise the command lists the pins, so that you can add them on another node.")]
 pub(crate) struct LeaveArgs {
-    /// Leave at once and hand nothing over, even if this node has the last copy of a chunk
+    /// Leave at once and hand nothing over, even if this node has the last copy of a record
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -74,7 +74,7 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
     }
     let mut text = "left the network and stopped".to_owned();
     if !force {
-        text += &format!("; other nodes hold all chunks ({} sent)", left.sent);
+        text += &format!("; other nodes hold all records ({} sent)", left.sent);
     }
     if data.is_system() {
         text +=
@@ -82,7 +82,8 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
     }
     if !pins.is_empty() {
         text += "\n\nThe node had these pins. To keep a file, run 'kad-node pin add KEY --label \
-                 LABEL' on another node.\n";
+                 LABEL' on another node.\nTo keep a pair, a signed record or an announcement, write it \
+                 again there.\n";
         text += &list::table(&pins);
     }
     Ok(Output::new(Retired { left, pins }, text))
@@ -112,7 +113,7 @@ async fn show_progress(mut events: Events) {
             next_verified = Instant::now() + NOTICE_INTERVAL;
             notice(&format!(
                 "verifying the other copies: {} so far",
-                counted(verified, "chunk")
+                counted(verified, "record")
             ));
         }
         progress.set_count(sent as usize, total.max(sent) as usize);
@@ -120,7 +121,7 @@ async fn show_progress(mut events: Events) {
             next_notice = Instant::now() + NOTICE_INTERVAL;
             notice(&format!(
                 "handing over {}: {sent} sent",
-                counted(total, "chunk")
+                counted(total, "record")
             ));
         }
     }

@@ -75,10 +75,10 @@ fn summary(lookup: &Lookup) -> String {
     );
     match (&lookup.node, lookup.holders.len() as u64) {
         (Some(node), _) => describe_node(&mut text, node),
-        (None, 0) => text.field("found", "no running node, file or record"),
+        (None, 0) => text.field("found", "no running node, and no record"),
         (None, holders) => text.field(
             "found",
-            format!("a file or a record, on {}", counted(holders, "node")),
+            format!("a record, on {}", counted(holders, "node")),
         ),
     }
     text.field(

@@ -82,17 +82,33 @@ struct Cli {
 
 /// The commands in the order of the help, which clap cannot group.
 const GROUPS: [(&str, &[&str]); 7] = [
+    ("Start here", &["testnet", "run"]),
     (
-        "Node",
+        "The DHT",
         &[
-            "run", "status", "peers", "ui", "token", "leave", "forget", "store",
+            "kv",
+            "record",
+            "provide",
+            "providers",
+            "lookup",
+            "ping",
+            "peers",
+            "crawl",
         ],
     ),
-    ("Records", &["kv", "record", "provide", "providers"]),
-    ("Members", &["network", "member"]),
-    ("Files", &["put", "get", "ls", "pin", "gc"]),
-    ("Connections", &["service", "forward", "connect", "listen"]),
-    ("Network", &["ping", "lookup", "crawl", "testnet"]),
+    (
+        "Operating a node",
+        &["status", "ui", "token", "leave", "forget", "store"],
+    ),
+    (
+        "Files, built on the DHT",
+        &["put", "get", "ls", "pin", "gc"],
+    ),
+    ("Members, built on the DHT", &["network", "member"]),
+    (
+        "Connections, built on the DHT",
+        &["service", "forward", "connect", "listen"],
+    ),
     ("Other", &["key", "completions", "help"]),
 ];
 
@@ -102,8 +118,8 @@ Examples:
   kad-node run &
   kad-node kv put city Paris
   kad-node kv get city
+  kad-node lookup city --trace
   kad-node put notes.txt
-  kad-node get KEY -o copy.txt
 
 Commands use the node that is running in the data directory, or the system service. With --bootstrap or --mainline, they start a temporary node.
 
@@ -130,7 +146,7 @@ enum Command {
     Run(Box<run::Args>),
     /// Show whether the data of a running node is safe, and what to do if it is not
     Status(status::Args),
-    /// List the peers or the members that a running node knows
+    /// List the routing table of a running node, or its members
     #[command(after_help = status::PEERS_HELP)]
     Peers(NodeArgs),
     /// Open the web page of a running node
@@ -146,15 +162,14 @@ enum Command {
     Pin(pin::Command),
     /// Free space now: delete expired records and the chunks of removed pins
     Gc(gc::Args),
-    /// Hand all chunks of a running node over to the other nodes, and stop it for good
+    /// Hand all records of a running node over to the other nodes, and stop it for good
     Leave(leave::LeaveArgs),
     /// Stop counting a machine that is gone for good
     Forget(leave::ForgetArgs),
     /// Copy a store to or from PostgreSQL, or sweep its bucket
     #[command(subcommand)]
     Store(store::Command),
-    /// Test a network on this machine: store a file, kill a quarter of the nodes, and read the file
-    /// back
+    /// Watch Kademlia at work among 100 nodes on this machine
     Testnet(testnet::Args),
     /// Print the token for the HTTP API on TCP
     Token(token::Args),
@@ -165,7 +180,7 @@ enum Command {
     /// List a stored directory
     #[command(after_help = ls::HELP)]
     Ls(resolve::LocationArgs),
-    /// Store, read, watch or delete a value under a key of your choice
+    /// Store, read, watch or delete a value under any key (STORE, FIND_VALUE)
     #[command(subcommand, after_help = key_value::HELP)]
     Kv(key_value::Command),
     /// Write, read, watch or delete a signed record, which only its owner can change
@@ -175,9 +190,9 @@ enum Command {
     Provide(provide::ProvideArgs),
     /// List the providers of a topic or a key
     Providers(provide::ProvidersArgs),
-    /// Find a node by its name or id, or the holders and the closest nodes of a key
+    /// Find a node, or the closest nodes and the holders of a key (FIND_NODE)
     Lookup(lookup::Args),
-    /// Check that a node answers, and measure the round trip
+    /// Check that a node answers, and measure the round trip (PING)
     Ping(ping::Args),
     /// Add, list or remove services: ports that peers reach by name
     #[command(subcommand)]

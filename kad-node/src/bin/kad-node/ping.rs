@@ -146,14 +146,14 @@ async fn ping(node: &Node, peer: &Peer) -> CommandResult {
     text.field("version", pinged.version.as_deref().unwrap_or("unknown"));
     text.field("round trip", format!("{} ms", pinged.round_trip_ms));
     text.field("observed", pong.observed);
-    text.field("clock", format!("offset {:+} s", pinged.clock_difference_s));
+    text.field("clock offset", format!("{:+} s", pinged.clock_difference_s));
     match free {
         None => text.field(
             "stores",
             "no: by its configuration, or because its store fails",
         ),
         Some(0) => text.field("stores", "no: it is full"),
-        Some(free) => text.field("stores", format!("yes, {} more", DecimalBytes(free))),
+        Some(free) => text.field("stores", format!("yes, {} free", DecimalBytes(free))),
     }
     Ok(Output::new(pinged, text.to_string()))
 }

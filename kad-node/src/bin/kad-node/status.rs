@@ -173,7 +173,7 @@ fn describe(status: &Status) -> String {
         "copies",
         format!(
             "{} with too few, {} left to fetch",
-            counted(health.under_replicated, "chunk"),
+            counted(health.under_replicated, "record"),
             health.left_to_fetch
         ),
     );
@@ -207,7 +207,7 @@ fn describe_storage(storage: &Storage) -> String {
     .map(DecimalBytes);
     let mut text = format!(
         "{used} of {limit} used by {}",
-        counted(storage.records, "chunk")
+        counted(storage.records, "record")
     );
     if pinned.0 > 0 {
         text += &format!(", {pinned} pinned");

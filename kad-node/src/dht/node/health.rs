@@ -171,12 +171,12 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
             Self::NotJoined(error) => write!(f, "the node has no peers: {error}"),
             Self::Application(problem) => problem.fmt(f),
             Self::Leaving => f.write_str("the node is leaving"),
-            Self::OneCopy(1) => f.write_str("1 chunk has no copy on another node"),
-            Self::OneCopy(chunks) => write!(f, "{chunks} chunks have no copy on another node"),
-            Self::UnderReplicated(1) => f.write_str("1 chunk has too few copies"),
-            Self::UnderReplicated(chunks) => write!(f, "{chunks} chunks have too few copies"),
-            Self::Fetching(1) => f.write_str("1 chunk is left to fetch"),
-            Self::Fetching(chunks) => write!(f, "{chunks} chunks are left to fetch"),
+            Self::OneCopy(1) => f.write_str("1 record has no copy on another node"),
+            Self::OneCopy(records) => write!(f, "{records} records have no copy on another node"),
+            Self::UnderReplicated(1) => f.write_str("1 record has too few copies"),
+            Self::UnderReplicated(records) => write!(f, "{records} records have too few copies"),
+            Self::Fetching(1) => f.write_str("1 record is left to fetch"),
+            Self::Fetching(records) => write!(f, "{records} records are left to fetch"),
             Self::Postponed => {
                 f.write_str("the validator has postponed records that this node should hold")
             }

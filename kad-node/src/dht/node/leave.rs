@@ -53,13 +53,13 @@ pub struct LeaveProgress {
 #[non_exhaustive]
 pub enum LeaveError {
     /// Records are only here, and no other storing node answers.
-    #[error("no other storing node answers, so no other copy of {records} chunk{} was found", if *.records == 1 { "" } else { "s" })]
+    #[error("no other storing node answers, so no other copy of {records} record{} was found", if *.records == 1 { "" } else { "s" })]
     NoOtherNode {
         /// The number of records that no other node holds.
         records: u64,
     },
     /// The other nodes have too little space for the records that are only here.
-    #[error("the other nodes have too little space for {records} chunk{} that only this node \
+    #[error("the other nodes have too little space for {records} record{} that only this node \
              holds", if *.records == 1 { "" } else { "s" })]
     NoSpace {
         /// The number of records that no other node holds.
@@ -70,7 +70,7 @@ pub enum LeaveError {
         free: u64,
     },
     /// The other nodes refused records, or failed.
-    #[error("the other nodes did not take all chunks: copies of {} are still missing", .0.under_replicated)]
+    #[error("the other nodes did not take all records: copies of {} are still missing", .0.under_replicated)]
     NotTaken(Copies),
     /// The node has stopped, or its store fails.
     #[error(transparent)]
