@@ -50,7 +50,9 @@ class Repository:
         runs = self.root / "target/runs"
         runs.write_text("")
         options = {"capture_output": True, "text": True, "start_new_session": True}
-        ended = subprocess.run([self.root / ".ci/long", *arguments], check=False, **options)
+        # A background job inherits that SIGINT is ignored.
+        command = ["env", "--default-signal=INT", self.root / ".ci/long", *arguments]
+        ended = subprocess.run(command, check=False, **options)
         return ended.returncode == 0, runs.read_text().split(), ended.stdout
 
 
@@ -60,8 +62,9 @@ def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Repository:
     return Repository(tmp_path)
 
 
-def test_a_stopped_run_goes_on_with_the_interrupted_suite(repository: Repository) -> None:
-    repository.set_suite("portability", "kill -KILL 0")
+@pytest.mark.parametrize("stop", ["kill -KILL 0", "trap 'exit 2' INT; kill -INT 0"])
+def test_a_stopped_run_goes_on_with_the_interrupted_suite(repository: Repository, stop: str) -> None:
+    repository.set_suite("portability", stop)
     assert repository.long()[:2] == (False, ["fuzz", "portability"])
     has_passed, runs, table = repository.long("--table")
     assert (has_passed, runs, table.count("not run")) == (False, [], 2)
@@ -87,8 +90,14 @@ def test_a_result_counts_only_for_its_commit(repository: Repository) -> None:
     (repository.root / "new").touch()
     for _ in range(2):
         assert repository.long()[:2] == (True, SUITES)
+    assert repository.long("--table")[:2] == (False, [])
 
     repository.commit()
     has_passed, _, table = repository.long("--table")
     assert (has_passed, table.count("another commit")) == (False, 3)
     assert repository.long()[:2] == (True, SUITES)
+
+
+def test_an_edit_during_a_run_gives_results_for_no_commit(repository: Repository) -> None:
+    repository.set_suite("portability", "touch new")
+    assert repository.long()[2].count("+changes |") == 2
