@@ -20,9 +20,9 @@ pub enum SpawnError {
     /// The socket could not be opened.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The node has a public address or public peers, and its listening or external address has this
-    /// port. Such peers ignore ports below 1024 ([`Scope::Global`](crate::Scope::Global)), so the node
-    /// could never become a server.
+    /// The listening or external address has this port. Peers at public addresses ignore ports below
+    /// 1024 ([`Scope::Global`](crate::Scope::Global)), so the node could never become their server.
+    /// A node may use such a port if it listens at a private address, and has no public bootstrap node.
     #[error("port {0} cannot be used: peers at public addresses ignore ports below 1024")]
     SystemPort(u16),
     /// The store could not be opened.

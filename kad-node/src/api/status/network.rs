@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use kad_core::wire::FIRST_USER_PORT;
 use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
 
@@ -23,6 +24,7 @@ pub(super) async fn warnings(node: &Node) -> Result<Vec<String>, NodeError> {
             )
         }));
     }
+    warnings.extend(port_warning(node.local().address.sockets(), node.scope()));
     warnings.extend(ignored_warning(&node.ignored_addresses()));
     Ok(warnings)
 }
@@ -97,6 +99,17 @@ fn client_advice(local: SocketAddr, interfaces: &[IpAddr]) -> String {
     }
 }
 
+/// A node that has started in a private network may meet public peers later.
+fn port_warning(local: &[SocketAddr], scope: Scope) -> Option<String> {
+    let port = local.iter().map(SocketAddr::port).min()?;
+    (scope == Scope::Global && port < FIRST_USER_PORT).then(|| {
+        format!(
+            "peers at public addresses ignore port {port}, so this node cannot be their server; \
+             restart it with a port from 1024 on"
+        )
+    })
+}
+
 fn ignored_warning(ignored: &[IgnoredAddress]) -> Option<String> {
     let describe =
         |ignored: &IgnoredAddress| format!("{} (from {})", ignored.address, ignored.returned_by);
@@ -114,6 +127,15 @@ fn ignored_warning(ignored: &[IgnoredAddress]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_system_port_gets_a_warning_once_a_peer_is_public() {
+        let has_warning =
+            |local: &str, scope| port_warning(&[local.parse().unwrap()], scope).is_some();
+        assert!(has_warning("10.0.0.7:443", Scope::Global));
+        assert!(!has_warning("10.0.0.7:443", Scope::Any));
+        assert!(!has_warning("10.0.0.7:1024", Scope::Global));
+    }
 
     #[test]
     fn only_a_client_behind_a_nat_is_advised_to_forward_a_port() {

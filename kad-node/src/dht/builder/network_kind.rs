@@ -37,49 +37,6 @@ impl Builder {
         contacts: &[SocketAddr],
         interfaces: &[IpAddr],
     ) -> NetworkKind {
-        if self.is_private(bootstrap, contacts, interfaces) && self.has_named_network() {
-            NetworkKind::Private
-        } else {
-            NetworkKind::Open
-        }
-    }
-
-    /// Refuses a port at which the node could never become a server, as peers at public addresses
-    /// ignore it. The arguments are those of [`Self::default_network_kind`].
-    pub(super) fn check_ports(
-        &self,
-        bootstrap: &BootstrapAddresses,
-        contacts: &[SocketAddr],
-        interfaces: &[IpAddr],
-    ) -> Result<(), SpawnError> {
-        // These nodes need no proof of reachability, and their peers accept any port.
-        let is_trusted_server = self.closed_network.is_some()
-            || self.scope == Some(Scope::Any) && self.mode == ModePolicy::Server;
-        if is_trusted_server
-            || self.mode == ModePolicy::Client
-            || self.socket.is_some()
-            || self.is_private(bootstrap, contacts, interfaces)
-        {
-            return Ok(());
-        }
-        let ports = match (self.external_address, self.listen.as_slice()) {
-            (Some(external), _) => vec![external.port()],
-            (None, []) => vec![self.default_port],
-            (None, listen) => listen.iter().map(SocketAddr::port).collect(),
-        };
-        match ports.into_iter().find(|port| is_system_port(*port)) {
-            Some(port) => Err(SpawnError::SystemPort(port)),
-            None => Ok(()),
-        }
-    }
-
-    /// Whether neither this node nor a known peer has a public address.
-    fn is_private(
-        &self,
-        bootstrap: &BootstrapAddresses,
-        contacts: &[SocketAddr],
-        interfaces: &[IpAddr],
-    ) -> bool {
         let listen = match self.listen.as_slice() {
             // Peers send a client no records, so its interfaces do not matter.
             [] if self.mode == ModePolicy::Client => &[],
@@ -95,10 +52,46 @@ impl Builder {
                     .filter(covered)
                     .any(|ip| is_public(&(*ip, 0).into()))
         };
-        self.socket.is_none()
+        let is_private = self.socket.is_none()
             && !bootstrap.is_public
             && !contacts.iter().chain(&self.external_address).any(is_public)
-            && !listen.iter().any(is_exposed)
+            && !listen.iter().any(is_exposed);
+        if is_private && self.has_named_network() {
+            NetworkKind::Private
+        } else {
+            NetworkKind::Open
+        }
+    }
+
+    /// Refuses a port at which the node could never become a server, as peers at public addresses
+    /// ignore it. Saved contacts are not considered, so that a restart never fails where the first
+    /// start has succeeded.
+    pub(super) fn check_ports(&self, bootstrap: &BootstrapAddresses) -> Result<(), SpawnError> {
+        // These nodes need no proof of reachability, and their peers accept any port.
+        let is_trusted_server = self.closed_network.is_some()
+            || self.scope == Some(Scope::Any) && self.mode == ModePolicy::Server;
+        // An unspecified address may be public even if no interface is, as in a cloud.
+        let is_private =
+            |address: &SocketAddr| !address.ip().is_unspecified() && !is_public(address);
+        let mut addresses = self.listen.iter().chain(&self.external_address);
+        let stays_private =
+            !self.listen.is_empty() && addresses.all(is_private) && !bootstrap.is_public;
+        if is_trusted_server
+            || stays_private
+            || self.mode == ModePolicy::Client
+            || self.socket.is_some()
+        {
+            return Ok(());
+        }
+        let ports = match (self.external_address, self.listen.as_slice()) {
+            (Some(external), _) => vec![external.port()],
+            (None, []) => vec![self.default_port],
+            (None, listen) => listen.iter().map(SocketAddr::port).collect(),
+        };
+        match ports.into_iter().find(|port| is_system_port(*port)) {
+            Some(port) => Err(SpawnError::SystemPort(port)),
+            None => Ok(()),
+        }
     }
 }
 
@@ -149,25 +142,34 @@ mod tests {
 
     #[test]
     fn a_system_port_is_refused_where_peers_would_ignore_it() {
-        let is_refused = |builder: Builder, interface: &str| {
-            let interfaces = [interface.parse().unwrap()];
-            let checked = builder.check_ports(&BootstrapAddresses::default(), &[], &interfaces);
+        let is_refused = |builder: Builder, is_public: bool| {
+            let bootstrap = BootstrapAddresses {
+                is_public,
+                ..BootstrapAddresses::default()
+            };
+            let checked = builder.check_ports(&bootstrap);
             matches!(checked, Err(SpawnError::SystemPort(443)))
         };
-        let https = || Builder::default().listen(at("0.0.0.0:443"));
-        assert!(is_refused(https(), "8.8.8.8"));
-        assert!(is_refused(https().mode(ModePolicy::Server), "8.8.8.8"));
-        assert!(is_refused(https().scope(Scope::Any), "8.8.8.8"));
-        assert!(is_refused(Builder::default().default_port(443), "8.8.8.8"));
-        let forwarded = Builder::default().external_address(at("8.8.8.8:443"));
-        assert!(is_refused(forwarded, "10.0.0.7"));
+        let any = || Builder::default().listen(at("0.0.0.0:443"));
+        let private = || Builder::default().listen(at("10.0.0.7:443"));
+        assert!(is_refused(any(), false));
+        assert!(is_refused(any().mode(ModePolicy::Server), false));
+        assert!(is_refused(any().scope(Scope::Any), false));
+        assert!(is_refused(Builder::default().default_port(443), false));
+        assert!(is_refused(private(), true));
+        assert!(is_refused(
+            private().external_address(at("8.8.8.8:443")),
+            false
+        ));
 
-        assert!(!is_refused(https(), "10.0.0.7"));
-        assert!(!is_refused(https().mode(ModePolicy::Client), "8.8.8.8"));
-        let forwarded = https().external_address(at("8.8.8.8:4000"));
-        assert!(!is_refused(forwarded, "10.0.0.7"));
-        let trusted = https().scope(Scope::Any).mode(ModePolicy::Server);
-        assert!(!is_refused(trusted, "8.8.8.8"));
+        assert!(!is_refused(private(), false));
+        assert!(!is_refused(any().mode(ModePolicy::Client), true));
+        assert!(!is_refused(
+            any().external_address(at("8.8.8.8:4000")),
+            true
+        ));
+        let trusted = any().scope(Scope::Any).mode(ModePolicy::Server);
+        assert!(!is_refused(trusted, true));
     }
 
     #[test]

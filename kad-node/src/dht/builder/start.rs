@@ -62,7 +62,7 @@ impl Builder {
             .copied()
             .collect();
         let bootstrap = BootstrapAddresses::resolve(&self.peers, &self.mainline).await;
-        self.check_ports(&bootstrap, &contacts, &network_kind::interfaces())?;
+        self.check_ports(&bootstrap)?;
         let mut recorded = self.with_saved(&saved, Recorded::open).await??;
         let kind_to_record = self.choose_network_kind(recorded, &bootstrap, &contacts);
         if let (Some(kind), None, None) = (self.network_kind, self.max_storage, &self.store.0) {

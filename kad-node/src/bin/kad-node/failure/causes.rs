@@ -62,6 +62,7 @@ impl From<SpawnError> for Failure {
         if let SpawnError::SystemPort(_) = error {
             return Self::usage(&error)
                 .with_hint("give a port from 1024 on, as in --listen 0.0.0.0:4000")
+                .with_hint("in a private network, listen at the machine's private address")
                 .with_hint(
                     "if you trust all peers, give every node --allow-private-addresses, and every \
                      node with such a port --mode server",
