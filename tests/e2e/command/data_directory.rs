@@ -170,12 +170,11 @@ fn root_leaves_no_file_in_the_directory_of_another_user() {
         // The default directory is in a home that sudo has passed on.
         &["run"],
         &["store", "copy", path(source.path()), data],
+        &["network", "new", "family", "--data", data],
     ] {
         let error = finish(&mut at_home(foreign.path(), arguments)).failure(2);
         assert!(error.contains("sudo -u "), "{error}");
     }
-    let created = run(&["network", "new", "family", "--data", data]);
-    assert!(!created.status.success(), "{created:?}");
     assert_eq!(fs::read_dir(&foreign).unwrap().count(), 0);
 }
 

@@ -121,7 +121,7 @@ fn the_log_can_be_json_and_never_goes_to_standard_output() {
     let ended = outcome(child);
     assert_eq!(ended.status.code(), Some(0));
     let report = String::from_utf8(ended.stdout).unwrap();
-    assert!(report.contains("0 chunks are saved in"), "{report}");
+    assert!(report.contains("0 records are saved in"), "{report}");
     assert!(!ended.stderr.is_empty());
     for line in ended.stderr.lines() {
         let entry: Value = serde_json::from_str(line).unwrap_or_else(|e| panic!("{line}: {e}"));

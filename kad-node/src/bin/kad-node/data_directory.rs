@@ -105,6 +105,7 @@ impl DataDirectory {
         .with_hint(format!(
             "run the command with 'sudo -u {name}', or give another directory"
         ))
+        .with_hint("in a container, run as that user, or give the directory to root with 'chown'")
     }
 
     /// The owner of the directory. A default directory that does not exist yet belongs to the owner

@@ -18,9 +18,10 @@ const AUTHORITY_FILE: &str = "authority.key";
 /// not need the key, so its users keep the key in their own directory.
 pub(crate) fn authority_path(given: Option<&Path>, data: &DataDirectory) -> PathBuf {
     let default = data.path.join(AUTHORITY_FILE);
+    let is_service = data.is_system() && data.is_reserved();
     match (given, user_path()) {
         (Some(given), _) => given.to_owned(),
-        (None, Some(own)) if data.is_reserved() && !default.exists() => own.join(AUTHORITY_FILE),
+        (None, Some(own)) if is_service && !default.exists() => own.join(AUTHORITY_FILE),
         (None, _) => default,
     }
 }

@@ -92,7 +92,11 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
 /// Keeps a stopped node from starting. `None` if the change has to go through the running node.
 fn lock(data: &DataDirectory) -> Result<Option<SocketGuard>, Failure> {
     if data.is_reserved() {
-        return Ok(None);
+        return if data.is_system() {
+            Ok(None)
+        } else {
+            Err(data.refuse_foreign())
+        };
     }
     match data.listen() {
         Err(SpawnError::InUse { .. }) => Ok(None),

@@ -1,4 +1,4 @@
-//! Stops a daemon, and reports what it has saved and which chunks no other node holds.
+//! Stops a daemon, and reports what it has saved and which records no other node holds.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::external_store::ExternalStore;
 use crate::format::counted;
 use crate::output::{CommandResult, Output};
 
-/// How long a node that stops counts the chunks that only it holds. Docker kills a process 10 s
+/// How long a node that stops counts the records that only it holds. Docker kills a process 10 s
 /// after SIGTERM.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -37,24 +37,24 @@ pub(super) async fn shut_down(
     let contacts = report.contacts;
     let records = report.records;
     let mut text = match (store, data) {
-        (Some(store), _) => format!("stopped; saved {} in {store}", counted(records, "chunk")),
+        (Some(store), _) => format!("stopped; saved {} in {store}", counted(records, "record")),
         (None, Some(data)) => format!(
             "stopped; {} and {} are saved in {data}",
             counted(contacts as u64, "contact"),
-            counted(records, "chunk")
+            counted(records, "record")
         ),
         (None, None) => "stopped; nothing was saved (no data directory)".to_owned(),
     };
     text += &match only_here {
         Some(0) if has_left => "\nthe node has left its network".to_owned(),
-        Some(0) => "\nother nodes hold all of its chunks".to_owned(),
-        Some(chunks) => format!(
-            "\nno other node holds {} of this node; 'kad-node leave' hands chunks over before a \
+        Some(0) => "\nother nodes hold all of its records".to_owned(),
+        Some(records) => format!(
+            "\nno other node holds {} of this node; 'kad-node leave' hands records over before a \
              node stops",
-            counted(chunks, "chunk")
+            counted(records, "record")
         ),
         None => {
-            "\nit is not known whether other nodes hold all of its chunks: not all answered in time"
+            "\nit is not known whether other nodes hold all of its records: not all answered in time"
                 .to_owned()
         }
     };

@@ -73,11 +73,16 @@ fn print_commands(network: &Network, content: &Content, key: Key, data: &DataDir
     print("the routing table of the first node", "peers", "");
     print("STORE", "kv put", "greeting hello");
     let target = match content {
-        Content::Pair { key, .. } => {
-            let end_of_flags = if key.starts_with('-') { "-- " } else { "" };
-            let operand = format!("{end_of_flags}{}", quoted(key));
+        Content::Pair { key: name, .. } => {
+            let end_of_flags = if name.starts_with('-') { "-- " } else { "" };
+            let operand = format!("{end_of_flags}{}", quoted(name));
             print("FIND_VALUE", "kv get", &operand);
-            operand
+            // `lookup` does not hash 64 hexadecimal digits.
+            if name.parse::<Key>().is_ok() {
+                key.to_string()
+            } else {
+                operand
+            }
         }
         Content::File(_) => {
             print("FIND_VALUE", "kv get", "greeting");

@@ -24,7 +24,7 @@ const PARALLELISM: usize = 8;
 /// The demo fails if a repair adds no copy for this time.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The shortest pause between two counts of the copies.
+/// The shortest pause between two counts of the copies, and between two rounds of repairs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The running nodes. The first node is the bootstrap node, and is never killed.
@@ -173,6 +173,7 @@ impl Network {
                 .buffer_unordered(PARALLELISM)
                 .try_collect::<()>()
                 .await?;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
