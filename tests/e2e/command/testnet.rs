@@ -113,12 +113,22 @@ fn invalid_arguments_are_refused() {
         "{unreadable}"
     );
     assert!(run(&["testnet", "", "a"]).failure(2).contains("1 to 1024"));
+    assert!(run(&["testnet", "\n", "a"]).failure(2).contains("control"));
     assert_eq!(run(&["testnet", "key"]).status.code(), Some(2));
     for arguments in [["--kill", "0.95"], ["--nodes", "3"]] {
         let refused = run(&[&["testnet"][..], &arguments].concat());
         assert_eq!(refused.status.code(), Some(2), "{arguments:?}");
         assert!(refused.stderr.contains(arguments[0]), "{}", refused.stderr);
     }
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs prlimit")]
+fn a_low_limit_on_open_files_is_reported_before_any_node_starts() {
+    let mut command = prepared(Command::new("prlimit"));
+    command.args(["--nofile=100", env!("CARGO_BIN_EXE_kad-node"), "testnet"]);
+    let error = finish(&mut command).failure(2);
+    assert!(error.contains("ulimit -n"), "{error}");
 }
 
 fn interrupt(child: &Child) {

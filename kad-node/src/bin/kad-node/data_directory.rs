@@ -93,7 +93,7 @@ impl DataDirectory {
 
     /// The answer to a command that would write to a [reserved](Self::is_reserved) directory.
     pub(crate) fn refuse_foreign(&self) -> Failure {
-        let owner = self.owner().unwrap_or(Uid::effective());
+        let owner = self.owner().unwrap_or_else(Uid::effective);
         // sudo takes a number in this form.
         let name = match User::from_uid(owner) {
             Ok(Some(user)) => user.name,

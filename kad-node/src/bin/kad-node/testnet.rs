@@ -7,11 +7,13 @@ mod network;
 mod route;
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use kad_core::{Key, NodeId};
 use kad_node::Node;
+use nix::sys::resource::{Resource, getrlimit, rlim_t};
 use serde::Serialize;
 
 use self::content::Content;
@@ -24,7 +26,10 @@ use crate::run::raise_file_limit;
 use crate::signals::Signals;
 
 /// Each node needs a socket, some tasks and up to 20 MB of memory.
-const MAX_NODES: u64 = 1_000;
+const MAX_NODES: i64 = 1_000;
+
+/// Open files of the runtime, and of the commands of `--keep`.
+const SPARE_FILES: rlim_t = 64;
 
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "\
@@ -36,18 +41,18 @@ Examples:
 The nodes have the default settings, and use QUIC on loopback. Nothing stays on the disk when the command ends.
 Exit status 0: the data was read back unchanged after the nodes were killed, and its copies have returned.")]
 pub(crate) struct Args {
-    /// Key to store, of 1 to 1024 bytes [default: city]
+    /// Key to store, of 1 to 1024 bytes; it needs a VALUE [default: city, with the value Paris]
     #[arg(requires = "value")]
     key: Option<String>,
-    /// Its value, of at most 64 KiB [default: Paris]
+    /// Its value, of at most 64 KiB
     #[arg(allow_negative_numbers = true)]
     value: Option<String>,
-    /// Store this file instead of a key and a value
+    /// Store this file, of at most 1 GB, instead of a key and a value
     #[arg(long, value_name = "FILE", conflicts_with = "key")]
     file: Option<PathBuf>,
     /// Number of nodes
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(4..=MAX_NODES))]
-    nodes: u64,
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(4..=MAX_NODES))]
+    nodes: u16,
     /// Share of the nodes to kill, from 0 to 0.5
     #[arg(long, value_name = "SHARE", default_value_t = 0.25, value_parser = share)]
     kill: f64,
@@ -59,7 +64,11 @@ pub(crate) struct Args {
 /// The result for `--json`. Copies are summed over all records of a file.
 #[derive(Serialize)]
 struct Report {
-    nodes: u64,
+    network: String,
+    bootstrap: SocketAddr,
+    /// With `--keep`, the data directory through which commands reach the first node.
+    data: Option<String>,
+    nodes: u16,
     killed: usize,
     /// The key in the DHT.
     key: Key,
@@ -82,8 +91,7 @@ fn share(text: &str) -> Result<f64, String> {
 pub(crate) async fn execute(args: Args) -> CommandResult {
     let mut signals = Signals::new()?;
     let content = signals.interruptible(Content::of(&args)).await?;
-    // The default number of nodes fits into any usual limit.
-    let _ = raise_file_limit();
+    check_file_limit(&args)?;
     // Dropping it removes the directory, also after an error or a signal.
     let directory = tempfile::tempdir().map_err(|error| {
         Failure::usage(format!("a temporary directory cannot be created: {error}"))
@@ -108,6 +116,23 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     Ok(Output::default())
 }
 
+/// Raises the limit on open files as far as it can, and fails if that is too low.
+fn check_file_limit(args: &Args) -> Result<(), Failure> {
+    // The limit that is in effect afterwards decides.
+    let _ = raise_file_limit();
+    // A node has a socket. With a store on disk, it also has the files of that store.
+    let per_node = if args.file.is_some() { 4 } else { 1 };
+    let needed = rlim_t::from(args.nodes) * per_node + SPARE_FILES;
+    match getrlimit(Resource::RLIMIT_NOFILE) {
+        Ok((limit, _)) if limit < needed => Err(Failure::usage(format!(
+            "{} nodes need {needed} open files, and the limit is {limit}",
+            args.nodes
+        ))
+        .with_hint("give fewer --nodes, or raise the limit with 'ulimit -n'")),
+        _ => Ok(()),
+    }
+}
+
 /// Runs all steps. Returns their result, and the surviving nodes.
 async fn demonstrate(
     args: &Args,
@@ -116,11 +141,11 @@ async fn demonstrate(
 ) -> Result<(Report, Network), Failure> {
     // A file may be too large for the memory, as the network stores it six times.
     let stores = args.file.is_some().then_some(directory);
-    let mut network = join(args.nodes as usize, stores).await?;
+    let mut network = join(args.nodes.into(), stores).await?;
 
     let key = store(&network, content).await?;
     let stored = network.holders().await?;
-    let killed = (args.nodes as f64 * args.kill).round() as usize;
+    let killed = (f64::from(args.nodes) * args.kill).round() as usize;
     let victims = network.choose_victims(key, killed);
     let reader = network.choose_reader(key, &victims).await?;
     let hops = look_up(&reader, key).await?;
@@ -130,6 +155,9 @@ async fn demonstrate(
     let repaired = repair(&network, &stored, &surviving).await?;
 
     let report = Report {
+        network: network::name(),
+        bootstrap: network::address(&network.nodes()[0]),
+        data: args.keep.then(|| directory.display().to_string()),
         nodes: args.nodes,
         killed,
         key,
@@ -216,12 +244,16 @@ async fn repair(
 ) -> Result<Holders, Failure> {
     let step = Step::begin("6. The copies return").await?;
     let repaired = network.repair().await?;
-    let mut text = format!(
-        "Nodes ping their contacts and repair their records once an hour. The demo has started that now.\n\
-         Copies: {} before, {} after the repair. No further copy is needed.",
-        surviving.copies(),
-        repaired.copies()
-    );
+    let mut text = if repaired.copies() == surviving.copies() {
+        "The remaining nodes have all copies that they should have.".to_owned()
+    } else {
+        format!(
+            "Nodes ping their contacts and repair their records once an hour. The demo has started \
+             that now.\nCopies: {} before, {} after the repair. No further copy is needed.",
+            surviving.copies(),
+            repaired.copies()
+        )
+    };
     let lost = stored.records().saturating_sub(repaired.records());
     if lost > 0 {
         text += &format!(

@@ -11,7 +11,7 @@ pub(crate) struct Untrusted<'a>(pub(crate) &'a [u8]);
 
 impl Untrusted<'_> {
     /// Whether the text needs no escapes.
-    fn is_printable(self) -> bool {
+    pub(crate) fn is_printable(self) -> bool {
         std::str::from_utf8(self.0).is_ok_and(|text| text.chars().all(is_printable))
     }
 

@@ -1,6 +1,7 @@
 //! What the demo stores: a key-value pair, or a file.
 
 use std::fmt::{self, Display};
+use std::path::Path;
 
 use indicatif::DecimalBytes;
 use kad_core::Key;
@@ -8,11 +9,17 @@ use kad_core::record::{MAX_KEY, MAX_MUTABLE_VALUE};
 use kad_node::api::types::Code;
 use kad_node::files::{self, GetFileOptions, PutFileOptions};
 use kad_node::{DEFAULT_LIFETIME, KvOptions, Node, PutOptions};
+use tokio::fs::File;
+use tokio::io::AsyncReadExt as _;
 
 use super::{Args, short_id};
 use crate::failure::Failure;
 use crate::format::counted;
 use crate::progress::Progress;
+use crate::untrusted::Untrusted;
+
+/// The demo keeps the file, and the copy that it reads, in memory.
+const MAX_FILE_BYTES: u64 = 1_000_000_000;
 
 /// Longer keys and values are described by their size.
 const MAX_SHOWN_BYTES: usize = 40;
@@ -25,11 +32,7 @@ pub(super) enum Content {
 impl Content {
     pub(super) async fn of(args: &Args) -> Result<Self, Failure> {
         if let Some(path) = &args.file {
-            let bytes = tokio::fs::read(path).await.map_err(|error| {
-                let name = path.display();
-                Failure::usage(format!("{name} cannot be read: {error}; give another file"))
-            })?;
-            return Ok(Self::File(bytes));
+            return read_file(path).await.map(Self::File);
         }
         let key = args.key.as_deref().unwrap_or("city").to_owned();
         let value = args.value.as_deref().unwrap_or("Paris").to_owned();
@@ -38,6 +41,12 @@ impl Content {
                 "the key has {} bytes; give a key of 1 to {MAX_KEY} bytes",
                 key.len()
             )));
+        }
+        // The commands of `--keep` could not be printed.
+        if !Untrusted(key.as_bytes()).is_printable() {
+            return Err(Failure::usage(
+                "the key has control characters; give a printable key",
+            ));
         }
         if value.len() > MAX_MUTABLE_VALUE {
             let message = format!("the value has more than the limit of {MAX_MUTABLE_VALUE} bytes");
@@ -64,11 +73,14 @@ impl Content {
                     .wait_for_all(true);
                 let stored = writer.kv().put(key, value.clone(), options).await;
                 let stored = stored.map_err(|error| failed("stored", error))?;
-                let placement = format!(
-                    "The key's hash is {}. The nodes with the closest ids hold its {} copies.",
+                let mut placement = format!(
+                    "The key's hash is {}. The {} peers with the closest ids hold a copy.",
                     short_id(stored.key),
-                    stored.holders.len() + usize::from(stored.local)
+                    stored.holders.len()
                 );
+                if stored.local {
+                    placement += "\nThe writer's id is close too, so it keeps a further copy.";
+                }
                 Ok((stored.key, placement))
             }
             Self::File(bytes) => {
@@ -122,6 +134,23 @@ impl Display for Content {
             Self::File(bytes) => write!(f, "the file of {}", DecimalBytes(bytes.len() as u64)),
         }
     }
+}
+
+async fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
+    let name = path.display();
+    let unreadable =
+        |error| Failure::usage(format!("{name} cannot be read: {error}; give another file"));
+    let file = File::open(path).await.map_err(unreadable)?;
+    let mut bytes = Vec::new();
+    let mut limited = file.take(MAX_FILE_BYTES + 1);
+    limited.read_to_end(&mut bytes).await.map_err(unreadable)?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        let limit = DecimalBytes(MAX_FILE_BYTES);
+        return Err(Failure::usage(format!(
+            "{name} has more than the demo's limit of {limit}; give a smaller file"
+        )));
+    }
+    Ok(bytes)
 }
 
 fn shown(text: &str) -> String {
