@@ -16,13 +16,15 @@ PUBLISHED = ROOT / "docs/performance.json"
 # The figures in the README: their row, their label, and their text there.
 QUOTED = [
     ("small-values", "lookups/s", "lookups per second, 100 nodes on loopback"),
-    ("small-values", "puts/s", "puts per second"),
-    ("small-values", "gets/s", "gets per second"),
+    ("small-values", "puts/s", "puts of values under their hash, per second"),
+    ("small-values", "gets/s", "gets of these values, per second"),
     ("internet-100ms", "lookup, median ms", "median lookup, 120 nodes with a round trip of 100 ms"),
-    ("internet-100ms", "put, median ms", "median put"),
-    ("internet-100ms", "get, median ms", "median get"),
-    ("internet-100ms", "put with 15 % dead, median ms", "median put after 15 % of these nodes have died"),
-    ("internet-100ms", "get with 15 % dead, p99 ms", "99th percentile of gets after that"),
+    ("internet-100ms", "kv put, median ms", "median put of a key-value pair"),
+    ("internet-100ms", "kv get, median ms", "median get of a pair"),
+    ("internet-100ms", "put, median ms", "median put of a value under its hash"),
+    ("internet-100ms", "get, median ms", "median get of such a value"),
+    ("internet-100ms", "kv put with 15 % dead, median ms", "median put of a pair, after 15 % of the nodes have died"),
+    ("internet-100ms", "kv get with 15 % dead, p99 ms", "99th percentile of the gets of pairs after that"),
     ("files", "put, MB/s", "store a file of 1 GB on three nodes, over an unlimited link"),
     ("link-30ms", "get, MB/s", "read a file over a link of 100 Mbit/s"),
 ]
@@ -51,11 +53,14 @@ def readme_table(tables: dict[str, Table]) -> str:
     commits = set()
     for name, label, text in QUOTED:
         if table := tables.get(name):
-            (figure,) = (figure for figure in table.figures if figure.label == label)
+            figures = {figure.label: figure for figure in table.figures}
+            ours = figures[label].ours
+            # rust-libp2p has one kind of record, which stands beside our pairs too.
+            theirs = figures[label.removeprefix("kv ")].theirs
             unit = next((f" {unit}" for unit in ("ms", "MB/s") if label.endswith(unit)), "")
             # A row with files and tunnels names scp first.
             peer = table.peer.split(",")[0]
-            rows.append([text, f"{number(figure.ours)}{unit}", f"{peer}: {number(figure.theirs)}{unit}"])
+            rows.append([text, f"{number(ours)}{unit}", f"{peer}: {number(theirs)}{unit}"])
             commits.add(f"`{table.commit}`")
     return f"{markdown(rows)}\nMeasured at commit {' and '.join(sorted(commits))}.\n"
 
