@@ -241,7 +241,8 @@ impl Builder {
 
     /// Adds a UDP address to listen at, at most one for each address family. Default `0.0.0.0:0`
     /// and `[::]:0`: a free port of each family that the machine supports. On the internet, a
-    /// server needs a port from 1024 on ([`SpawnError::SystemPort`]).
+    /// server needs a port from 1024 on: see
+    /// [`SpawnError::SystemPort`](crate::SpawnError::SystemPort).
     #[must_use]
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.listen.push(address);
