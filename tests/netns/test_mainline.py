@@ -27,6 +27,7 @@ from processes import Process
 
 LOG = "info,kad_node::dht::connectivity::mainline=debug"
 JOINED, ANNOUNCED, LOOKED_UP = "joined the network", "announced this node", "looked for members"
+ALONE = "no other member was found"
 
 # The one-way delay of a home's link, in milliseconds.
 DELAY = 10
@@ -122,8 +123,9 @@ def test_the_example_and_libtorrent_read_each_other_in_both_families(world: Worl
 
 
 @pytest.mark.long
-def test_two_nodes_that_know_only_the_name_of_their_network_join(world: World) -> None:
+def test_two_nodes_that_know_only_the_name_of_their_network_join(world: World, request: pytest.FixtureRequest) -> None:
     world.swarm.limit_rate(USUAL_RATE)
+    request.addfinalizer(lambda: world.swarm.limit_rate(ANY_RATE))
 
     def join(network: str, one: Home, other: Home, waits: bool) -> float:
         entry = world.swarm.entry_v6 if one.v6 else ""
@@ -132,16 +134,13 @@ def test_two_nodes_that_know_only_the_name_of_their_network_join(world: World) -
                 first.logs(ANNOUNCED)
             with world.member(other, network, "run", entry=entry) as second:
                 joined = min(filter(None, wait_for_any([first, second], JOINED))) - second.began
-                assert not waits or not second.count(SERVER_MODE_LOG), (
-                    f"the second node switched to server mode: {second.said()}"
-                )
+                assert not waits or not second.count(ALONE), f"the second node missed the first: {second.said()}"
                 return joined
 
     pairs = [(world.home(delay=DELAY), world.home(delay=DELAY), waits) for waits in (True, False) * 3]
     pairs.append((world.home("none", v6="open"), world.home("none", v6="open"), True))
     with ThreadPoolExecutor(len(pairs)) as pool:
         seconds = list(pool.map(lambda number: join(f"pair{number}", *pairs[number]), range(len(pairs))))
-    world.swarm.limit_rate(ANY_RATE)
     figures = f"after {median(seconds):.1f} s at the median and {max(seconds):.1f} s at most, in {len(pairs)} networks"
     print(figures)
     assert median(seconds) <= 10, figures
