@@ -77,7 +77,9 @@ def test_a_call_reaches_a_peer_behind_a_nat_unless_its_rule_refuses_the_caller(k
 
         with Process(b.client.namespace, *command) as serving:
             callee = serving.first_line()["id"]
-            assert call(callee, "friend") == {"answer": "friend"}
+            # The callee closes the first path of each new caller, which races with the handshake on that path.
+            for _ in range(10):
+                assert call(callee, "friend") == {"answer": "friend"}
             assert call(callee, "stranger") == {"error": "the peer does not admit this node"}
 
 

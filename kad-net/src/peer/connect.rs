@@ -43,6 +43,7 @@ pub(crate) use self::search::update;
 use self::limits::{PunchBackoff, attempt_limiter, dial_limiter};
 use self::search::Search;
 use super::PeerNetwork;
+use super::session::PeerSession;
 use super::session::accept::NatHandler;
 use super::session::connection::Connection;
 use super::session::connection::error::ConnectError;
@@ -57,6 +58,10 @@ use crate::wire::peer_record::PeerRecord;
 
 /// Concurrent candidate exchanges that peers have started. Full: refused as busy.
 const MAX_EXCHANGES: usize = 64;
+
+/// Handshakes of one connection that begin again on another path. After that, the last handshake
+/// moves, which works if the peer has not seen its beginning.
+const MAX_HANDSHAKE_RESTARTS: usize = 3;
 
 /// Addresses of a peer from third parties. Its own record could name any address in the reader's
 /// network.
@@ -200,9 +205,28 @@ pub(crate) async fn connect(
     };
     tokio::select! {
         biased;
-        opened = guard.session().open(&connection) => opened.map(|()| connection),
+        opened = open(guard.session(), connection) => opened,
         error = failed => Err(error),
     }
+}
+
+/// Opens a connection, or a replacement if its path is lost during the handshake. That is usual
+/// with a peer that has a rule: it closes the first path of a node that has not introduced itself.
+async fn open(
+    session: &Arc<PeerSession>,
+    mut connection: Connection,
+) -> Result<Connection, ConnectError> {
+    for _ in 0..MAX_HANDSHAKE_RESTARTS {
+        tokio::select! {
+            biased;
+            () = connection.state().handshake_moved.notified() => {}
+            opened = session.open(&connection) => return opened.map(|()| connection),
+        }
+        // The new connection exists before the old one is closed, so the search goes on.
+        connection = session.new_connection(connection.protocol().clone())?;
+    }
+    session.open(&connection).await?;
+    Ok(connection)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use quinn::{StoppedError, StreamId, VarInt};
 use tokio::sync::mpsc::Sender;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use super::{Connection, ConnectionError, Handle, Protocol};
 use crate::peer::session::accept;
@@ -46,6 +46,10 @@ pub(crate) struct ConnectionState {
     ended: watch::Sender<Option<ConnectionError>>,
     /// Set after its handshake.
     quic: watch::Sender<Option<quinn::Connection>>,
+    /// Notified if the connection moves to another path before the server has confirmed its
+    /// handshake. A server that has seen the beginning of the handshake ignores the new path (RFC
+    /// 9000, section 9).
+    pub(crate) handshake_moved: Notify,
 
     pub(super) stream_permits: Arc<Semaphore>,
     max_streams: AtomicUsize,
@@ -76,6 +80,7 @@ impl ConnectionState {
             session,
             ended: watch::Sender::new(None),
             quic: watch::Sender::new(None),
+            handshake_moved: Notify::new(),
             stream_permits: Arc::new(Semaphore::new(MAX_STREAMS)),
             max_streams: AtomicUsize::new(MAX_STREAMS),
             unreported: watch::Sender::default(),
@@ -283,6 +288,9 @@ impl ConnectionState {
             if let (Some(migrating), Some(current), false) =
                 (&mut *migrating, &current, is_unconfirmed)
             {
+                if !self.is_confirmed() {
+                    self.handshake_moved.notify_one();
+                }
                 migrating.migrate(current.path.target());
             }
         }
