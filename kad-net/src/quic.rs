@@ -48,6 +48,7 @@ pub(crate) mod state;
 pub(crate) mod tasks;
 pub(crate) mod tls;
 mod uplink;
+mod waiting_answers;
 mod window_growth;
 
 use std::fmt;
@@ -237,6 +238,7 @@ impl QuicTransport {
             duplicates: Arc::new(duplicates),
             connections: Default::default(),
             pending_requests: Default::default(),
+            waiting_answers: Default::default(),
             window_budget: Default::default(),
             handshakes: Default::default(),
         });

@@ -332,7 +332,8 @@ impl Reply for QuicReply {
     }
 
     /// Sends the answer. A frame that is too large is refused as busy instead. Sending stops if the
-    /// peer reads less than 64 KiB of its connection within the deadline for streams.
+    /// peer reads less than 64 KiB of its connection within the deadline for streams, or if its
+    /// address group has the most of 256 waiting answers above 64 KiB.
     ///
     /// # Cancel safety
     /// Dropping the future resets the stream, so that the peer never takes a part for the whole
@@ -349,8 +350,18 @@ impl Reply for QuicReply {
         let sent = if size <= LARGE_FRAME {
             let sent = timeout(state.limits.stream_deadline, sender.send(&mut [frame])).await;
             sent.unwrap_or(Err(SendError::Slow))
-        } else {
+        } else if size <= UNIT {
             send_large(state, pooled, sender, frame).await
+        } else {
+            let waiting = state.waiting_answers.add(state.source(pooled.address.ip()));
+            tokio::select! {
+                biased;
+                () = waiting.evicted() => {
+                    state.counters.requests_refused.fetch_add(1, Relaxed);
+                    return;
+                }
+                sent = send_large(state, pooled, sender, frame) => sent,
+            }
         };
         match sent {
             Ok(()) => state.counters.bytes_sent.fetch_add(size as u64, Relaxed),

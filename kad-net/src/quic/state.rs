@@ -29,6 +29,7 @@ use super::frame::FrameSender;
 use super::gauge::{Gauge, GaugeGuard};
 use super::pool::{ConnectionGuard, Pool, PooledConnection};
 use super::tasks::TaskTracker;
+use super::waiting_answers::WaitingAnswers;
 use crate::admission::PeerAddress;
 use crate::semaphore::FairSemaphore;
 use crate::transport::{Inbound, WireAddress as _};
@@ -77,6 +78,7 @@ pub(crate) struct TransportState {
     pub(super) connections: Gauge,
     /// Inbound requests that wait for their answer.
     pub(super) pending_requests: Gauge,
+    pub(super) waiting_answers: WaitingAnswers,
     /// The steps by which the windows of all connections have grown.
     pub(super) window_budget: Gauge,
     /// Inbound handshakes in progress.
