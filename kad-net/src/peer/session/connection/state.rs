@@ -102,20 +102,23 @@ impl ConnectionState {
 
     /// Ends the connection; the first reason counts.
     pub(crate) fn end(&self, error: ConnectionError) {
-        let code = match error {
-            ConnectionError::TransportClosed => code::SHUTDOWN,
-            ConnectionError::NotAdmitted => code::NOT_ADMITTED,
-            _ => code::CONNECTION_CLOSED,
-        };
         self.ended.send_if_modified(|ended| {
             let first = ended.is_none();
             ended.get_or_insert(error);
             first
         });
-        self.close_quic(code);
+        self.close_quic_if_ended();
     }
 
-    fn close_quic(&self, code: VarInt) {
+    /// The peer gets the first reason, also if a later call of [`end`](Self::end) overtakes the
+    /// first call: an application that learns of the end may drop the connection at once.
+    fn close_quic_if_ended(&self) {
+        let code = match self.check_open() {
+            Ok(()) => return,
+            Err(ConnectionError::TransportClosed) => code::SHUTDOWN,
+            Err(ConnectionError::NotAdmitted) => code::NOT_ADMITTED,
+            Err(_) => code::CONNECTION_CLOSED,
+        };
         if let Some(quic) = &*self.quic.borrow() {
             quic.close(code, b"");
         }
@@ -186,9 +189,7 @@ impl ConnectionState {
             true
         });
         // The connection may have ended meanwhile.
-        if self.check_open().is_err() {
-            self.close_quic(code::CONNECTION_CLOSED);
-        }
+        self.close_quic_if_ended();
     }
 
     /// Moves the connection to the best path until it ends. An inbound one goes to `listener`.
