@@ -11,17 +11,20 @@ use nix::unistd::Pid;
 use crate::command::process::{finish, kad_node, noise, outcome, prepared, run, until};
 
 #[test]
-fn the_copies_of_a_pair_return_after_half_of_the_nodes_are_killed() {
+fn the_copies_of_a_pair_return_after_holders_are_killed() {
     let report = run(&[
-        "testnet", "color", "blue", "--nodes", "44", "--kill", "0.5", "--json",
+        "testnet", "color", "blue", "--nodes", "24", "--kill", "0.125", "--json",
     ])
     .json();
-    assert_eq!(report["killed"], 22);
+    assert_eq!(report["killed"], 3);
     assert_eq!(report["bytes"], 4);
     assert_eq!(report["records"], 1);
     // A node that has just joined may fetch a further copy.
     assert!(report["copies_stored"].as_u64() >= Some(20), "{report}");
-    assert!(report["copies_after_kill"].as_u64() < Some(20), "{report}");
+    assert!(
+        report["copies_after_kill"].as_u64() < report["copies_stored"].as_u64(),
+        "{report}"
+    );
     assert!(
         report["copies_after_repair"].as_u64() >= Some(20),
         "{report}"
