@@ -65,8 +65,10 @@ def test_two_homes_exchange_data(keys: Keys, kind: str, v6: str | None, remote: 
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kind", ["cone", "sym"])
+@pytest.mark.parametrize("kind", ["cone", *["sym"] * 8])
 def test_a_call_reaches_a_peer_behind_a_nat_unless_its_rule_refuses_the_caller(kind: str) -> None:
+    """The callee closes the first path of a new caller, which races with the handshake on that path. So the test is
+    repeated, each time in a new network: relays limit the circuits of one host."""
     with Lab("matrix") as lab, public_daemons(lab) as bootstrap:
         a, b = (lab.home(name, kind, DELAY) for name in ("ada", "ben"))
         command = [program("calls"), "--network", NETWORK, bootstrap[0]]
@@ -77,9 +79,7 @@ def test_a_call_reaches_a_peer_behind_a_nat_unless_its_rule_refuses_the_caller(k
 
         with Process(b.client.namespace, *command) as serving:
             callee = serving.first_line()["id"]
-            # The callee closes the first path of each new caller, which races with the handshake on that path.
-            for _ in range(10):
-                assert call(callee, "friend") == {"answer": "friend"}
+            assert call(callee, "friend") == {"answer": "friend"}
             assert call(callee, "stranger") == {"error": "the peer does not admit this node"}
 
 
