@@ -8,8 +8,8 @@
 //!   authenticates the nodes.
 //! - [`wire`] turns messages into frames and back, and verifies every record on the way in.
 //! - [`memory`] is a transport inside one process, `quic` (on by default) one over the internet.
-//! - [`mod@line`] has the access lines of the memory transport and of the simulator: rate, delay
-//!   and queue.
+//! - [`access_link`] models the rate, delay and queue of a node's link to the internet, for the
+//!   memory transport and the simulator.
 //! - [`admission`] decides which peers a node talks to, on any transport: metadata, the rule of
 //!   the application, and bans.
 //! - [`nat`] has the state machines for NAT traversal, without I/O; the module `peer` runs them
@@ -25,11 +25,11 @@
 //! Nautilus KAD, the project of this crate.
 #![forbid(unsafe_code)]
 
+pub mod access_link;
 pub mod admission;
 pub mod conformance;
 #[cfg(all(fuzzing, feature = "quic"))]
 pub mod fuzzing;
-pub mod line;
 pub mod memory;
 pub mod nat;
 #[cfg(feature = "quic")]

@@ -25,8 +25,9 @@
 //! real transport. No tasks are spawned: dropping the future of a request cancels it. There are no
 //! packets, so whole requests and answers are lost.
 //!
-//! Nodes have ideal lines unless they join with [`join_over`](Network::join_over). Other lines
-//! delay large frames, and queue those behind them, as [`line`](crate::line) describes.
+//! Nodes have ideal access links unless they join with [`join_over`](Network::join_over). Other
+//! links delay large frames, and queue those behind them, as [`access_link`](crate::access_link)
+//! describes.
 
 mod member;
 
@@ -47,7 +48,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use self::member::{Member, State};
-use crate::line::{HANDSHAKE_BYTES, Line};
+use crate::access_link::{AccessLink, HANDSHAKE_BYTES};
 use crate::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats};
 
 /// Requests that wait at one node to be accepted. When full, further ones fail with
@@ -180,12 +181,12 @@ impl Network {
     /// port.
     #[must_use]
     pub fn join(&self, id: NodeId, address: SocketAddr) -> MemoryTransport {
-        self.join_over(id, address, Line::IDEAL)
+        self.join_over(id, address, AccessLink::IDEAL)
     }
 
-    /// Adds a node behind an access line, otherwise like [`join`](Self::join).
+    /// Adds a node behind an access link, otherwise like [`join`](Self::join).
     #[must_use]
-    pub fn join_over(&self, id: NodeId, address: SocketAddr, line: Line) -> MemoryTransport {
+    pub fn join_over(&self, id: NodeId, address: SocketAddr, link: AccessLink) -> MemoryTransport {
         let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         let mut inner = self.0.inner.lock();
         inner.joined += 1;
@@ -193,7 +194,7 @@ impl Network {
             Contact::new(id, address),
             inner.joined,
             sender,
-            line,
+            link,
         ));
         let previous = inner.members.insert(address, Arc::clone(&member));
         drop(inner);
@@ -275,7 +276,7 @@ impl Network {
         })
     }
 
-    /// Transmits a frame over the line of the sender, the network and the line of the recipient.
+    /// Transmits a frame over the link of the sender, the network and the link of the recipient.
     async fn transmit(
         &self,
         from: &Member,
@@ -284,8 +285,8 @@ impl Network {
         direction: &Direction,
     ) {
         let now = self.now();
-        let line = from.line();
-        let transit = self.transit(&line, to, bytes, direction);
+        let link = from.link();
+        let transit = self.transit(&link, to, bytes, direction);
         let sent_at = from.queues.lock().send(now, bytes);
         let queued = QueuedFrame {
             network: self,
@@ -297,20 +298,20 @@ impl Network {
         drop(queued);
         if let Some(to) = to {
             let arrives = sent_at + transit;
-            let received = to.queues.lock().receive(arrives, bytes, line.up);
+            let received = to.queues.lock().receive(arrives, bytes, link.up);
             wait(received.since(arrives)).await;
         }
     }
 
-    /// The time of a frame between two lines, without queuing delays.
+    /// The time of a frame between two links, without queuing delays.
     fn transit(
         &self,
-        from: &Line,
+        from: &AccessLink,
         to: Option<&Member>,
         bytes: usize,
         direction: &Direction,
     ) -> Duration {
-        let to = to.map_or(Line::IDEAL, Member::line);
+        let to = to.map_or(AccessLink::IDEAL, Member::link);
         from.transit(&to, direction.delay, bytes, || {
             self.0.inner.lock().next_f64()
         })
@@ -368,7 +369,7 @@ impl MemoryTransport {
         progress: Progress<'_>,
     ) -> Result<Arc<Member>, MemoryError> {
         let peer = self.network.find(address);
-        let waits = bytes > LARGE_FRAME && self.member.line().up != u64::MAX;
+        let waits = bytes > LARGE_FRAME && self.member.link().up != u64::MAX;
         if waits {
             progress(false);
         }
@@ -436,7 +437,7 @@ impl MemoryTransport {
         };
         let answer_bytes = answer.as_ref().map_or(0, Bytes::len);
         let mut arrival = pin!(answer_with(answer_bytes));
-        if answer_bytes > LARGE_FRAME && self.member.line().down != u64::MAX {
+        if answer_bytes > LARGE_FRAME && self.member.link().down != u64::MAX {
             while timeout(PROGRESS_INTERVAL, &mut arrival).await.is_err() {
                 progress(true);
             }
@@ -478,10 +479,10 @@ impl MemoryTransport {
             // Its few bytes queue only on the uplink of this node.
             let now = self.network.now();
             let sent_at = self.member.queues.lock().send(now, HANDSHAKE_BYTES);
-            let line = self.member.line();
+            let link = self.member.link();
             let transit = |direction| {
                 self.network
-                    .transit(&line, Some(&peer), HANDSHAKE_BYTES, direction)
+                    .transit(&link, Some(&peer), HANDSHAKE_BYTES, direction)
             };
             wait(sent_at.since(now) + transit(&forward) + transit(&back)).await;
         }

@@ -71,7 +71,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kad_core::{Keypair, NodeId, UnixTime};
 use kad_net::Transport;
-pub use kad_net::line::Line;
+pub use kad_net::access_link::AccessLink;
 pub use kad_net::memory::Delivery;
 use kad_net::memory::{self, Conditions, MemoryTransport};
 use kad_store::MemoryBackend;
@@ -128,7 +128,7 @@ struct Entry {
     number: usize,
     builder: Builder,
     keypair: Keypair,
-    line: Line,
+    link: AccessLink,
     machine: Arc<Machine>,
     disk: Disk,
     /// `None` while the node starts, and after a crash.
@@ -160,15 +160,19 @@ impl Network {
     /// # Errors
     /// As for [`Builder::spawn_with`].
     pub async fn start(&self, builder: Builder) -> Result<TestNode, SpawnError> {
-        self.start_behind(builder, Line::IDEAL).await
+        self.start_behind(builder, AccessLink::IDEAL).await
     }
 
-    /// Like [`start`](Self::start), behind an access line with limited bandwidth.
+    /// Like [`start`](Self::start), behind an access link with limited bandwidth.
     ///
     /// # Errors
     /// As for [`Builder::spawn_with`].
-    pub async fn start_behind(&self, builder: Builder, line: Line) -> Result<TestNode, SpawnError> {
-        let address = self.add_entry(None, builder, line);
+    pub async fn start_behind(
+        &self,
+        builder: Builder,
+        link: AccessLink,
+    ) -> Result<TestNode, SpawnError> {
+        let address = self.add_entry(None, builder, link);
         self.boot_and_join(address).await
     }
 
@@ -377,7 +381,12 @@ impl Network {
     }
 
     /// Adds an entry at the chosen address, or else at a free public address.
-    fn add_entry(&self, chosen: Option<SocketAddr>, builder: Builder, line: Line) -> SocketAddr {
+    fn add_entry(
+        &self,
+        chosen: Option<SocketAddr>,
+        builder: Builder,
+        link: AccessLink,
+    ) -> SocketAddr {
         let mut entries = self.entries();
         let last = entries.values().map(|entry| entry.number).max();
         let number = last.map_or(0, |last| last + 1);
@@ -390,7 +399,7 @@ impl Network {
             keypair: keypair.unwrap_or_else(|| Keypair::from_secret(&secret)),
             disk: Disk::new(backend.unwrap_or_else(|| Arc::new(MemoryBackend::default()))),
             builder,
-            line,
+            link,
             machine,
             node: None,
         };
@@ -412,7 +421,7 @@ impl Network {
         if let Some(earlier) = earlier {
             self.crash(&earlier).await;
         }
-        self.add_entry(Some(address), builder, Line::IDEAL);
+        self.add_entry(Some(address), builder, AccessLink::IDEAL);
     }
 
     /// Starts the process of an entry, and waits for its first attempt to join.
@@ -447,7 +456,7 @@ impl Network {
         let transport = self
             .0
             .transport
-            .join_over(entry.keypair.node_id(), address, entry.line);
+            .join_over(entry.keypair.node_id(), address, entry.link);
         let node = spawn(builder, entry.keypair, transport).await?;
         self.with_entry(&node, |entry| entry.node = Some(node.clone()));
         Ok(node)

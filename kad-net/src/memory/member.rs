@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use super::MemoryReply;
-use crate::line::{Line, Queues};
+use crate::access_link::{AccessLink, Queues};
 use crate::{Inbound, TransportStats};
 
 /// Peers that count as connected, as many as in the pool of a real transport. When full, the oldest
@@ -46,7 +46,7 @@ impl Member {
         contact: Contact<SocketAddr>,
         number: u64,
         inbox: mpsc::Sender<Inbound<SocketAddr, MemoryReply>>,
-        line: Line,
+        link: AccessLink,
     ) -> Self {
         Self {
             contact,
@@ -54,7 +54,7 @@ impl Member {
             inbox,
             state: watch::Sender::new(State::Up),
             connections: Mutex::default(),
-            queues: Mutex::new(Queues::new(line)),
+            queues: Mutex::new(Queues::new(link)),
         }
     }
 
@@ -105,8 +105,8 @@ impl Member {
         true
     }
 
-    pub(super) fn line(&self) -> Line {
-        *self.queues.lock().line()
+    pub(super) fn link(&self) -> AccessLink {
+        *self.queues.lock().link()
     }
 
     /// Whether the node with this number counts as connected.

@@ -5,7 +5,7 @@ use futures::poll;
 use tokio::time::Instant;
 
 use super::*;
-use crate::line::ROUTER_BUFFER;
+use crate::access_link::ROUTER_BUFFER;
 
 fn id(byte: u8) -> NodeId {
     NodeId::from_bytes([byte; 32])
@@ -289,7 +289,7 @@ async fn answered_after(
 #[tokio::test(start_paused = true)]
 async fn small_frames_wait_behind_large_ones_on_the_uplink_for_a_full_buffer() {
     let network = Network::new(1, Conditions::default());
-    let alice = network.join_over(id(1), address(1), Line::CABLE);
+    let alice = network.join_over(id(1), address(1), AccessLink::CABLE);
     let bob = network.join(id(2), address(2));
     alice.identify(&address(2)).await.unwrap();
     let idle = answered_after(&alice, &bob, &[100]).await[0];
@@ -310,7 +310,7 @@ async fn small_frames_wait_behind_large_ones_on_the_uplink_for_a_full_buffer() {
 #[tokio::test(start_paused = true)]
 async fn a_dropped_request_frees_the_uplink() {
     let network = Network::new(1, Conditions::default());
-    let alice = network.join_over(id(1), address(1), Line::ADSL);
+    let alice = network.join_over(id(1), address(1), AccessLink::ADSL);
     let bob = network.join(id(2), address(2));
     alice.identify(&address(2)).await.unwrap();
     let to = bob.local();
@@ -332,7 +332,7 @@ async fn a_dropped_request_frees_the_uplink() {
 async fn answers_queue_on_the_uplink_of_the_answering_node() {
     let network = Network::new(1, Conditions::default());
     let alice = network.join(id(1), address(1));
-    let bob = network.join_over(id(2), address(2), Line::ADSL);
+    let bob = network.join_over(id(2), address(2), AccessLink::ADSL);
     alice.identify(&address(2)).await.unwrap();
     let to = bob.local();
     let started = Instant::now();

@@ -131,6 +131,10 @@ pub(crate) fn public_key(certificate: &CertificateDer<'_>) -> Result<PublicKey, 
 
 /// Ring with one key exchange and two ciphers. AES with 128 bits comes first, as it is the fastest
 /// with hardware support.
+#[allow(
+    deprecated,
+    reason = "since rustls 0.23.48, for lack of post-quantum algorithms"
+)]
 fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: vec![

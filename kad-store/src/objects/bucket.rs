@@ -75,6 +75,10 @@ impl Bucket {
             return Err(invalid());
         }
         // An error means that the application has chosen a provider.
+        #[allow(
+            deprecated,
+            reason = "since rustls 0.23.48, for lack of post-quantum algorithms"
+        )]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = AmazonS3Builder::from_env()
             .with_bucket_name(name)

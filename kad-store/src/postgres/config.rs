@@ -202,6 +202,10 @@ fn roots(path: Option<String>) -> io::Result<RootCertStore> {
     Ok(roots)
 }
 
+#[allow(
+    deprecated,
+    reason = "since rustls 0.23.48, for lack of post-quantum algorithms"
+)]
 fn connector(roots: RootCertStore) -> MakeRustlsConnect {
     let builder =
         ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))

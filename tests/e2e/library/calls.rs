@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
-use kad_node::testing::{self, Line};
+use kad_node::testing::{self, AccessLink};
 use kad_node::{Builder, CallError, Key, MAX_CALL_BYTES, ModePolicy, Node, Protocol};
 use tokio::sync::watch;
 
@@ -248,13 +248,13 @@ fn a_query_on_a_slow_link_gets_large_answers_and_ends_within_a_minute() {
             ready(Some(vec![0; MAX_CALL_BYTES / 4].into()))
         });
         network.start_many(30, builder).await.unwrap();
-        let line = Line {
+        let link = AccessLink {
             up: 256_000,
             down: 1_000_000,
-            ..Line::ADSL
+            ..AccessLink::ADSL
         };
         let client = Node::builder().mode(ModePolicy::Client);
-        let client = network.start_behind(client, line).await.unwrap();
+        let client = network.start_behind(client, link).await.unwrap();
         network.sleep(MINUTE).await;
 
         let mut query = client.query(Key::default(), &large, "");

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use kad_net::line::Line;
+use kad_net::access_link::AccessLink;
 use kad_node::files::PutFileOptions;
 use kad_node::{ModePolicy, Node, PutOptions, testing};
 
-/// Nodes on fast lines.
+/// Nodes on fast links.
 const HOLDERS: usize = 9;
 
 #[test]
@@ -15,7 +15,7 @@ fn a_file_reaches_all_holders_over_a_slow_uplink_without_timeouts() {
         let builder = Node::builder().copies(HOLDERS);
         network.start_many(HOLDERS, builder.clone()).await.unwrap();
         let client = network
-            .start_behind(builder.mode(ModePolicy::Client), Line::ADSL)
+            .start_behind(builder.mode(ModePolicy::Client), AccessLink::ADSL)
             .await
             .unwrap();
         let before = client.stats().await.unwrap().core;
@@ -35,7 +35,7 @@ fn a_file_reaches_all_holders_over_a_slow_uplink_without_timeouts() {
         assert_eq!(stored.min_replicas, HOLDERS);
         assert!(
             network.elapsed() - began > Duration::from_secs(4),
-            "the line is not slow"
+            "the link is not slow"
         );
 
         let after = client.stats().await.unwrap().core;

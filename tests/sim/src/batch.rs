@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
 use crate::experiments::{Experiment, Progress, Setup};
-use crate::{Lines, Report};
+use crate::{AccessLinks, Report};
 
 /// An experiment or scenario that runs with a seed and a number of nodes.
 pub trait Subject: Sync {
@@ -47,8 +47,8 @@ pub struct Plan {
     pub seed: u64,
     /// The number of consecutive seeds.
     pub seeds: usize,
-    /// The access links of the nodes, unless [`Lines::Ideal`], which leaves it to the subject.
-    pub lines: Lines,
+    /// The access links of the nodes; [`AccessLinks::Ideal`] leaves the choice to the subject.
+    pub access: AccessLinks,
     /// The maximum number of parallel runs; results do not depend on it.
     pub threads: usize,
 }
@@ -168,11 +168,11 @@ impl Plan {
             let mut report = subject.run(&Setup {
                 nodes: self.nodes,
                 seed,
-                lines: self.lines,
+                access: self.access,
                 progress: &*progress,
             });
-            if self.lines != Lines::Ideal {
-                report.notes.push(format!("access links: {}", self.lines));
+            if self.access != AccessLinks::Ideal {
+                report.notes.push(format!("access links: {}", self.access));
             }
             let mut metrics: Vec<_> = report.rows.iter().map(|row| &row.metric).collect();
             metrics.sort_unstable();
@@ -237,7 +237,7 @@ mod tests {
             nodes: 1,
             seed,
             seeds,
-            lines: Lines::Ideal,
+            access: AccessLinks::Ideal,
             threads,
         }
     }

@@ -17,7 +17,7 @@ mod scale;
 mod sub_second;
 mod sweep;
 
-use crate::{Lines, Links, Report, World};
+use crate::{AccessLinks, Links, Report, World};
 
 /// One experiment.
 pub struct Experiment {
@@ -46,8 +46,8 @@ pub struct Setup<'a> {
     pub nodes: usize,
     /// The random seed.
     pub seed: u64,
-    /// The access links of the nodes, unless [`Lines::Ideal`], which leaves it to the experiment.
-    pub lines: Lines,
+    /// The access links of the nodes; [`AccessLinks::Ideal`] leaves the choice to the experiment.
+    pub access: AccessLinks,
     /// The observer of the run's progress.
     pub progress: &'a (dyn Progress + Sync),
 }
@@ -56,11 +56,11 @@ impl Setup<'_> {
     /// Creates an empty world with the requested access links.
     #[must_use]
     pub fn world(&self, links: Links) -> World {
-        let lines = match self.lines {
-            Lines::Ideal => links.lines,
-            lines => lines,
+        let access = match self.access {
+            AccessLinks::Ideal => links.access,
+            access => access,
         };
-        World::new(self.seed, Links { lines, ..links })
+        World::new(self.seed, Links { access, ..links })
     }
 }
 

@@ -12,7 +12,7 @@
 //! The simulator never fills tables from an oracle, reads a real clock or uses entropy, and it
 //! drives the core only through the driver contract. A target that was not measured counts as
 //! missed. CPU time and packets smaller than a message are not modelled; bandwidth and queues are
-//! modelled only with [`Lines`]. `tests/sim/README.md` describes the consequences.
+//! modelled only with [`AccessLinks`]. `tests/sim/README.md` describes the consequences.
 //!
 //! # A test of your own
 //!
@@ -64,7 +64,7 @@
 //! |---|---|
 //! | [`World`] | the nodes, the event queue, and notifications for the experiment: [`Notification`] |
 //! | [`Links`], [`Delay`] | delay, jitter, loss, connection setup |
-//! | [`Lines`] | access links with a rate and a queue in each direction (optional) |
+//! | [`AccessLinks`] | access links with a rate and a queue in each direction (optional) |
 //! | [`nat`] | NAT types, and outcomes of connection attempts |
 //! | [`Sessions`], [`SessionTrace`] | churn models |
 //! | [`adversary`] | nodes that violate the protocol |
@@ -104,7 +104,7 @@ mod world;
 pub use self::address::{SimAddress, Site, WIDE_GROUPS};
 pub use self::batch::{Plan, Subject};
 pub use self::check::{SEED_VARIABLE, check};
-pub use self::links::{Delay, Lines, Links, MIX};
+pub use self::links::{AccessLinks, Delay, Links, MIX};
 pub use self::node_set::NodeSet;
 pub use self::report::Report;
 pub use self::rng::SimRng;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use kad_core::{Duration, Instant};
-use kad_net::line::{Line, UnknownLine};
+use kad_net::access_link::{AccessLink, UnknownAccessLink};
 use rand_distr::Exp1;
 
 use crate::SimRng;
@@ -29,18 +29,18 @@ pub struct Links {
     /// From a STORE's arrival to its records being on the disk.
     pub disk: Duration,
     /// The access links of the nodes.
-    pub lines: Lines,
+    pub access: AccessLinks,
 }
 
 /// Which access links nodes have: a rate, a delay and a queue in each direction, as
-/// [`kad_net::line`] describes.
+/// [`kad_net::access_link`] describes.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub enum Lines {
+pub enum AccessLinks {
     /// Unlimited bandwidth; only [`Delay`] applies.
     #[default]
     Ideal,
-    /// All nodes have the same line.
-    Same(Line),
+    /// All nodes have the same link.
+    Same(AccessLink),
     /// Each node has one of five, in the shares of [`MIX`].
     Mixed,
 }
@@ -48,42 +48,42 @@ pub enum Lines {
 /// Fixed broadband subscriptions by technology in the OECD countries, December 2021 (OECD broadband
 /// statistics): fibre 34.9 %, cable 32.4 %, DSL 27 %. The rest is fixed wireless, satellite and
 /// others, of which one subscription in six is taken for a satellite's.
-pub const MIX: [(Line, f64); 5] = [
-    (Line::FIBRE, 0.35),
-    (Line::CABLE, 0.32),
-    (Line::ADSL, 0.27),
-    (Line::MOBILE, 0.05),
-    (Line::SATELLITE, 0.01),
+pub const MIX: [(AccessLink, f64); 5] = [
+    (AccessLink::FIBRE, 0.35),
+    (AccessLink::CABLE, 0.32),
+    (AccessLink::ADSL, 0.27),
+    (AccessLink::MOBILE, 0.05),
+    (AccessLink::SATELLITE, 0.01),
 ];
 
-impl Lines {
-    /// The line of the node of this number. A low-discrepancy sequence (multiples of the square
+impl AccessLinks {
+    /// The link of the node of this number. A low-discrepancy sequence (multiples of the square
     /// root of two) gives every network and every cluster the same shares.
-    pub(crate) fn of(self, number: usize) -> Line {
+    pub(crate) fn of(self, number: usize) -> AccessLink {
         match self {
-            Self::Ideal => Line::IDEAL,
-            Self::Same(line) => line,
+            Self::Ideal => AccessLink::IDEAL,
+            Self::Same(link) => link,
             Self::Mixed => {
                 let mut point = (number as f64 * std::f64::consts::SQRT_2).fract();
-                for (line, share) in MIX {
+                for (link, share) in MIX {
                     if point < share {
-                        return line;
+                        return link;
                     }
                     point -= share;
                 }
-                Line::FIBRE
+                AccessLink::FIBRE
             }
         }
     }
 }
 
-impl fmt::Display for Lines {
+impl fmt::Display for AccessLinks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match self {
             Self::Ideal => "ideal",
             Self::Mixed => "mixed",
-            Self::Same(line) => {
-                let named = Line::NAMED.iter().find(|(_, named)| named == line);
+            Self::Same(link) => {
+                let named = AccessLink::NAMED.iter().find(|(_, named)| named == link);
                 named.map_or("unnamed", |&(name, _)| name)
             }
         };
@@ -91,11 +91,11 @@ impl fmt::Display for Lines {
     }
 }
 
-impl FromStr for Lines {
-    type Err = UnknownLine;
+impl FromStr for AccessLinks {
+    type Err = UnknownAccessLink;
 
-    /// `mixed`, `ideal`, or the name of a line.
-    fn from_str(name: &str) -> Result<Self, UnknownLine> {
+    /// `mixed`, `ideal`, or the name of a link.
+    fn from_str(name: &str) -> Result<Self, UnknownAccessLink> {
         match name {
             "mixed" => Ok(Self::Mixed),
             "ideal" => Ok(Self::Ideal),
@@ -114,7 +114,7 @@ pub enum Delay {
         /// The maximum delay.
         longest: Duration,
     },
-    /// The internet: nodes lie in three clusters of a plane and each has a line of its own into it,
+    /// The internet: nodes lie in three clusters of a plane and each has a link of its own into it,
     /// so that one-way delays have p10/p50/p90/p99 of 15/70/157/249 ms, times `scale`.
     Internet {
         /// 1 for the figures above.
@@ -133,7 +133,7 @@ impl Default for Links {
             connections: None,
             idle: Duration::from_secs(300),
             disk: Duration::from_millis(2),
-            lines: Lines::Ideal,
+            access: AccessLinks::Ideal,
         }
     }
 }
@@ -156,7 +156,7 @@ impl Links {
 pub(crate) struct Position {
     x: f32,
     y: f32,
-    line: f32,
+    access_delay: f32,
 }
 
 /// Weight, centre, in milliseconds: found by a random search for the quantiles that
@@ -179,8 +179,11 @@ const ACK_DELAY: Duration = Duration::from_millis(25);
 
 impl Position {
     /// This position with an access link that adds no delay of its own.
-    pub(crate) const fn without_line(self) -> Self {
-        Self { line: 0.0, ..self }
+    pub(crate) const fn without_access_delay(self) -> Self {
+        Self {
+            access_delay: 0.0,
+            ..self
+        }
     }
 
     /// A random position for the node with this number.
@@ -202,11 +205,11 @@ impl Position {
         let mut normal = || -> f32 { rng.sample(&rand_distr::StandardNormal) };
         let x = at.1 + CLUSTER_DEVIATION * normal();
         let y = at.2 + CLUSTER_DEVIATION * normal();
-        let line: f32 = rng.sample(&Exp1);
+        let factor: f32 = rng.sample(&Exp1);
         Self {
             x,
             y,
-            line: MEAN_ACCESS_DELAY * line,
+            access_delay: MEAN_ACCESS_DELAY * factor,
         }
     }
 
@@ -214,7 +217,7 @@ impl Position {
     fn distance(self, other: Self) -> f64 {
         let x = f64::from(self.x - other.x);
         let y = f64::from(self.y - other.y);
-        (x * x + y * y).sqrt() + f64::from(self.line) + f64::from(other.line)
+        (x * x + y * y).sqrt() + f64::from(self.access_delay) + f64::from(other.access_delay)
     }
 }
 
@@ -329,21 +332,21 @@ mod tests {
     #[test]
     fn each_network_has_the_stated_shares_of_access_links() {
         for nodes in [200, 10_000] {
-            for (line, share) in MIX {
-                let has = |&number: &usize| Lines::Mixed.of(number) == line;
+            for (link, share) in MIX {
+                let has = |&number: &usize| AccessLinks::Mixed.of(number) == link;
                 let found = (0..nodes).filter(has).count() as f64 / nodes as f64;
                 assert!(
                     (found - share).abs() < 0.015,
-                    "{found} instead of {share} of {line:?}"
+                    "{found} instead of {share} of {link:?}"
                 );
             }
         }
-        assert_eq!("cable".parse(), Ok(Lines::Same(Line::CABLE)));
+        assert_eq!("cable".parse(), Ok(AccessLinks::Same(AccessLink::CABLE)));
         for name in ["ideal", "mixed", "satellite"] {
-            let lines: Lines = name.parse().expect("there are such lines");
-            assert_eq!(lines.to_string(), name);
+            let access: AccessLinks = name.parse().expect("the name is known");
+            assert_eq!(access.to_string(), name);
         }
-        assert!("copper".parse::<Lines>().is_err());
+        assert!("copper".parse::<AccessLinks>().is_err());
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use kad_sim::batch::BatchError;
-use kad_sim::{Lines, Plan, Summary};
+use kad_sim::{AccessLinks, Plan, Summary};
 use serde_json::json;
 
 use self::outputs::Outputs;
@@ -27,7 +27,7 @@ const MAX_SEEDS: u64 = 100_000;
   kad-sim run hop-law
   kad-sim run hop-law --nodes 10000 --seed 7 --plot hops.svg
   kad-sim run hop-law --small --seeds 3 --json
-  kad-sim run durability --lines mixed
+  kad-sim run durability --access mixed
   kad-sim run tests/sim/scenarios/evening.toml
 
 Exit status 1 if a target that was once met with these nodes and seeds (tests/sim/met.toml) is missed.")]
@@ -49,8 +49,8 @@ pub(crate) struct Args {
     seeds: u64,
     /// Put the nodes behind access links with a rate and a queue: adsl, cable, fibre, mobile,
     /// satellite, or mixed [default: unlimited bandwidth]
-    #[arg(long, value_name = "LINES", conflicts_with_all = ["save", "record"])]
-    lines: Option<Lines>,
+    #[arg(long, value_name = "LINK", conflicts_with_all = ["save", "record"])]
+    access: Option<AccessLinks>,
     /// Number of seeds to run in parallel; does not affect results [default: as many as cores and
     /// memory allow]
     #[arg(long, value_name = "T", value_parser = clap::value_parser!(u64).range(1..=1024))]
@@ -87,7 +87,7 @@ pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
         nodes,
         seed: args.seed,
         seeds,
-        lines: args.lines.unwrap_or_default(),
+        access: args.access.unwrap_or_default(),
         threads: parallelism::threads(
             subject.memory(nodes),
             seeds,
@@ -153,8 +153,8 @@ fn replay_command(args: &Args, plan: &Plan) -> String {
     if plan.seeds > 1 {
         command.push_str(&format!(" --seeds {}", plan.seeds));
     }
-    if plan.lines != Lines::Ideal {
-        command.push_str(&format!(" --lines {}", plan.lines));
+    if plan.access != AccessLinks::Ideal {
+        command.push_str(&format!(" --access {}", plan.access));
     }
     command
 }

@@ -1,22 +1,22 @@
 //! Experiment 15: the cost of pinning 1 GiB on a home connection.
 //!
-//! The node is on a cable line and stays up. All others have the session lengths measured in IPFS.
+//! The node is on a cable link and stays up. All others have the session lengths measured in IPFS.
 //! It publishes the chunks of its files once and then maintains them for three days.
 
 use std::sync::Arc;
 
 use kad_core::raw::{Command, Config, Content, Slot};
 use kad_core::{Duration, Record, outcome};
-use kad_net::line::Line;
+use kad_net::access_link::AccessLink;
 
 use super::{Experiment, Setup, node_bytes};
 use crate::report::{Report, Row, Target};
-use crate::{Growth, Lines, Links, Sessions, Site, World};
+use crate::{AccessLinks, Growth, Links, Sessions, Site, World};
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "keeping",
     number: 15,
-    question: "How much upload does it take to keep 1 GiB available from a node on a cable line?",
+    question: "How much upload does it take to keep 1 GiB available from a node on a cable link?",
     source: "storing every chunk again at 20 nodes twice a day takes 43 GB of upload a day",
     nodes: 300,
     small: 200,
@@ -47,7 +47,7 @@ fn run(setup: &Setup<'_>) -> Report {
     let mut world = World::new(
         setup.seed,
         Links {
-            lines: Lines::Same(Line::CABLE),
+            access: AccessLinks::Same(AccessLink::CABLE),
             ..Links::quick()
         },
     );

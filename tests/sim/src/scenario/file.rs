@@ -7,7 +7,9 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::Scenario;
-use super::values::{Between, Count, HumanDuration, LinesName, Positive, Rate, Share, SybilTarget};
+use super::values::{
+    AccessLinksName, Between, Count, HumanDuration, Positive, Rate, Share, SybilTarget,
+};
 use crate::SimAddress;
 
 #[derive(Debug, Deserialize)]
@@ -115,7 +117,7 @@ pub(super) struct LinksTable {
     pub(super) connections: Option<Count>,
     pub(super) idle: Option<HumanDuration>,
     pub(super) disk: Option<HumanDuration>,
-    pub(super) lines: Option<LinesName>,
+    pub(super) access: Option<AccessLinksName>,
 }
 
 #[derive(Debug, Clone, Copy, Deserialize)]

@@ -204,7 +204,7 @@ fn links(table: &LinksTable) -> Links {
         connections: table.connections.map(Count::get),
         idle: table.idle.map_or(default.idle, |span| span.0),
         disk: table.disk.map_or(default.disk, |span| span.0),
-        lines: table.lines.map_or(default.lines, |lines| lines.0),
+        access: table.access.map_or(default.access, |access| access.0),
     }
 }
 

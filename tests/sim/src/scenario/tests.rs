@@ -18,7 +18,7 @@ fn run(scenario: &Scenario, seed: u64) -> Report {
     scenario.run(&Setup {
         nodes: scenario.nodes(),
         seed,
-        lines: crate::Lines::Ideal,
+        access: crate::AccessLinks::Ideal,
         progress: &NoProgress,
     })
 }

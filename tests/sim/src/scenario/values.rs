@@ -5,7 +5,7 @@ use std::str::FromStr;
 use kad_core::{Duration, Key};
 use serde::Deserialize;
 
-use crate::Lines;
+use crate::AccessLinks;
 
 /// A share of a whole.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
@@ -113,9 +113,9 @@ impl TryFrom<String> for HumanDuration {
 /// Which access links nodes have.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
 #[serde(try_from = "String")]
-pub(super) struct LinesName(pub(super) Lines);
+pub(super) struct AccessLinksName(pub(super) AccessLinks);
 
-impl TryFrom<String> for LinesName {
+impl TryFrom<String> for AccessLinksName {
     type Error = String;
 
     fn try_from(name: String) -> Result<Self, String> {

@@ -2,12 +2,12 @@
 
 use kad_core::raw::Request;
 use kad_core::{Duration, Instant};
-use kad_net::line::{FIRST_FLIGHT, HANDSHAKE_BYTES, Line, Queues};
+use kad_net::access_link::{AccessLink, FIRST_FLIGHT, HANDSHAKE_BYTES, Queues};
 
 use super::{SimEvent, World};
 use crate::traffic::request_bytes;
 
-/// The line of one node.
+/// The access link of one node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Access {
     queues: Queues,
@@ -18,9 +18,9 @@ pub(super) struct Access {
 }
 
 impl Access {
-    pub(super) const fn new(line: Line) -> Self {
+    pub(super) const fn new(link: AccessLink) -> Self {
         Self {
-            queues: Queues::new(line),
+            queues: Queues::new(link),
             down: Instant::ZERO,
             uploaded: 0,
         }
@@ -32,7 +32,7 @@ impl Access {
 pub(super) struct InTransit {
     from: u32,
     to: u32,
-    /// How long it takes without the lines.
+    /// How long it takes without the access links.
     transit: Duration,
     bytes: usize,
     /// When it was put into the queue of the sender's uplink, and when its last byte has left.
@@ -75,11 +75,11 @@ impl World {
     pub(super) fn advance_in_transit(&mut self, mut message: InTransit) {
         let from = message.from as usize;
         let to = message.to as usize;
-        let up = *self.access[from].queues.line();
+        let up = *self.access[from].queues.link();
         let Some((queued, left)) = message.sent else {
             let left = self.access[from].queues.send(self.now, message.bytes);
             self.access[from].uploaded += message.bytes as u64;
-            let down = self.access[to].queues.line();
+            let down = self.access[to].queues.link();
             let link_rng = &mut self.link_rng;
             let transit = up.transit(down, message.transit, message.bytes, || link_rng.share());
             message.sent = Some((self.now, left));
@@ -102,7 +102,7 @@ impl World {
             && message.bytes > FIRST_FLIGHT
             && let Some(call) = self.calls.get(call)
         {
-            let back = message.transit + self.lines_between(message.from, message.to);
+            let back = message.transit + self.access_delay_between(message.from, message.to);
             let node = call.by;
             let epoch = call.epoch;
             let id = call.id;
@@ -112,7 +112,7 @@ impl World {
         self.queue.push(received, message.event);
     }
 
-    /// Bytes that a node has sent over its access link; 0 where there are no lines.
+    /// Bytes that a node has sent over its access link; 0 where access links are not modelled.
     #[must_use]
     pub fn uploaded(&self, number: usize) -> u64 {
         self.access.get(number).map_or(0, |access| access.uploaded)
@@ -129,10 +129,10 @@ impl World {
     }
 
     /// The one-way delay that two access links add.
-    pub(super) fn lines_between(&self, one: u32, other: u32) -> Duration {
+    pub(super) fn access_delay_between(&self, one: u32, other: u32) -> Duration {
         let half = |number: u32| {
             let access = self.access.get(number as usize);
-            access.map_or(Duration::ZERO, |access| access.queues.line().round_trip / 2)
+            access.map_or(Duration::ZERO, |access| access.queues.link().round_trip / 2)
         };
         half(one) + half(other)
     }
@@ -143,7 +143,7 @@ impl World {
         self.bytes(|| request_bytes(request)) > FIRST_FLIGHT
     }
 
-    /// Bytes of a message, which only matter to lines that have a rate.
+    /// Bytes of a message, which only matter to links that have a rate.
     pub(super) fn bytes(&self, count: impl FnOnce() -> u64) -> usize {
         if self.access.is_empty() {
             0
@@ -153,12 +153,12 @@ impl World {
     }
 
     /// Empties the queues of a node that has stopped.
-    pub(super) fn reset_access_line(&mut self, number: u32) {
+    pub(super) fn reset_access_link(&mut self, number: u32) {
         if let Some(access) = self.access.get_mut(number as usize) {
             *access = Access {
                 down: self.now,
                 uploaded: access.uploaded,
-                ..Access::new(*access.queues.line())
+                ..Access::new(*access.queues.link())
             };
         }
     }
@@ -172,12 +172,12 @@ mod tests {
     use kad_core::{Record, outcome};
 
     use super::*;
-    use crate::{Growth, Lines, Links, Site};
+    use crate::{AccessLinks, Growth, Links, Site};
 
     /// How long a node waits until all holders have a value of 60 kB, and how many there are.
-    fn store_over(lines: Lines) -> (f64, usize) {
+    fn store_over(access: AccessLinks) -> (f64, usize) {
         let links = Links {
-            lines,
+            access,
             ..Links::quick()
         };
         let mut world = World::new(1, links);
@@ -208,10 +208,10 @@ mod tests {
 
     #[test]
     fn a_large_value_leaves_its_publisher_once_and_is_passed_on_by_its_first_holder() {
-        let (ideal, holders) = store_over(Lines::Ideal);
+        let (ideal, holders) = store_over(AccessLinks::Ideal);
         assert!(ideal < 1.0 && holders >= 20, "{ideal} s, {holders} holders");
         // 60 kB take half a second at 1 Mbit/s, and the first holder sends the 19 other replicas.
-        let (adsl, holders) = store_over(Lines::Same(Line::ADSL));
+        let (adsl, holders) = store_over(AccessLinks::Same(AccessLink::ADSL));
         assert!(
             adsl > 1.5 && adsl < 12.0 && holders >= 20,
             "{adsl} s, {holders} holders"

@@ -248,7 +248,7 @@ impl World {
         if let Some(pool) = self.pools.get_mut(number as usize) {
             *pool = Pool::default();
         }
-        self.reset_access_line(number);
+        self.reset_access_link(number);
     }
 
     /// Replaces stopped bootstrap nodes, as the operators of a real network would.

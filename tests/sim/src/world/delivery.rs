@@ -122,7 +122,7 @@ impl World {
         let dials = pool.is_some_and(|pool| !pool.has(peer, self.now, self.links.idle));
         if dials {
             self.traffic.dials += 1;
-            let path = one_way + self.lines_between(number, peer);
+            let path = one_way + self.access_delay_between(number, peer);
             leaves = self.dials(number) + self.links.handshake(path, &mut self.link_rng);
         }
         if self.is_partitioned(number, peer) {

@@ -4,7 +4,7 @@ use kad_core::Key;
 use kad_core::raw::{Fingerprint, Input, Slot};
 
 use super::*;
-use crate::Lines;
+use crate::AccessLinks;
 use crate::store::TestStore;
 
 /// The state of one node, across restarts.
@@ -165,15 +165,15 @@ impl World {
         });
         if let crate::links::Delay::Internet { .. } = self.links.delay {
             let position = Position::random(number, &mut self.link_rng);
-            let is_ideal = self.links.lines == Lines::Ideal;
+            let is_ideal = self.links.access == AccessLinks::Ideal;
             self.positions.push(if is_ideal {
                 position
             } else {
-                position.without_line()
+                position.without_access_delay()
             });
         }
-        if self.links.lines != Lines::Ideal {
-            self.access.push(Access::new(self.links.lines.of(number)));
+        if self.links.access != AccessLinks::Ideal {
+            self.access.push(Access::new(self.links.access.of(number)));
         }
         if self.links.connections.is_some() {
             self.pools.push(Pool::default());

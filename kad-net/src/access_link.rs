@@ -1,15 +1,15 @@
-//! Access lines: rate, delay and queue of each direction between a node and the internet.
+//! Access links: rate, delay and queue of each direction between a node and the internet.
 //!
-//! The memory transport and the simulator use the same model. A frame occupies the line while its
+//! The memory transport and the simulator use the same model. A frame occupies the link while its
 //! bytes are sent, and frames are sent in order. The sender's congestion control holds back queued
 //! bytes, except for the last [`ROUTER_BUFFER`] in the router. A small frame therefore waits behind
 //! large ones until that buffer has drained, unless the sender paces.
 //!
 //! ```
 //! use kad_core::{Duration, Instant};
-//! use kad_net::line::{Line, Queues};
+//! use kad_net::access_link::{AccessLink, Queues};
 //!
-//! let cable: Line = "cable".parse().unwrap();
+//! let cable: AccessLink = "cable".parse().unwrap();
 //! let mut queues = Queues::new(cable);
 //! // 64 KiB at 10 Mbit/s.
 //! let left = queues.send(Instant::ZERO, 65_536);
@@ -24,7 +24,7 @@ use kad_core::{Duration, Instant};
 pub const ROUTER_BUFFER: Duration = Duration::from_millis(100);
 
 /// Bytes that a connection sends without waiting for acknowledgements (RFC 9002, section 7.2).
-/// Larger frames wait while the line is busy.
+/// Larger frames wait while the link is busy.
 pub const FIRST_FLIGHT: usize = 14_720;
 
 /// Bytes of a frame in one packet: the payload of QUIC's smallest maximum datagram size.
@@ -40,14 +40,14 @@ pub const HANDSHAKE_BYTES: usize = 2_150;
 /// Longest delay of an acknowledgement (RFC 9000, section 18.2).
 const ACK_DELAY: Duration = Duration::from_millis(25);
 
-/// An access line.
+/// An access link.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Line {
+pub struct AccessLink {
     /// Downlink rate in bits per second; `u64::MAX` for no limit.
     pub down: u64,
     /// Uplink rate in bits per second; `u64::MAX` for no limit.
     pub up: u64,
-    /// What the line adds to a round trip, half of it in each direction.
+    /// What the link adds to a round trip, half of it in each direction.
     pub round_trip: Duration,
     /// Longest additional delay in each direction; delays are uniformly distributed.
     pub jitter: Duration,
@@ -55,7 +55,7 @@ pub struct Line {
     pub loss: f64,
 }
 
-impl Line {
+impl AccessLink {
     /// No limit, delay or loss; the default.
     pub const IDEAL: Self = Self {
         down: u64::MAX,
@@ -79,7 +79,7 @@ impl Line {
     /// 100 Mbit/s down, 10 Mbit/s up, 600 ms.
     pub const SATELLITE: Self = Self::mbit(100, 10, 600);
 
-    /// The named lines, which [`FromStr`] parses.
+    /// The named links, which [`FromStr`] parses.
     pub const NAMED: [(&'static str, Self); 6] = [
         ("ideal", Self::IDEAL),
         ("adsl", Self::ADSL),
@@ -89,7 +89,7 @@ impl Line {
         ("satellite", Self::SATELLITE),
     ];
 
-    /// A line without jitter and loss, from Mbit/s and milliseconds.
+    /// A link without jitter and loss, from Mbit/s and milliseconds.
     #[must_use]
     pub const fn mbit(down: u64, up: u64, round_trip: u64) -> Self {
         Self {
@@ -100,9 +100,9 @@ impl Line {
         }
     }
 
-    /// One-way time of a frame from this line to another one, without queues: the delay `between`
-    /// the lines, half a round trip of each, jitter, and a round trip for each loss. `random`
-    /// returns random numbers from 0 to below 1; it is not called for lines without jitter and
+    /// One-way time of a frame from this link to another one, without queues: the delay `between`
+    /// the links, half a round trip of each, jitter, and a round trip for each loss. `random`
+    /// returns random numbers from 0 to below 1; it is not called for links without jitter and
     /// loss.
     pub fn transit(
         &self,
@@ -128,54 +128,54 @@ impl Line {
     }
 }
 
-impl Default for Line {
+impl Default for AccessLink {
     fn default() -> Self {
         Self::IDEAL
     }
 }
 
-impl FromStr for Line {
-    type Err = UnknownLine;
+impl FromStr for AccessLink {
+    type Err = UnknownAccessLink;
 
-    fn from_str(name: &str) -> Result<Self, UnknownLine> {
+    fn from_str(name: &str) -> Result<Self, UnknownAccessLink> {
         let found = Self::NAMED.into_iter().find(|&(known, _)| known == name);
-        found.map(|(_, line)| line).ok_or(UnknownLine)
+        found.map(|(_, link)| link).ok_or(UnknownAccessLink)
     }
 }
 
 /// The name is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("unknown line; use ideal, adsl, cable, fibre, mobile or satellite")]
-pub struct UnknownLine;
+#[error("unknown access link; use ideal, adsl, cable, fibre, mobile or satellite")]
+pub struct UnknownAccessLink;
 
-/// An access line, and until when each direction is busy.
+/// An access link, and until when each direction is busy.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Queues {
-    line: Line,
+    link: AccessLink,
     up: Instant,
     down: Instant,
 }
 
 impl Queues {
-    /// An idle line.
+    /// An idle link.
     #[must_use]
-    pub const fn new(line: Line) -> Self {
+    pub const fn new(link: AccessLink) -> Self {
         Self {
-            line,
+            link,
             up: Instant::ZERO,
             down: Instant::ZERO,
         }
     }
 
-    /// The line.
+    /// The link.
     #[must_use]
-    pub const fn line(&self) -> &Line {
-        &self.line
+    pub const fn link(&self) -> &AccessLink {
+        &self.link
     }
 
     /// Queues a frame on the uplink. Returns when its last byte is sent.
     pub fn send(&mut self, now: Instant, bytes: usize) -> Instant {
-        let duration = transmission_time(self.line.up, bytes);
+        let duration = transmission_time(self.link.up, bytes);
         let wait = self.up.since(now);
         self.up = now + wait + duration;
         now + queuing_delay(wait, bytes) + duration
@@ -186,17 +186,17 @@ impl Queues {
     pub fn cancel(&mut self, now: Instant, bytes: usize, sent_at: Instant) {
         let unsent = sent_at
             .since(now)
-            .min(transmission_time(self.line.up, bytes));
+            .min(transmission_time(self.link.up, bytes));
         self.up = before(self.up, unsent);
     }
 
     /// Queues a frame on the downlink. Its last byte arrives now, from an uplink of `sender` bits
-    /// per second. Returns when that byte reaches the node. Earlier bytes have crossed the line
-    /// already, so an idle line that is at least as fast as the sender's adds no time.
+    /// per second. Returns when that byte reaches the node. Earlier bytes have crossed the link
+    /// already, so an idle link that is at least as fast as the sender's adds no time.
     pub fn receive(&mut self, now: Instant, bytes: usize, sender: u64) -> Instant {
         let begins = before(now, transmission_time(sender, bytes));
         let wait = self.down.since(begins);
-        let duration = transmission_time(self.line.down, bytes);
+        let duration = transmission_time(self.link.down, bytes);
         self.down = now.max(begins + wait + duration);
         now.max(begins + queuing_delay(wait, bytes) + duration)
     }
@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn large_frames_are_sent_in_order_at_the_rate_of_the_uplink() {
-        let mut queues = Queues::new(Line::CABLE);
+        let mut queues = Queues::new(AccessLink::CABLE);
         for n in 1..=20 {
             let sent_at = queues.send(at(0), LARGE);
             assert!(
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn small_frames_wait_behind_large_frames_for_at_most_one_full_buffer() {
-        let mut queues = Queues::new(Line::CABLE);
+        let mut queues = Queues::new(AccessLink::CABLE);
         let alone = queues.send(at(0), 100).since(at(0));
         assert!(alone.as_micros() < 200, "{alone:?}");
         queues.send(at(0), LARGE);
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_cancelled_frame_frees_the_link_for_later_frames() {
-        let mut queues = Queues::new(Line::CABLE);
+        let mut queues = Queues::new(AccessLink::CABLE);
         let first = queues.send(at(0), LARGE);
         let second = queues.send(at(0), LARGE);
         queues.cancel(at(0), LARGE, second);
@@ -284,19 +284,19 @@ mod tests {
     #[test]
     fn an_idle_downlink_adds_delay_only_if_it_is_slower_than_the_sender() {
         let receive = |sender| {
-            let mut queues = Queues::new(Line::ADSL);
+            let mut queues = Queues::new(AccessLink::ADSL);
             queues
                 .receive(at(1000), LARGE, sender)
                 .since(at(1000))
                 .as_millis()
         };
-        assert_eq!(receive(Line::CABLE.up), 0);
+        assert_eq!(receive(AccessLink::CABLE.up), 0);
         assert_eq!(
-            receive(Line::FIBRE.up),
+            receive(AccessLink::FIBRE.up),
             29,
             "34 ms at 16 Mbit/s, less 5 ms at 100"
         );
-        let mut queues = Queues::new(Line::ADSL);
+        let mut queues = Queues::new(AccessLink::ADSL);
         let all: Vec<_> = (0..10)
             .map(|_| queues.receive(at(1000), LARGE, u64::MAX))
             .collect();
@@ -312,26 +312,28 @@ mod tests {
         let mut queues = Queues::default();
         assert_eq!(queues.send(at(1), LARGE), at(1));
         assert_eq!(queues.receive(at(1), LARGE, u64::MAX), at(1));
-        let transit = Line::IDEAL.transit(&Line::IDEAL, Duration::from_millis(7), LARGE, || {
-            panic!("drawn")
-        });
+        let transit =
+            AccessLink::IDEAL.transit(&AccessLink::IDEAL, Duration::from_millis(7), LARGE, || {
+                panic!("drawn")
+            });
         assert_eq!(transit.as_millis(), 7);
     }
 
     #[test]
     fn a_lost_packet_costs_a_round_trip() {
         let mut draws = [0.0, 0.999, 0.0].into_iter();
-        let transit =
-            Line::MOBILE.transit(&Line::IDEAL, Duration::ZERO, 100, || draws.next().unwrap());
+        let transit = AccessLink::MOBILE.transit(&AccessLink::IDEAL, Duration::ZERO, 100, || {
+            draws.next().unwrap()
+        });
         assert_eq!(transit.as_millis(), 30 + 60 + 25);
     }
 
     #[test]
     fn each_named_link_can_be_parsed() {
-        for (name, line) in Line::NAMED {
-            assert_eq!(name.parse(), Ok(line));
-            assert!(UnknownLine.to_string().contains(name));
+        for (name, link) in AccessLink::NAMED {
+            assert_eq!(name.parse(), Ok(link));
+            assert!(UnknownAccessLink.to_string().contains(name));
         }
-        assert_eq!("telegraph".parse::<Line>(), Err(UnknownLine));
+        assert_eq!("telegraph".parse::<AccessLink>(), Err(UnknownAccessLink));
     }
 }
