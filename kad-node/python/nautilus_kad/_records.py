@@ -31,8 +31,8 @@ class Records:
         """Signs and stores the next version of a record of this node, with up to 64 KiB.
 
         Args:
-            if_version: The version that the record must have; 0 for a new record. The comparison is atomic among the
-                clients of this node.
+            if_version: The version that the record must have; 0 for a new record. A deleted record has the
+                version of its deletion. The comparison is atomic among the clients of this node.
             ttl: Lets the record expire, in seconds or as a text such as "24h". By default the node renews it.
             renew: Renews it despite `ttl`, which then is the time for which it outlasts the node.
             min_copies: The nodes that must acknowledge; by default more than half of the wanted copies.

@@ -106,9 +106,8 @@ impl IntoResponse for Problem {
             StatusCode::UNAUTHORIZED => {
                 Some((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")))
             }
-            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
-                Some((RETRY_AFTER, 5.into()))
-            }
+            StatusCode::TOO_MANY_REQUESTS => Some((RETRY_AFTER, 1.into())),
+            StatusCode::SERVICE_UNAVAILABLE => Some((RETRY_AFTER, 5.into())),
             _ => None,
         });
         response
@@ -222,8 +221,9 @@ impl From<PutFileError> for Problem {
             | PutFileError::Pin(source) => Self::caused_by(source, detail),
             PutFileError::NoSpace { .. } => Self::new(Code::NoSpace, detail).with_hint(
                 "raise --max-storage on the full nodes, make space on their disks, or run \
-                 'kad-node gc' there to delete what was unpinned; with --local, or outside a network of members, a pin also needs a full copy on this \
-                 node",
+                 'kad-node gc' there to delete what was unpinned; outside a network of members, \
+                 unpinned chunks stay until they expire, by default within 24 hours; with --local, \
+                 or outside a network of members, a pin also needs a full copy on this node",
             ),
             PutFileError::LifetimeTooLong => {
                 Self::new(Code::NetworkLimit, detail).with_hint(LIFETIME_REMEDY)
@@ -294,7 +294,7 @@ impl From<PinError> for Problem {
     fn from(error: PinError) -> Self {
         match error {
             PinError::LabelTooLong | PinError::Keep => Self::invalid(error),
-            PinError::NotAMirror(_) => Self::new(Code::Conflict, error)
+            PinError::NotAMirror(_) => Self::invalid(error)
                 .with_hint("leave out --keep, or give it to 'kad-node put'"),
             PinError::NotPinned => {
                 Self::new(Code::NotPinned, error).with_hint("'kad-node pin ls' lists the pins")
@@ -306,7 +306,8 @@ impl From<PinError> for Problem {
             PinError::UnknownName(_) => Self::new(Code::NotFound, error),
             PinError::UnknownSharedName(_) => Self::new(Code::NotFound, error)
                 .with_hint("'kad-node pin ls' lists the names, and with --removed the removed names"),
-            PinError::NotAName(_) => Self::new(Code::WrongKind, error),
+            PinError::NotAName(_) => Self::new(Code::WrongKind, error)
+                .with_hint("use another name, or 'kad-node record get' to read the record"),
             PinError::OtherSecret(_) => Self::new(Code::WrongSecret, error).with_hint(
                 "give the saved secret with --secret-file, or in the header Kad-Secret; for \
                  another secret or none, use another name",

@@ -25,7 +25,7 @@ use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use kad_core::{Keypair, NodeId};
 
-use super::types::{Code, Problem, Timestamp, WriteQuery, Written};
+use super::types::{Problem, Timestamp, WriteQuery, Written};
 use super::{Api, OPENAPI, extract, metrics};
 use crate::{PutOptions, QuicAddress, Stored};
 
@@ -117,11 +117,10 @@ impl Api {
     /// Fails if the node would not keep a pin.
     fn check_lasting(&self) -> Result<(), Problem> {
         if self.shared.options.is_temporary {
-            Err(Problem::new(
-                Code::Conflict,
-                "pins, names and renewals need a running node",
+            Err(
+                Problem::invalid("pins, names and renewals need a running node")
+                    .with_hint("start a node with 'kad-node run', and leave out --bootstrap"),
             )
-            .with_hint("start a node with 'kad-node run'"))
         } else {
             Ok(())
         }

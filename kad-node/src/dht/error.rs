@@ -126,7 +126,7 @@ pub enum NodeError {
     StoreFull,
     /// Holders have a newer version, or another one than expected. Usually another writer was
     /// faster.
-    #[error("the record has version {current}, which conflicts with this write; read it again")]
+    #[error("{}, which conflicts with this write; read it again", describe_version(*.current))]
     Conflict {
         /// The newest version that a holder reported; 0 if there is none.
         current: u64,
@@ -151,7 +151,7 @@ pub enum NodeError {
     Undecided,
     /// The deny list or the validator of this node refuses the record or its key. No request was
     /// sent.
-    #[error("this node refuses it: {0}")]
+    #[error("this node refuses the record: {0}")]
     Denied(#[from] Refusal),
     /// The store could not be read or written.
     #[error("the local store failed: {0}")]
@@ -288,6 +288,14 @@ fn describe_attempt(bootstrap: &[PeerError], lookup: Option<QueryError>) -> Stri
     }
     parts.extend(lookup.map(|error| format!("joining through the known nodes failed: {error}")));
     parts.join("; ")
+}
+
+/// The state of a record in the message of a conflict.
+fn describe_version(version: u64) -> String {
+    match version {
+        0 => "the record does not exist".to_owned(),
+        _ => format!("the record has version {version}"),
+    }
 }
 
 #[cfg(test)]

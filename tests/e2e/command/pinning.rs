@@ -181,6 +181,31 @@ fn pinned_files_are_listed_with_their_copies_and_can_be_unpinned() {
 }
 
 #[test]
+fn gc_says_why_chunks_that_were_stored_with_peers_stay() {
+    let dir = tempfile::tempdir().unwrap();
+    let holder = Daemon::with_data(&dir.path().join("holder"), None);
+    let laptop = Daemon::with_data(&dir.path().join("laptop"), Some(&holder));
+    laptop.run(&["status", "--wait"]).text();
+    laptop.put(b"notes", &["--label=notes"]);
+    laptop.run(&["pin", "rm", "notes"]).text();
+
+    let collected = laptop.run(&["gc"]).text();
+
+    assert!(collected.starts_with("freed 0 B"), "{collected}");
+    assert!(collected.contains("24 hours"), "{collected}");
+}
+
+#[test]
+fn a_temporary_node_refuses_a_name_as_wrong_usage() {
+    let holder = Daemon::start::<&str>(&[]);
+    let put = ["put", "-", "--name=notes", &holder.bootstrap()];
+
+    let error = run_with_input(&put, b"notes").failure(2);
+
+    assert!(error.contains("--bootstrap"), "{error}");
+}
+
+#[test]
 fn put_says_whether_it_pins_and_an_ambiguous_label_removes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(&dir.path().join("data"), None);

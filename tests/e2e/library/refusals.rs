@@ -50,7 +50,10 @@ fn a_node_does_not_store_read_or_publish_records_that_its_validator_refuses() {
         // A local put fails with the reason, before any peer is asked.
         let sent = strict.stats().await.unwrap().core.requests_sent;
         let put = strict.put("bad", PutOptions::default()).await.unwrap_err();
-        assert_eq!(put.to_string(), "this node refuses it: it is a bad word");
+        assert_eq!(
+            put.to_string(),
+            "this node refuses the record: it is a bad word"
+        );
         assert_eq!(strict.stats().await.unwrap().core.requests_sent, sent);
 
         // It does not read such a record from other holders, but a less strict node does.

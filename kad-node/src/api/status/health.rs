@@ -67,8 +67,8 @@ impl Api {
                 && let Some(name) = self.node.members().name_of(node.contact.id)
             {
                 return format!(
-                    "the member {name} does not answer; it last did at {}; start it, or run \
-                     'kad-node member revoke {name}' if it is gone for good",
+                    "the member {name} does not answer; its last answer was at {}; start it, or \
+                     run 'kad-node member revoke {name}' if it is gone for good",
                     Timestamp(node.last_seen)
                 );
             }
@@ -173,8 +173,8 @@ impl Api {
                 let since = Timestamp(node.last_seen);
                 let id = node.contact.id;
                 return format!(
-                    "it last did at {since}, and is down or is in client mode; start it as a \
-                     server, or run 'kad-node forget {id}' if it is gone for good"
+                    "its last answer was at {since}, so it is down or in client mode; start it as \
+                     a server, or run 'kad-node forget {id}' if it is gone for good"
                 );
             }
             Problem::Unmet(_) => "run 'kad-node status' on the other machines for details",

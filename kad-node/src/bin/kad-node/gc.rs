@@ -16,7 +16,8 @@ Examples:
   kad-node gc
 
 The node deletes its expired records, and the chunks of all removed pins, which it can then no longer restore. Other \
-nodes keep their copies: run the command on each node that is short of space.")]
+nodes keep their copies: run the command on each node that is short of space. Outside a network of members, a chunk \
+that was stored with peers stays until its lifetime ends, by default within 24 hours of its pin's removal.")]
 pub(crate) struct Args {
     /// Delete although this member may not know all pins, which can destroy the last copy of a pinned
     /// chunk
@@ -38,6 +39,10 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             counted(collected.pins.len() as u64, "removed pin"),
             list::table(&collected.pins)
         );
+    }
+    if collected.freed_bytes == 0 {
+        text += "\noutside a network of members, chunks stay until their lifetime ends, by default \
+                 within 24 hours of their pin's removal";
     }
     Ok(Output::new(collected, text))
 }

@@ -18,6 +18,9 @@ Examples:
   kad-node lookup my-topic
   kad-node lookup KEY --trace --bootstrap 192.0.2.7:4000
 
+The first meaning that fits is used: 64 hexadecimal digits; a member; NAME@OWNER, or a record of this node, even a \
+deleted record; a topic or the key of a pair.
+
 The closer a node is, the more leading bits its id shares with the key. Exit status 0: a peer has answered, even if \
 nothing was found.")]
 pub(crate) struct Args {

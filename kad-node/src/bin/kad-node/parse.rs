@@ -24,8 +24,8 @@ pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 
 /// A duration of at least one second, the resolution of lifetimes.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let duration =
-        humantime::parse_duration(text).map_err(|e| format!("{e} (as in 90s, 10m, 24h or 7d)"))?;
+    let duration = humantime::parse_duration(text)
+        .map_err(|_| "expected a duration such as 90s, 10m, 24h or 7d")?;
     if duration < Duration::from_secs(1) {
         return Err("the shortest duration is 1s".to_owned());
     }

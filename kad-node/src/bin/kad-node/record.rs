@@ -59,7 +59,7 @@ pub(crate) enum Command {
 pub(crate) struct WriteArgs {
     /// Name of the record
     name: WithOwner<Name>,
-    /// Write only if N is the current version; 0 if there is none
+    /// Write only if N is the current version, which may be a deletion; 0 if there is none
     #[arg(long, value_name = "N")]
     expected: Option<u64>,
     #[command(flatten)]
@@ -202,8 +202,8 @@ async fn get(client: &Client, url: String) -> CommandResult {
         .await
         .map_err(|failure| match failure.code() {
             Some(Code::NotFound) => failure.with_hint(
-                "a record of another node is NAME@OWNER_ID, with its node id and not its public \
-             key",
+                "a record of another node is NAME@MEMBER, or NAME@OWNER_ID with its node id and \
+                 not its public key",
             ),
             _ => failure,
         })?;

@@ -22,8 +22,8 @@ pub struct MutableOptions {
     /// The version number to write. Default: the clock in microseconds since 1970, or one more than
     /// the newest version that a quorum or this node has if that is greater.
     pub seq: Option<u64>,
-    /// Write only if this is the newest version, 0 if there is none or it has expired. Detects a
-    /// concurrent writer, but elects no winner.
+    /// Write only if this is the newest version, 0 if there is none or it has expired. A deletion
+    /// is a version too. Detects a concurrent writer, but elects no winner.
     pub expected: Option<u64>,
 }
 
@@ -227,7 +227,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             .denied()
             .contains_publisher(NodeId::from_public_key(owner))
         {
-            return Err(Refusal::new("the publisher is on the deny list of this node").into());
+            return Err(Refusal::new("the publisher is on the deny list").into());
         }
         let key = mutable_key(NodeId::from_public_key(owner), salt);
         let slot = Slot::new(key, Kind::Mutable);

@@ -139,7 +139,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         read: Read,
     ) -> Result<(outcome::Found<A>, QueryStats), NodeError> {
         if self.inner.policy.denies_key(key) {
-            return Err(Refusal::new("the key is on the deny list of this node").into());
+            return Err(Refusal::new("the key is on the deny list").into());
         }
         let command = Command::FindValue { key, kind, read };
         let (found, stats): (outcome::Found<A>, _) = self.inner.engine.ask(command).await?;

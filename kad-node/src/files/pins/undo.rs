@@ -244,7 +244,8 @@ impl<A: WireAddress> Pins<'_, A> {
     /// pins, whose undo period ends. Other nodes keep their copies.
     ///
     /// Among members, that includes the chunks of a file that was stored less than 24 hours ago,
-    /// although their lifetime has not ended.
+    /// although their lifetime has not ended. In other networks, a chunk that was stored with peers
+    /// stays until its lifetime ends.
     ///
     /// # Errors
     /// [`PinError::MayLackPins`] unless `is_forced`; nothing was deleted. [`PinError::Node`] if the

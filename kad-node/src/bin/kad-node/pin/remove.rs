@@ -140,7 +140,10 @@ fn not_own(selector: &str, other: &Pin) -> Failure {
         format!("\"{selector}\" belongs to {owner}, not to this node"),
     );
     if other.kind == PinKind::Version {
-        failure.with_hint(format!("give the name with its owner: {}", other.label))
+        failure.with_hint(format!(
+            "run the command on that member; if it was revoked, give {} and --authority FILE",
+            other.label
+        ))
     } else {
         failure.with_hint("run the command on that member; if it was revoked, add --authority FILE")
     }
