@@ -54,6 +54,7 @@ def records() -> None:
     insert_after(record, "Self::All | Self::Chunk | Self::Shared", " | Self::Next")
     insert_after(record, "Self::All | Self::Shared", " | Self::Next")
     insert_after(record, "Self::SHARED => 3,", "Self::Plain(ReplicaClass::Next) => 99,")
+    insert_after(record, "=> ReplicaClass::Shared,", "Self::Plain(ReplicaClass::Next) => ReplicaClass::Next,")
     insert_after(record, "3 => Some(Self::SHARED),", "99 => Some(Self::Plain(ReplicaClass::Next)),")
     insert_after(
         "kad-node/src/members/upkeep.rs",

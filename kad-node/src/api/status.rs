@@ -157,13 +157,14 @@ fn space_warning(storage: &StorageStats) -> Option<String> {
     ))
 }
 
-/// The warning for records whose missing copies no node has space for.
+/// The warning for records whose missing copies no node accepts.
 pub(super) fn short_of_space_warning(records: u64) -> Option<String> {
     let noun = if records == 1 { "record" } else { "records" };
-    let remedy = "raise --max-storage on those nodes, or add a node";
+    let remedy = "raise --max-storage on the full nodes, or add a node";
     (records > 0).then(|| {
         format!(
-            "nodes are full, so there are fewer copies than wanted of {records} {noun}; {remedy}"
+            "nodes are full or refuse records, so there are fewer copies than wanted of {records} \
+             {noun}; {remedy}"
         )
     })
 }

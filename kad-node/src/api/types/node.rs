@@ -72,7 +72,7 @@ pub struct Health {
     pub under_replicated: u64,
     /// Of these, the records that no other node holds.
     pub only_here: u64,
-    /// Records that lack copies only because nodes are full.
+    /// Records that lack copies only because nodes are full or refuse them.
     pub short_of_space: u64,
     /// Records that this node has yet to fetch.
     pub left_to_fetch: u64,
