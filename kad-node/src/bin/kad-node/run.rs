@@ -76,12 +76,12 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     // The listeners come first: a port in use is reported at once, and commands wait while the
     // store opens.
     let data = start.data.as_ref();
+    let starting = systemd::StartGuard::new();
     let (socket, socket_guard) = data.map(DataDirectory::listen).transpose()?.unzip();
     let listeners = Listeners::bind(settings, data)?;
     let spawning = Box::pin(spawn(&args, &start));
-    let node = signals
-        .interruptible(systemd::while_starting(spawning))
-        .await?;
+    let node = signals.interruptible(spawning).await?;
+    drop(starting);
 
     let api = Api::new(node.clone(), api_options(settings, data));
     let mut tasks = JoinSet::new();

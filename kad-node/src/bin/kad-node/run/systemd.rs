@@ -5,13 +5,12 @@ use std::ffi::OsStr;
 #[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
-use std::{env, io, process};
+use std::{env, io, process, thread};
 
 use kad_node::Node;
 use tokio::time::sleep;
-
-use crate::progress::alongside;
 
 /// The longest pause between two reports.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
@@ -22,18 +21,27 @@ const REPORTS_PER_PERIOD: u32 = 4;
 /// Asks for another minute. The watchdog is already active if the node restarts itself as a member.
 const STARTING: &str = "EXTEND_TIMEOUT_USEC=60000000\nWATCHDOG=1";
 
-/// Keeps the timeouts of systemd from ending `start`, whose duration grows with the store.
-pub(super) async fn while_starting<T>(start: impl Future<Output = T>) -> T {
-    let extend = async {
-        loop {
-            let is_sent = notify(STARTING);
-            if !is_sent {
-                return;
-            }
-            sleep(interval()).await;
+/// Keeps the timeouts of systemd from ending the start, whose duration grows with the store, until
+/// this guard is dropped.
+pub(super) struct StartGuard {
+    _stop: mpsc::SyncSender<()>,
+}
+
+impl StartGuard {
+    /// The reports come from a thread, as the check of the store blocks the caller while redb
+    /// recovers from a crash.
+    pub(super) fn new() -> Self {
+        let (stop, stopped) = mpsc::sync_channel(0);
+        let is_supervised = notify(STARTING);
+        if is_supervised {
+            thread::spawn(move || {
+                while stopped.recv_timeout(interval()) == Err(RecvTimeoutError::Timeout) {
+                    notify(STARTING);
+                }
+            });
         }
-    };
-    alongside(start, extend).await
+        Self { _stop: stop }
+    }
 }
 
 /// Reports readiness, and then feeds the watchdog each time the driver has answered. Neither
