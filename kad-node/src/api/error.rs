@@ -294,7 +294,7 @@ impl From<PinError> for Problem {
     fn from(error: PinError) -> Self {
         match error {
             PinError::LabelTooLong | PinError::Keep => Self::invalid(error),
-            PinError::NotAMirror(_) => Self::invalid(error)
+            PinError::NotAMirror(_) => Self::new(Code::Conflict, error)
                 .with_hint("leave out --keep, or give it to 'kad-node put'"),
             PinError::NotPinned => {
                 Self::new(Code::NotPinned, error).with_hint("'kad-node pin ls' lists the pins")

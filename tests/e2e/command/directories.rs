@@ -197,6 +197,12 @@ fn a_name_keeps_its_versions_and_a_follower_serves_it_without_its_owner() {
             .contains("docs@OWNER_ID")
     );
 
+    assert!(
+        owner
+            .run(&["pin", "add", "--follow", "--keep=1", &name])
+            .failure(2)
+            .contains("is not a mirrored name")
+    );
     let mirror = Daemon::start_in(&dir.path().join("mirror"), &["--mode=client", &at]);
     assert_eq!(
         mirror

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::list::{Filter, List, pins, sort, table};
 use crate::arguments::NodeArgs;
 use crate::client::Client;
-use crate::failure::Failure;
+use crate::failure::{EXIT_USAGE, Failure};
 use crate::format::counted;
 use crate::location::{Location, Target};
 use crate::output::{CommandResult, Output};
@@ -183,7 +183,12 @@ async fn follow(
         background,
         local,
     });
-    let current: NameVersion = with_progress(client, &Filter::Name(name), request.json()).await?;
+    let followed = with_progress(client, &Filter::Name(name), request.json()).await;
+    let current: NameVersion = followed.map_err(|failure| match failure.code() {
+        // Only the node knows whether the name is another node's, as `--keep` requires.
+        Some(Code::Conflict) if keep.is_some() => failure.with_status(EXIT_USAGE),
+        _ => failure,
+    })?;
     let NameVersion { name, version, key } = &current;
     let text = if background {
         format!("following {name}\nfetching version {version} {IN_BACKGROUND}")
