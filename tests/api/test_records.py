@@ -77,6 +77,7 @@ def test_writers_that_race_with_if_match_lose_no_increment(network: Network) -> 
             read = node.request("GET", path)
             written = node.request("PUT", path, b"%d" % (int(read.body) + 1), {"If-Match": read.headers["ETag"]})
             if written.status == 429:
+                assert written.headers["Retry-After"] == "1"
                 time.sleep(1)
             elif written.status != 412:
                 return written.json()

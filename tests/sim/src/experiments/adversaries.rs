@@ -45,8 +45,12 @@ const PUBLISHED: [(usize, Option<[f64; 5]>); 4] = [
     (4, Some([99.86, 98.5, 94.4, 85.5, 71.8])),
     (8, Some([100.0, 99.94, 99.5, 96.4, 88.3])),
 ];
-/// Model lookups per number of paths and share, spread over 20 sets of adversaries.
-const MODEL_LOOKUPS: usize = 10_000;
+/// Model lookups per number of paths and share. Their standard error is at most 0.25 points, a
+/// quarter of the allowed distance from a published figure.
+const MODEL_LOOKUPS: usize = 40_000;
+/// Model lookups between two draws of the adversaries. Early nodes are in many tables, so the
+/// success rate depends on the draw.
+const LOOKUPS_PER_DRAW: usize = 40;
 /// Lookups for each share with the default number of paths; a quarter of it with 1 path. Fewer in
 /// networks of fewer nodes.
 const LOOKUPS: usize = 5_000;
@@ -389,10 +393,9 @@ fn success_rate(
     let mut lost = vec![false; keys.len()];
     let adversaries = (keys.len() as f64 * share) as usize;
     let model_lookups = MODEL_LOOKUPS.min(10 * keys.len());
-    let adversary_sets = 20;
     let mut arrived = 0;
     for model_lookup in 0..model_lookups {
-        if model_lookup % (model_lookups / adversary_sets) == 0 {
+        if model_lookup % LOOKUPS_PER_DRAW == 0 {
             rng.shuffle(&mut order);
             for (index, &node) in order.iter().enumerate() {
                 lost[node] = index < adversaries;

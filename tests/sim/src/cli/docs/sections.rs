@@ -122,7 +122,8 @@ const REPAIR: Section = Section {
     text: "\
 The network stores 12,500 records with 5 copies each, and the writer never stores them again. Nodes then leave for 12 hours,
 with the session lengths of IPFS. Of the nodes that leave, 80 % are replaced by new, empty nodes. A second run without repair
-shows what repair prevents.",
+shows what repair prevents. A record ends with more than 5 copies, because a node keeps its copy when a closer node joins or
+returns.",
     reference_heading: None,
     rows: &[
         Row::new("original nodes that were replaced, %", "with repair: first nodes that are gone"),
