@@ -39,6 +39,9 @@ const K: usize = 16;
 /// Shares of adversaries; the first is none.
 const SHARES: [f64; 7] = [0.0, 0.05, 0.1, 0.2, 0.3, 0.4, 0.5];
 /// Numbers of paths, and their published success rates at 10, 20, 30, 40 and 50 % of adversaries.
+///
+/// The rates of one path are inexact. The model makes them a convex function of the share, but they
+/// fall by 14.4, 11.6, 13.6 and 12.0 points.
 const PUBLISHED: [(usize, Option<[f64; 5]>); 4] = [
     (1, Some([84.6, 70.2, 58.6, 45.0, 33.0])),
     (2, None),
