@@ -88,7 +88,7 @@ def configuration(identity: Identity, network: Network, is_client: bool = True) 
     )
 
 
-def _new_quic_connection(configuration: QuicConfiguration) -> QuicConnection:
+def new_quic_connection(configuration: QuicConfiguration) -> QuicConnection:
     """A connection whose first destination id begins with a 0 bit (section 2). aioquic draws that id at random."""
     while True:
         quic = QuicConnection(configuration=configuration)
@@ -124,7 +124,7 @@ class Connection(QuicConnectionProtocol):
         """Connects with the caller's configuration, from `source` if it is given."""
         local = (source or ("0.0.0.0" if socket.ip.version == 4 else "::"), 0)
         _, connection = await asyncio.get_running_loop().create_datagram_endpoint(
-            lambda: cls(_new_quic_connection(configuration)), local_addr=local
+            lambda: cls(new_quic_connection(configuration)), local_addr=local
         )
         try:
             connection.connect(socket_address(socket))

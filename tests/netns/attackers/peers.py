@@ -14,7 +14,14 @@ from aioquic.quic.events import QuicEvent, StreamDataReceived
 
 from nkad import wire
 from nkad.records import Identity, Network
-from nkad.transport import HANDSHAKE_SECONDS, REQUEST_STREAM, Connection, configuration, socket_address
+from nkad.transport import (
+    HANDSHAKE_SECONDS,
+    REQUEST_STREAM,
+    Connection,
+    configuration,
+    new_quic_connection,
+    socket_address,
+)
 from nkad.wire import Contact, Socket
 
 # The network of all daemons in the laboratories.
@@ -160,7 +167,7 @@ class Node:
 
     async def introduce(self, to: Socket) -> Peer:
         """Connects from this node's listening address, so that the peer adds it as a contact."""
-        peer = self._connection(QuicConnection(configuration=configuration(self.identity, self.network)))
+        peer = self._connection(new_quic_connection(configuration(self.identity, self.network)))
         peer.connection_made(self._transport)
 
         def issued(connection_id: bytes) -> None:

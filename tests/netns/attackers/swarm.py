@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from nkad import records, wire
 from nkad.records import Identity, distance
+from nkad.transport import NoAnswer
 from nkad.wire import Contact, Socket, Verdict
 
 from .peers import Node, Peer, node
@@ -35,8 +36,9 @@ class Swarm:
     async def introduce(self, daemon_id: bytes, at: Socket) -> None:
         """Enters the routing table of a daemon with its closest ids and some others."""
         for member in {*self._closest(daemon_id, 2), *random.sample(self.nodes, 4)}:
-            # On a busy machine a handshake can take too long. The other ids are enough.
-            with contextlib.suppress(TimeoutError):
+            # Hundreds of handshakes of the daemons can keep this process busy for longer than the timeout of a
+            # handshake or a PING. The other ids are enough, and the tests assert that the attack has reached its keys.
+            with contextlib.suppress(TimeoutError, NoAnswer):
                 await member.introduce(at)
 
     def close(self) -> None:
