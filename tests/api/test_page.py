@@ -134,19 +134,26 @@ def test_codes_and_links_work_once_and_need_no_api_flag(network: Network) -> Non
 
 @pytest.mark.long
 def test_the_page_lists_directories_and_escapes_peer_markup(network: Network, chromium: Browser, work: Path) -> None:
-    _, home, _ = family(network, work)
+    server, home, _ = family(network, work)
     tab, members = Tab(chromium, home.command("ui")["url"]), home.get("/v1/members")
     tab.go("Files")
-    assert tab.download("Download recipes")[0] == "recipes.zip"
+    assert tab.download("Download recipes@server")[0] == "recipes@server.zip"
     tab.enter("Key or name", "recipes")
     tab.sees(MARKUP)
     tab.audit(ALL_LOOKS)
     tab.press("button", "baking")
     assert tab.download("bread.txt") == ("bread.txt", b"flour")
     tab.press("button", "Close")
-    tab.press("button", "Unpin recipes")
-    tab.audit(ALL_LOOKS)
-    tab.press("button", "Unpin all versions")
+    expect(tab.find("button", "Unpin recipes@server")).to_have_count(0)
+
+    owner = Tab(chromium, server.command("ui")["url"])
+    owner.go("Files")
+    owner.press("button", "Unpin recipes@server")
+    owner.audit(ALL_LOOKS)
+    owner.press("button", "Unpin all versions")
+    expect(owner.rows("Pins")).to_have_count(2)
+    assert owner.errors == []
+    owner.page.close()
     expect(tab.rows("Pins")).to_have_count(2)
 
     # An honest daemon cannot be made to report such a version.

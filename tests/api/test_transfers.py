@@ -75,7 +75,8 @@ def test_an_upload_has_85_percent_of_the_speed_of_the_library(kad_node: str, wor
 def test_a_download_has_85_percent_of_the_speed_of_the_library(network: Network, work: Path) -> None:
     key = network.servers(2)[0].command("put", random_file(work / "original", 1000 * MB))["key"]
     os.sync()
-    rounds = [(with_curl(network, f"/v1/files/{key}"), with_library(network, "get", key)) for _ in range(7)]
+    # Single rounds differ by 25 points, and the median of 7 rounds by 8.
+    rounds = [(with_curl(network, f"/v1/files/{key}"), with_library(network, "get", key)) for _ in range(21)]
     assert relative_speed(rounds) >= 0.85
 
 
