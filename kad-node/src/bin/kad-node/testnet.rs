@@ -144,13 +144,12 @@ async fn demonstrate(
     let mut network = join(args.nodes.into(), stores).await?;
 
     let key = store(&network, content).await?;
-    let stored = network.holders().await?;
     let killed = (f64::from(args.nodes) * args.kill).round() as usize;
     let victims = network.choose_victims(key, killed);
     let reader = network.choose_reader(key, &victims).await?;
     let hops = look_up(&reader, key).await?;
 
-    let surviving = kill(&mut network, &victims, &stored).await?;
+    let (stored, surviving) = kill(&mut network, &victims).await?;
     read(&reader, content, key).await?;
     let repaired = repair(&network, &stored, &surviving).await?;
 
@@ -203,15 +202,17 @@ async fn look_up(reader: &Node, key: Key) -> Result<usize, Failure> {
     Ok(route.hops())
 }
 
-/// Returns the holders that are left.
+/// Returns the holders before the failure, and the holders that are left.
 async fn kill(
     network: &mut Network,
     victims: &BTreeSet<NodeId>,
-    stored: &Holders,
-) -> Result<Holders, Failure> {
+) -> Result<(Holders, Holders), Failure> {
     let step = Step::begin("4. Nodes fail").await?;
+    // Both results come from one count. New nodes are still running their first repair, and the
+    // copies that they fetch between two counts would hide the loss.
+    let stored = network.holders().await?;
     network.kill(victims);
-    let surviving = network.holders().await?;
+    let surviving = stored.without(victims);
     let text = if victims.is_empty() {
         "No node was killed.".to_owned()
     } else {
@@ -223,7 +224,7 @@ async fn kill(
         )
     };
     step.end(text).await?;
-    Ok(surviving)
+    Ok((stored, surviving))
 }
 
 async fn read(reader: &Node, content: &Content, key: Key) -> Result<(), Failure> {

@@ -35,9 +35,10 @@ pub(super) struct Network {
 /// The copies of each record.
 pub(super) struct Holders(BTreeMap<Key, Copies>);
 
+#[derive(Clone)]
 struct Copies {
-    /// The positions of the nodes that hold the record.
-    positions: Vec<usize>,
+    /// The nodes that hold the record.
+    nodes: Vec<NodeId>,
     /// The copies that the record should have in a network of this size.
     wanted: usize,
 }
@@ -132,15 +133,15 @@ impl Network {
     pub(super) async fn holders(&self) -> Result<Holders, Failure> {
         let config = Config::default();
         let mut holders = BTreeMap::new();
-        for (position, node) in self.nodes.iter().enumerate() {
+        for node in &self.nodes {
             let mut records = node.local_records(None);
             while let Some(record) = records.try_next().await? {
                 let wanted = config.replicas(record.entry.content.replicas());
                 let copies = holders.entry(record.entry.key).or_insert_with(|| Copies {
-                    positions: Vec::new(),
+                    nodes: Vec::new(),
                     wanted: wanted.min(self.nodes.len()),
                 });
-                copies.positions.push(position);
+                copies.nodes.push(node.id());
             }
         }
         Ok(Holders(holders))
@@ -160,16 +161,17 @@ impl Network {
         for round in 0.. {
             let holders = self.holders().await?;
             let mut repairers = BTreeSet::new();
-            for positions in holders.incomplete() {
-                if !positions.iter().any(|holder| repairers.contains(holder)) {
-                    repairers.insert(positions[round % positions.len()]);
+            for nodes in holders.incomplete() {
+                if !nodes.iter().any(|holder| repairers.contains(holder)) {
+                    repairers.insert(nodes[round % nodes.len()]);
                 }
             }
             if repairers.is_empty() {
                 break;
             }
-            stream::iter(repairers)
-                .map(|position| heal(&self.nodes[position]))
+            let nodes = self.nodes.iter();
+            stream::iter(nodes.filter(|node| repairers.contains(&node.id())))
+                .map(heal)
                 .buffer_unordered(PARALLELISM)
                 .try_collect::<()>()
                 .await?;
@@ -217,15 +219,25 @@ impl Holders {
     }
 
     pub(super) fn copies(&self) -> usize {
-        self.0.values().map(|copies| copies.positions.len()).sum()
+        self.0.values().map(|copies| copies.nodes.len()).sum()
+    }
+
+    /// The copies on all nodes but the victims. A record without such a copy is left out.
+    pub(super) fn without(&self, victims: &BTreeSet<NodeId>) -> Self {
+        let mut remaining = self.0.clone();
+        remaining.retain(|_, copies| {
+            copies.nodes.retain(|node| !victims.contains(node));
+            !copies.nodes.is_empty()
+        });
+        Self(remaining)
     }
 
     /// The holders of each record that lacks copies.
-    fn incomplete(&self) -> impl Iterator<Item = &[usize]> {
+    fn incomplete(&self) -> impl Iterator<Item = &[NodeId]> {
         let records = self.0.values();
         records
-            .filter(|copies| copies.positions.len() < copies.wanted)
-            .map(|copies| copies.positions.as_slice())
+            .filter(|copies| copies.nodes.len() < copies.wanted)
+            .map(|copies| copies.nodes.as_slice())
     }
 }
 
