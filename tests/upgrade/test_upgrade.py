@@ -7,6 +7,7 @@ import re
 import socket
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -21,6 +22,8 @@ pytestmark = pytest.mark.long
 
 OBSOLETE, CURRENT, NEXT = (f"kad-node-{name}" for name in ("0.4", "current", "next"))
 MEMBERS = 5
+# Seconds between two versions of a record: the default of `rewrite_interval`. A node refuses faster writes.
+REWRITE_INTERVAL = 1
 RUN = ("run", "--no-mdns", "--no-port-mapping", "--listen", "127.0.0.1:0", "--data")
 
 
@@ -31,6 +34,7 @@ class Load:
         self.nodes, self.skipped, self.is_stopped = nodes, None, threading.Event()
         self.values: dict[str, bytes] = {}
         self.rounds = 0
+        self.next_rewrite = [0.0] * MEMBERS
 
     def __enter__(self) -> "Load":
         self.pool = ThreadPoolExecutor(1)
@@ -61,10 +65,13 @@ class Load:
             writer, reader, name = self.nodes[first], self.nodes[second], f"round-{self.rounds}"
             content = os.urandom(random.choice([100, CHUNK + 100]))
             writer.put(content, f"name={name}")
-            writer.request("PUT", "/v1/records/latest", name.encode()).json()
-            written = {f"/v1/files/{name}": content, f"/v1/records/latest@{writer.id}": name.encode()}
-            self.values |= written
-            for path in (*written, random.choice(list(self.values))):
+            file, record = f"/v1/files/{name}", f"/v1/records/latest@{writer.id}"
+            self.values[file] = content
+            if time.monotonic() >= self.next_rewrite[first]:
+                writer.request("PUT", "/v1/records/latest", name.encode()).json()
+                self.values[record] = name.encode()
+                self.next_rewrite[first] = time.monotonic() + REWRITE_INTERVAL
+            for path in (file, record, random.choice(list(self.values))):
                 assert reader.request("GET", path).body == self.values[path], path
             check_tunnel(reader, f"web@{writer.id}")
             self.rounds += 1
