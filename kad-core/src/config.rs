@@ -54,7 +54,7 @@ pub struct Config {
     /// Whether this node stores records for others. Default true. Without it, the node still
     /// answers lookups and keeps its own records. It answers a STORE with
     /// [`Verdict::StoresNothing`](crate::Verdict), and the writer takes the next closest node.
-    /// `docs/security.md` has the cost for the network.
+    /// `docs/reference/security.md` has the cost for the network.
     pub stores: bool,
     /// The kind of network. Default [`NetworkKind::Open`].
     pub network_kind: NetworkKind,
@@ -202,7 +202,7 @@ impl Config {
 /// The timeout of a contact with a known round-trip time is the larger of that time plus four
 /// deviations (RFC 6298) and four times that time, which allows for one lost packet. Added to this
 /// is four times the recent average delay of responses beyond the expected time, so that a busy
-/// machine waits longer. `docs/kademlia.md` has the details.
+/// machine waits longer. `docs/design/kademlia.md` has the details.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct RequestTimeouts {

@@ -54,7 +54,7 @@ pub enum Domain {
 }
 
 impl Domain {
-    /// The context string, as `docs/protocol.md` lists it.
+    /// The context string, as `docs/reference/protocol.md` lists it.
     #[must_use]
     pub const fn context(self) -> &'static str {
         match self {

@@ -20,8 +20,8 @@
 //! To read the source, begin with `kademlia.rs`. `lookup.rs` explains how a lookup ends,
 //! `kademlia/admission.rs` where a STORE is refused, and `replication.rs` how records stay alive.
 //!
-//! Paths such as `docs/protocol.md` name documents in the source repository of Nautilus KAD, the
-//! project of this crate.
+//! Paths such as `docs/reference/protocol.md` name documents in the source repository of Nautilus
+//! KAD, the project of this crate.
 //!
 //! # Example
 //!

@@ -2,8 +2,8 @@
 //! [`RecordType`].
 //!
 //! The bytes of a record are the same in messages, on disk and under the signature;
-//! `docs/protocol.md` specifies them. There are two types, and [`Record::verify`] turns one into
-//! the other:
+//! `docs/reference/protocol.md` specifies them. There are two types, and [`Record::verify`] turns
+//! one into the other:
 //!
 //! ```text
 //!   bytes ──RawRecord::parse──►  RawRecord  ──Record::verify──►  Record
@@ -39,8 +39,8 @@ pub use self::versions::{is_renewable, next_key_value, next_seq, next_version, r
 use crate::crypto::{self, Domain, Keypair};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 
-/// The largest immutable value in bytes, 256 KiB: a chunk of a file. `docs/performance.md` gives
-/// the reason.
+/// The largest immutable value in bytes, 256 KiB: a chunk of a file.
+/// `docs/reference/performance.md` gives the reason.
 pub const MAX_VALUE: usize = 256 * 1024;
 
 /// The largest value of a mutable record or of a key-value pair in bytes, 64 KiB. Its writer sends

@@ -4,9 +4,9 @@
 //!   version:1  kind:1  flags:1  body…  extensions…
 //! ```
 //!
-//! `docs/protocol.md` specifies every byte for other implementations, with test vectors that the
-//! tests of this crate read. The body uses the standard configuration of bincode 2, which only this
-//! module depends on.
+//! `docs/reference/protocol.md` specifies every byte for other implementations, with test vectors
+//! that the tests of this crate read. The body uses the standard configuration of bincode 2, which
+//! only this module depends on.
 //!
 //! The codec names each field that it writes, so that a change of the core's types cannot change
 //! the protocol by accident. Truncated or oversized frames, unknown mandatory flags and excessive

@@ -21,8 +21,8 @@
 //! only a request on a dead pooled connection, and has no request timeout. Without default features
 //! it has all modules except QUIC.
 //!
-//! `docs/protocol.md` describes the wire format. Such paths name files in the source repository of
-//! Nautilus KAD, the project of this crate.
+//! `docs/reference/protocol.md` describes the wire format. Such paths name files in the source
+//! repository of Nautilus KAD, the project of this crate.
 #![forbid(unsafe_code)]
 
 pub mod access_link;

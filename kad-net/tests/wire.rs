@@ -1,5 +1,5 @@
 //! The wire codec as others use it: round trips, refusals, hostile bytes, another implementation,
-//! and the vectors of `docs/protocol.md`.
+//! and the vectors of `docs/reference/protocol.md`.
 
 mod hostile;
 mod later_releases;

@@ -2,7 +2,7 @@
 //! Unix.
 //!
 //! Each route calls public methods of [`Node`]. [`types`] has the parameters and bodies,
-//! [`OPENAPI`] describes them, and `docs/api.md` is the guide.
+//! [`OPENAPI`] describes them, and `docs/reference/api.md` is the guide.
 //!
 //! ```no_run
 //! # async fn example(node: kad_node::Node) -> std::io::Result<()> {

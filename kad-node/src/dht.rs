@@ -65,8 +65,8 @@ pub use self::storage::validator::{
     Decision, Entry, RecordOrigin, Refusal, VALIDATION_DEADLINE, Validator,
 };
 
-/// The traits through which the node calls an application. `docs/architecture.md` lists the hooks
-/// with their users.
+/// The traits through which the node calls an application. `docs/design/architecture.md` lists the
+/// hooks with their users.
 pub(crate) mod hooks {
     pub(crate) use super::node::application::Applications;
     #[cfg(feature = "members")]

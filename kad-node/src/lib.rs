@@ -9,8 +9,8 @@
 //! functions use, and those crates as a whole: a [`Backend`] is written with [`kad_store`], and a
 //! [`Transport`] with [`kad_net`].
 //!
-//! Paths such as `docs/security.md` name documents in the source repository of Nautilus KAD, the
-//! project of this crate.
+//! Paths such as `docs/reference/security.md` name documents in the source repository of Nautilus
+//! KAD, the project of this crate.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -60,8 +60,8 @@
 //! | `services` | the module `services`: tunnels to ports by name; needs `members` |
 //! | `api`, `cli` | the HTTP API and the command, with all of the applications |
 //!
-//! `docs/architecture.md` describes the design, and `docs/defaults.md` lists the limits that users
-//! can run into.
+//! `docs/design/architecture.md` describes the design, and `docs/reference/defaults.md` lists the
+//! limits that users can run into.
 //!
 //! # Guarantees
 //! - The protocol is decided by `kad-core`: which peers to ask, how long to wait, what to store.

@@ -1,5 +1,5 @@
-//! Networks of members: an authority gives each node a name, and can revoke it. `docs/members.md`
-//! is the guide.
+//! Networks of members: an authority gives each node a name, and can revoke it.
+//! `docs/apps/members.md` is the guide.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {

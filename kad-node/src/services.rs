@@ -1,5 +1,5 @@
-//! Services: ports that peers reach by name, through tunnels between nodes. `docs/members.md` is
-//! the guide.
+//! Services: ports that peers reach by name, through tunnels between nodes. `docs/apps/members.md`
+//! is the guide.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -1,4 +1,4 @@
-"""`kad-node ui` and the web page. `--screenshot docs/page.png` saves the picture of docs/operating.md."""
+"""`kad-node ui` and the web page. `--screenshot docs/images/page.png` saves the picture of docs/operating.md."""
 
 import json
 import os

@@ -1,8 +1,8 @@
 //! Histories of mutable records and key-value pairs: real nodes write and read at once, every result is recorded, and a
 //! checker says which guarantee does not hold.
 //!
-//! `docs/guarantees.md` says in words what [`check`] says in code. The tests of `faulty_stores.rs`
-//! run the same on stores with one fault each, which the checker must detect.
+//! `docs/reference/guarantees.md` says in words what [`check`] says in code. The tests of
+//! `faulty_stores.rs` run the same on stores with one fault each, which the checker must detect.
 
 pub(crate) mod check;
 pub(crate) mod client;

@@ -16,11 +16,12 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-WITH_SCRIPTS = ["README.md", "docs/commands.md", "docs/api.md", "docs/members.md"]
+PAGES = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md"))
+WITH_SCRIPTS = ["README.md", *(page for page in PAGES if "```sh run\n" in (ROOT / page).read_text())]
 WITH_COMMANDS = [*WITH_SCRIPTS, "docs/embedding.md"]
-WITH_LINKS = ["*.md", "docs/*.md", "tests/*.md", "tests/sim/*.md"]
+WITH_LINKS = ["*.md", "docs/**/*.md", "tests/*.md", "tests/sim/*.md"]
 
-# tests/netns/test_members.py runs the blocks that are marked with a machine of docs/members.md, or `source`;
+# tests/netns/test_members.py runs the blocks that are marked with a machine of docs/apps/members.md, or `source`;
 # tests/packages/test_service.py runs them with `package`.
 MARKS = ["run", "server", "home", "office", "survivor", "source", "package"]
 

@@ -1,4 +1,4 @@
-"""The alert rules and the dashboard of docs/ in a real Prometheus that scrapes two healthy nodes."""
+"""The alert rules and the dashboard of docs/reference/ in a real Prometheus that scrapes two healthy nodes."""
 
 import contextlib
 import json
@@ -14,9 +14,9 @@ import pytest
 
 from processes import Daemon, Process, until
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
-RULES = DOCS / "prometheus-alerts.yml"
-DASHBOARD = DOCS / "grafana-dashboard.json"
+REFERENCE = Path(__file__).resolve().parents[2] / "docs/reference"
+RULES = REFERENCE / "prometheus-alerts.yml"
+DASHBOARD = REFERENCE / "grafana-dashboard.json"
 
 PROMETHEUS = "127.0.0.1:19090"
 NODES = ["127.0.0.1:19101", "127.0.0.1:19102"]

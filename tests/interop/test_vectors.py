@@ -1,4 +1,4 @@
-"""The test vectors of docs/protocol.md, in both directions: value to bytes, and bytes to value."""
+"""The test vectors of docs/reference/protocol.md, in both directions: value to bytes, and bytes to value."""
 
 import re
 from dataclasses import replace
@@ -42,7 +42,7 @@ from nkad.wire import (
     Want,
 )
 
-DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "protocol.md"
+DOCUMENT = Path(__file__).resolve().parents[2] / "docs/reference/protocol.md"
 NOW = 1800000000
 MICROS = NOW * 10**6
 TAGS = 16

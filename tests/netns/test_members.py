@@ -1,4 +1,4 @@
-"""The walk-through of docs/members.md, on a server and in two homes.
+"""The walk-through of docs/apps/members.md, on a server and in two homes.
 
 The mark of each shell block of that page names the machine that runs it.
 """
@@ -14,7 +14,7 @@ from lab.members import Machine, Members, family, machines
 from lab.requirements import program
 from processes import until
 
-GUIDE = (Path(__file__).resolve().parents[2] / "docs/members.md").read_text()
+GUIDE = (Path(__file__).resolve().parents[2] / "docs/apps/members.md").read_text()
 BLOCKS = re.findall(r"^```sh (\w+)\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
 
 # The addresses of the first server and of its replacement on that page.

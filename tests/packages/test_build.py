@@ -21,6 +21,18 @@ def test_the_package_has_the_program_man_pages_and_completions(tmp_path: Path) -
     assert "--no-store" in (root / "usr/share/bash-completion/completions/kad-node").read_text()
 
 
+def test_the_package_has_all_documents(tmp_path: Path) -> None:
+    def files(directory: Path) -> set[Path]:
+        return {path.relative_to(directory) for path in directory.rglob("*") if path.is_file()}
+
+    root = tmp_path / "root"
+    output("dpkg-deb", "--extract", build("deb", tmp_path), root)
+
+    packaged = files(root / "usr/share/doc/kad-node/docs")
+    assert Path("reference/protocol.md") in packaged
+    assert packaged == files(PACKAGING.parents[1] / "docs")
+
+
 @pytest.mark.long
 def test_lintian_finds_no_error(tmp_path: Path) -> None:
     print(output("lintian", "--allow-root", "--fail-on", "error", build("deb", tmp_path)))

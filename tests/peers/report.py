@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Writes the results of speed.py into docs/performance.md, its chart, and the README.
+"""Writes the results of speed.py into docs/reference/performance.md, its chart, and the README.
 
-Rows that were not measured again keep their results from docs/performance.json. Targets are not published.
+Rows that were not measured again keep their results from docs/reference/performance.json. Targets are not published.
 """
 
 import argparse
@@ -11,7 +11,7 @@ from pathlib import Path
 from chart import chart
 from results import PAGE_ROWS, ROOT, Table, load, markdown, number, save
 
-PUBLISHED = ROOT / "docs/performance.json"
+PUBLISHED = ROOT / "docs/reference/performance.json"
 
 # The figures in the README: their row, their label, and their text there.
 QUOTED = [
@@ -66,12 +66,12 @@ def readme_table(tables: dict[str, Table]) -> str:
 
 
 def write_page(tables: dict[str, Table]) -> None:
-    page = ROOT / "docs/performance.md"
+    page = ROOT / "docs/reference/performance.md"
     for name in PAGE_ROWS:
         replace_between_markers(page, name, page_table(name, tables.get(name)))
     settings = sorted({table.setting for table in tables.values()})
     replace_between_markers(page, "setting", "".join(f"{setting}\n" for setting in settings))
-    (ROOT / "docs/performance.svg").write_text(chart([table for table in tables.values() if table.peer]))
+    (ROOT / "docs/images/performance.svg").write_text(chart([table for table in tables.values() if table.peer]))
 
 
 def main() -> None:

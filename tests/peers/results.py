@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 
-# The rows that docs/performance.md shows, in its order.
+# The rows that docs/reference/performance.md shows, in its order.
 PAGE_ROWS = ("small-values", "internet-100ms", "tail", "joins", "files", "tunnel", "link-30ms", "members-30ms")
 
 MB, GB, MIB = 10**6, 10**9, 1 << 20

@@ -1,5 +1,5 @@
 //! INTRODUCE and its answers: the exchange of metadata by which two nodes admit each other
-//! (`docs/protocol.md`, section 2).
+//! (`docs/reference/protocol.md`, section 2).
 
 use bytes::Bytes;
 

@@ -1,5 +1,5 @@
 //! WATCH and CHANGES: a read that a holder answers when it has stored something new
-//! (`docs/protocol.md`, section 7).
+//! (`docs/reference/protocol.md`, section 7).
 //!
 //! A holder numbers the records with versions that it stores. A watcher names its keys and the number up
 //! to which it is informed, as in the blocking queries of Consul and the watches of etcd. So a

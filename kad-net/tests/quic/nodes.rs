@@ -114,7 +114,7 @@ pub(crate) fn client_with(
     config
 }
 
-/// A random id that begins with a 0 bit, as section 2 of `docs/protocol.md` requires.
+/// A random id that begins with a 0 bit, as section 2 of `docs/reference/protocol.md` requires.
 fn first_connection_id() -> quinn::ConnectionId {
     let random = RandomState::new().hash_one(());
     quinn::ConnectionId::new(&(random >> 1).to_be_bytes())

@@ -1,5 +1,5 @@
 //! The additions of later releases are skipped, and the rest of each message counts
-//! (`docs/protocol.md`, Compatibility).
+//! (`docs/reference/protocol.md`, Compatibility).
 
 use std::net::SocketAddr;
 

@@ -1,8 +1,8 @@
 //! Another implementation of the same encoding writes and reads the same bytes.
 //!
 //! `wincode` with variable-length integers is byte-compatible with bincode's standard
-//! configuration. Its tuples mirror each message here, from the words of `docs/protocol.md` and not
-//! from the codec's own types.
+//! configuration. Its tuples mirror each message here, from the words of
+//! `docs/reference/protocol.md` and not from the codec's own types.
 
 use bytes::Bytes;
 use kad_core::raw::{

@@ -1,5 +1,5 @@
-//! The test vectors of `docs/protocol.md`: what is printed there is what the codec writes and
-//! reads.
+//! The test vectors of `docs/reference/protocol.md`: what is printed there is what the codec writes
+//! and reads.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -43,8 +43,8 @@ pub(crate) fn unhex(text: &str) -> Vec<u8> {
 /// The lines `name = hex` of all blocks with this mark; a line that is indented continues the one
 /// before.
 pub(crate) fn printed(mark: &str) -> BTreeMap<String, String> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md");
-    let text = std::fs::read_to_string(path).expect("docs/protocol.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/protocol.md");
+    let text = std::fs::read_to_string(path).expect("docs/reference/protocol.md");
     let mut vectors: Vec<(String, String)> = Vec::new();
     let mut inside = false;
     for line in text.lines() {
@@ -651,8 +651,8 @@ fn the_codec_decodes_the_documented_vectors() {
 
 #[test]
 fn the_documented_limits_match_the_code() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md");
-    let text = std::fs::read_to_string(path).expect("docs/protocol.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/protocol.md");
+    let text = std::fs::read_to_string(path).expect("docs/reference/protocol.md");
     for (limit, value) in [
         ("frame", format!("{} bytes", kad_net::MAX_FRAME)),
         (

@@ -330,7 +330,8 @@ impl Builder {
     }
 
     /// Whether the node stores records for others. Default true. Otherwise it still routes, and
-    /// stores its own records. A network of such nodes stores nothing (`docs/security.md`).
+    /// stores its own records. A network of such nodes stores nothing
+    /// (`docs/reference/security.md`).
     #[must_use]
     pub fn stores(mut self, stores: bool) -> Self {
         self.stores = stores;

@@ -286,8 +286,8 @@ fn prometheus_finds_every_metric_of_the_alerts_and_of_the_dashboard() {
         "{answer}"
     );
     for file in ["prometheus-alerts.yml", "grafana-dashboard.json"] {
-        let used =
-            fs::read_to_string(format!("{}/../docs/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        let path = format!("{}/../docs/reference/{file}", env!("CARGO_MANIFEST_DIR"));
+        let used = fs::read_to_string(path).unwrap();
         // Estimates need more nodes than this test has.
         let missing: Vec<_> = metrics(&used)
             .difference(&metrics(&answer))

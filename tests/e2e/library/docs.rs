@@ -1,5 +1,5 @@
-//! `docs/defaults.md` matches the code, and the tests that `docs/security.md` and
-//! `docs/guarantees.md` name exist.
+//! `docs/reference/defaults.md` matches the code, and the tests that `docs/reference/security.md`
+//! and `docs/reference/guarantees.md` name exist.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -56,7 +56,7 @@ fn every_default_matches_its_documented_value() {
     flatten(&mut settings, &GetFileOptions::default(), &[]);
     flatten(&mut settings, &CrawlOptions::default(), &[]);
     assert!(settings.len() > 50, "the settings could not be read");
-    for row in rows("docs/defaults.md") {
+    for row in rows("docs/reference/defaults.md") {
         let setting = &row[0];
         let documented = &row[1];
         if setting.contains(" --") {
@@ -79,7 +79,7 @@ fn every_default_matches_its_documented_value() {
 
 #[test]
 fn every_flag_has_its_documented_default() {
-    let rows = rows("docs/defaults.md");
+    let rows = rows("docs/reference/defaults.md");
     let flags: Vec<_> = rows
         .iter()
         .filter_map(|row| row[0].split_once(" --").zip(row.get(1)))
@@ -112,7 +112,7 @@ fn every_flag_has_its_documented_default() {
 
 #[test]
 fn every_reason_to_refuse_a_record_is_documented_and_tested() {
-    let rows = rows("docs/security.md");
+    let rows = rows("docs/reference/security.md");
     let documented: Vec<&str> = rows.iter().map(|row| row[0].as_str()).collect();
     for (reason, _) in kad_core::raw::Refused::default().by_name() {
         assert!(documented.contains(&reason), "security.md lacks {reason}");
@@ -122,7 +122,8 @@ fn every_reason_to_refuse_a_record_is_documented_and_tested() {
 
 #[test]
 fn every_documented_attack_on_nat_traversal_names_a_test() {
-    let text = fs::read_to_string(root().join("docs/security.md")).expect("docs/security.md");
+    let text = fs::read_to_string(root().join("docs/reference/security.md"))
+        .expect("docs/reference/security.md");
     let (_, section) = text
         .split_once("## Attacks on NAT traversal")
         .expect("the heading");
@@ -138,7 +139,8 @@ fn every_documented_attack_on_nat_traversal_names_a_test() {
 
 #[test]
 fn every_guarantee_names_a_test_that_exists() {
-    let text = fs::read_to_string(root().join("docs/guarantees.md")).expect("docs/guarantees.md");
+    let text = fs::read_to_string(root().join("docs/reference/guarantees.md"))
+        .expect("docs/reference/guarantees.md");
     let (_, promises) = text.split_once("\n## ").expect("a section");
     let mut sources = String::new();
     for directory in [

@@ -1,4 +1,4 @@
-"""A client of Nautilus KAD, written from docs/protocol.md alone, which shows that the document is complete.
+"""A client of Nautilus KAD, written from docs/reference/protocol.md alone, which shows that the document is complete.
 
 It runs in client mode only: it answers no requests, and has no routing table and no store.
 

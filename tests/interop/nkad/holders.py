@@ -1,4 +1,4 @@
-"""The order of holders: where a record belongs (docs/protocol.md, section 9)."""
+"""The order of holders: where a record belongs (docs/reference/protocol.md, section 9)."""
 
 from __future__ import annotations
 

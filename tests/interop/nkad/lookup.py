@@ -1,4 +1,4 @@
-"""A node in client mode: lookup, get and put (docs/protocol.md, section 9).
+"""A node in client mode: lookup, get and put (docs/reference/protocol.md, section 9).
 
 Every response is validated against section 7 before use. After an invalid response, its sender counts as failed for
 the rest of the lookup.

@@ -1,4 +1,4 @@
-"""Peer records (docs/protocol.md, section 8): the addresses of a node, as the value of the record under its id."""
+"""Peer records (docs/reference/protocol.md, section 8): the addresses of a node, stored under its id."""
 
 from __future__ import annotations
 

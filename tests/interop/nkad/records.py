@@ -1,4 +1,4 @@
-"""Networks, identities and records (docs/protocol.md, sections 1 and 8).
+"""Networks, identities and records (docs/reference/protocol.md, sections 1 and 8).
 
 Every received record passes through `verify`, regardless of its sender.
 """

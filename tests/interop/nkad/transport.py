@@ -1,4 +1,4 @@
-"""QUIC connections with a certificate on both sides (docs/protocol.md, section 2).
+"""QUIC connections with a certificate on both sides (docs/reference/protocol.md, section 2).
 
 aioquic checks the CertificateVerify signature whatever `verify_mode` says; CERT_NONE only skips chains, names and
 dates, which this protocol ignores. The aioquic client presents its certificate on request.

@@ -1,4 +1,4 @@
-"""Frames and messages (docs/protocol.md, sections 3 to 7): values to bytes and back.
+"""Frames and messages (docs/reference/protocol.md, sections 3 to 7): values to bytes and back.
 
 This module treats records as opaque bytes, and never parses them. Every list is checked against its maximum before
 its elements are read, and a frame must be filled exactly.
@@ -215,7 +215,7 @@ ANNOUNCED = b"kad-addr"
 
 
 def announced(payload: bytes) -> tuple[Address, bytes]:
-    """A provider's announced address, and its application payload (docs/protocol.md, section 6)."""
+    """A provider's announced address, and its application payload (docs/reference/protocol.md, section 6)."""
     if payload.startswith(ANNOUNCED):
         source = Reader(payload[len(ANNOUNCED) :])
         try:

@@ -51,7 +51,7 @@ enum Command {
     List(list::Args),
     /// Run an experiment or a scenario file
     Run(run::Args),
-    /// Write the saved results into docs/performance.md
+    /// Write the saved results into docs/reference/performance.md
     Docs(docs::Args),
 }
 

@@ -168,7 +168,7 @@ const FRAME: u64 = 4;
 /// A list of one IPv4 socket with a port above 250.
 const ADDRESS: u64 = 1 + 1 + 4 + 3;
 
-/// Bytes of a number as the codec writes it (`docs/protocol.md`, section 5).
+/// Bytes of a number as the codec writes it (`docs/reference/protocol.md`, section 5).
 const fn number(n: u64) -> u64 {
     match n {
         0..=250 => 1,

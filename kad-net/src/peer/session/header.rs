@@ -171,7 +171,7 @@ mod tests {
 
     /// The test vectors in the protocol document.
     fn described() -> BTreeMap<String, String> {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/protocol.md");
         let text = std::fs::read_to_string(path).unwrap();
         let (_, block) = text.split_once("```application-vectors\n").unwrap();
         let (block, _) = block.split_once("```").unwrap();

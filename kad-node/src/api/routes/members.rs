@@ -323,7 +323,7 @@ impl From<MemberError> for Problem {
             MemberError::AlreadyAMember(_) => (
                 Code::Conflict,
                 "for another network, give another directory with --data; after joining with the \
-                 wrong file, see docs/members.md",
+                 wrong file, see docs/apps/members.md",
             ),
             MemberError::RevokedFile => (
                 Code::Conflict,

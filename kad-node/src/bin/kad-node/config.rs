@@ -1,6 +1,6 @@
 //! The config file: TOML with optional keys. Flags and environment variables override it.
 //!
-//! `docs/kad-node.toml` shows every key with its default.
+//! `docs/reference/kad-node.toml` shows every key with its default.
 
 pub(crate) mod keys;
 mod values;
@@ -528,7 +528,7 @@ fn located(text: &str, error: &toml::de::Error) -> String {
 mod tests {
     use super::*;
 
-    const EXAMPLE: &str = include_str!("../../../../docs/kad-node.toml");
+    const EXAMPLE: &str = include_str!("../../../../docs/reference/kad-node.toml");
 
     /// The example with all keys in effect.
     fn all() -> String {

@@ -160,7 +160,7 @@ async fn check_admitted(client: &Client) -> Result<(), Failure> {
         )
         .with_hint(
             "a join file is for one machine only; if another machine uses this file, see \
-             docs/members.md",
+             docs/apps/members.md",
         )
     })
 }

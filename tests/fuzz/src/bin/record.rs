@@ -117,7 +117,7 @@ fn check_typed(raw: RawRecord, id: RecordTypeId) -> bool {
     true
 }
 
-/// Replaces the author and the signature, as `docs/protocol.md` defines them.
+/// Replaces the author and the signature, as `docs/reference/protocol.md` defines them.
 fn sign(bytes: &[u8], author: &Keypair, key: Key) -> RawRecord {
     let mut bytes = bytes[..bytes.len() - SIGNATURE_BYTES].to_vec();
     bytes[3..35].copy_from_slice(author.public().as_bytes());

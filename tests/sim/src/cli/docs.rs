@@ -1,4 +1,4 @@
-//! `kad-sim docs`: writes the saved results into `docs/performance.md`.
+//! `kad-sim docs`: writes the saved results into `docs/reference/performance.md`.
 
 mod sections;
 
@@ -31,7 +31,7 @@ const BEGIN: &str = "<!-- begin of simulated results, written by 'kad-sim docs' 
 const END: &str = "<!-- end of simulated results -->";
 
 pub(crate) fn execute(args: &Args) -> Result<Answer, Failure> {
-    let document = checkout::file("docs/performance.md");
+    let document = checkout::file("docs/reference/performance.md");
     let before = fs::read_to_string(&document).map_err(|error| unusable(&document, error))?;
     let parts = before
         .split_once(BEGIN)

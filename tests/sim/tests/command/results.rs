@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use crate::command::process::{EXPERIMENT, NODES, Outcome, run_in};
 
-const DOCUMENT: &str = "docs/performance.md";
+const DOCUMENT: &str = "docs/reference/performance.md";
 const MANIFEST: &str = "tests/sim/Cargo.toml";
 const DURABILITY: &str = "tests/sim/results/durability-500.json";
 

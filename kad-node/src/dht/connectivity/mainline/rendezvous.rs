@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn the_default_network_has_the_documented_info_hash_and_salt() {
         let rendezvous = Rendezvous::new(network("nautilus"), None);
-        let guide = include_str!("../../../../../docs/protocol.md");
+        let guide = include_str!("../../../../../docs/reference/protocol.md");
         let salt: String = rendezvous
             .salt()
             .iter()

@@ -1,4 +1,4 @@
-//! The experiments and metrics that `docs/performance.md` shows.
+//! The experiments and metrics that `docs/reference/performance.md` shows.
 
 /// One experiment on the page.
 pub(super) struct Section {
