@@ -44,8 +44,6 @@ jobs:
       options: --privileged --init --sysctl net.ipv6.conf.all.disable_ipv6=0
     steps:
       - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0 # The suite `upgrade` builds earlier releases.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - if: matrix.suite == 'portability' || matrix.suite == 'packaging' || matrix.suite == 'backends' || matrix.suite == 'installation'
         uses: mamba-org/setup-micromamba@v2

@@ -25,8 +25,8 @@ pub const PREFIX: &str = "KAD-SECRET-";
 /// addresses of members can push the secret fields back; 16 KiB hold about 300 addresses.
 pub const HEAD_BYTES: usize = 16 * 1024;
 
-/// The secret fields of a join file, and of the `network.json` of version 0.4.
-const JSON_FIELDS: [&str; 2] = ["\"mainline_seed\":", "\"standalone_key\":"];
+/// The secret field of a join file.
+const JSON_FIELD: &str = "\"mainline_seed\":";
 
 /// The text of a secret, without a line break.
 #[must_use]
@@ -51,8 +51,7 @@ pub fn is_secret(head: &[u8]) -> bool {
     let head = &head[..head.len().min(HEAD_BYTES)];
     let text = trim(head.utf8_chunks().next().map_or("", |chunk| chunk.valid()));
     if text.starts_with('{') {
-        let has_secret_field = JSON_FIELDS.iter().any(|field| has_value(text, field));
-        return has_secret_field || text.split('"').any(is_encoded);
+        return has_value(text, JSON_FIELD) || text.split('"').any(is_encoded);
     }
     text.split_whitespace().next().is_some_and(is_encoded)
 }
@@ -98,7 +97,6 @@ mod tests {
             format!("\u{feff}{}\r\n", *secret),
             format!("\n{}\nthe key of the server\n", *secret),
             format!(r#"{{"token":"{}"}}"#, *secret),
-            r#"{"network":"nautilus","standalone_key":[1,2]}"#.to_owned(),
             "{\n  \"mainline_seed\": \"07".to_owned(),
         ] {
             assert!(is_secret(text.as_bytes()), "{text}");
@@ -112,7 +110,7 @@ mod tests {
             &"07".repeat(32),
             "KAD-SECRET- begins a key file",
             r#"{"pattern":"KAD-SECRET-[0-9a-f]{64}"}"#,
-            r#"{"network":"nautilus","standalone_key":null}"#,
+            r#"{"network":"nautilus","mainline_seed":null}"#,
             r#"{"properties": {"mainline_seed": {"type": "string"}}}"#,
         ] {
             assert!(!is_secret(text.as_bytes()), "{text}");

@@ -21,7 +21,7 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// The store is older than the first format that can be migrated. It was not changed.
-    #[error("the store was written by version 0.4 or earlier, and cannot be migrated")]
+    #[error("the store has an obsolete format, which this version cannot migrate")]
     ObsoleteFormat,
     /// A later release has written or migrated the store. It was not changed.
     #[error(

@@ -151,9 +151,10 @@ mod tests {
     }
 
     #[test]
-    fn the_format_of_version_0_4_is_refused() {
+    fn a_format_without_a_migration_is_refused() {
+        let obsolete = (OLDEST_FORMAT - 1).to_string();
         assert!(matches!(
-            parse(Some(b"10"), FORMAT),
+            parse(Some(obsolete.as_bytes()), FORMAT),
             Err(StoreError::ObsoleteFormat)
         ));
     }

@@ -90,9 +90,9 @@ fn a_database_of_another_application_is_left_unchanged() {
 }
 
 #[test]
-fn the_formats_of_version_0_4_and_of_later_releases_are_refused_also_after_a_crash() {
+fn obsolete_and_newer_formats_are_refused_also_after_a_crash() {
     for (format, message) in [
-        (9, "version 0.4"),
+        (kad_store::redb::FORMAT - 1, "an obsolete format"),
         (kad_store::redb::FORMAT + 1, "a newer version"),
     ] {
         let folder = tempfile::tempdir().unwrap();

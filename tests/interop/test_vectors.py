@@ -108,7 +108,7 @@ REQUESTS = {
 }
 ANSWERS = {
     "pong, IPv4": Pong(NOW, CONTACTS[0].address),
-    "pong, IPv6": Pong(250, (Socket.of("2001:db8::1", 65535),), "0.4.0"),
+    "pong, IPv6": Pong(250, (Socket.of("2001:db8::1", 65535),), "0.5.0"),
     "nodes": Nodes(CONTACTS),
     "nodes with peer record": Nodes(CONTACTS, RECORDS["peer record"].encode()),
     "values, immutable": Values([HELLO_ON_WIRE]),

@@ -10,8 +10,9 @@ from usage import Usage, disk_usage, including, peak_memory
 
 SMALL_FILES, SMALL_BYTES = 1000, 1000
 
-# Space of one small file at one node in version 0.3 with chunks of 60 KiB: in records, and on disk.
-FORMER_RECORD_BYTES, FORMER_DISK_BYTES = 61_524, 68_639
+# Limits on the space of one small file at one node: about 60 KiB in records, and 12 % more on disk.
+MAX_RECORD_BYTES = 61_524
+MAX_DISK_BYTES = 68_639
 
 # The large store is filled with this number of files.
 LARGE_FILES = 10
@@ -41,8 +42,8 @@ def small_files(testbed: Testbed, _: Options) -> Table:
         for path, file in zip(paths, files):
             network.get(node.machine, file["reference"], path, get, node.entry)
     table = Table(f"{SMALL_FILES:,} encrypted files of 1 kB on three nodes")
-    table.cost("bytes of records per file and node", max(stored) // SMALL_FILES, at_most=FORMER_RECORD_BYTES)
-    table.cost("bytes on disk per file and node", on_disk // len(stored) // SMALL_FILES, at_most=FORMER_DISK_BYTES)
+    table.cost("bytes of records per file and node", max(stored) // SMALL_FILES, at_most=MAX_RECORD_BYTES)
+    table.cost("bytes on disk per file and node", on_disk // len(stored) // SMALL_FILES, at_most=MAX_DISK_BYTES)
     table.rate("put, files/s", SMALL_FILES / put.seconds)
     table.rate("get, files/s", SMALL_FILES / get.seconds)
     return table

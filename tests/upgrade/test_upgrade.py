@@ -20,7 +20,8 @@ from processes import SECONDS, until
 
 pytestmark = pytest.mark.long
 
-OBSOLETE, CURRENT, NEXT = (f"kad-node-{name}" for name in ("0.4", "current", "next"))
+CURRENT = "kad-node-current"
+NEXT = "kad-node-next"
 MEMBERS = 5
 # Seconds between two versions of a record: the default of `rewrite_interval`. A node refuses faster writes.
 REWRITE_INTERVAL = 1
@@ -176,24 +177,3 @@ def test_a_rolling_upgrade_fails_no_operation_and_loses_nothing(old: str, new: s
             nodes[0].stop()
             check_refusal(old, nodes[0].data, b"a newer version")
         print(f"{load.rounds} rounds of 2 writes, 3 reads and a tunnel; {len(load.values)} values at each member")
-
-
-def test_a_peer_of_version_0_4_is_refused_with_the_reason(tmp_path: Path) -> None:
-    with subprocess.Popen([OBSOLETE, *RUN, tmp_path / "old", "--json"], stdout=subprocess.PIPE) as old:
-        try:
-            address = json.loads(old.stdout.readline())["addresses"][0]
-            for arguments in (["ping", address], ["kv", "get", "city", "--bootstrap", address]):
-                refused = subprocess.run([CURRENT, *arguments], capture_output=True, check=False)
-                assert refused.returncode in (1, 2) and b"incompatible release such as 0.4" in refused.stderr
-            peers = json.loads(run(OBSOLETE, "peers", "--json", "--data", tmp_path / "old").stdout)
-            assert peers["peers"] == []
-        finally:
-            old.terminate()
-
-
-def test_a_data_directory_of_version_0_4_is_refused_and_not_changed(tmp_path: Path) -> None:
-    with subprocess.Popen([OBSOLETE, *RUN, tmp_path, "--json"], stdout=subprocess.PIPE) as process:
-        process.stdout.readline()
-        process.terminate()
-        process.communicate()
-    check_refusal(CURRENT, tmp_path, b"version 0.4")

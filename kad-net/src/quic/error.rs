@@ -43,9 +43,7 @@ pub enum QuicError {
     #[error("this node has no socket of the address family of the peer")]
     NoSocket,
     /// The node there belongs to another network, or speaks another protocol.
-    #[error(
-        "the node at this address belongs to another network, or runs an incompatible release such as 0.4"
-    )]
+    #[error("the node at this address belongs to another network, or runs an incompatible release")]
     OtherNetwork,
     /// The address or id is that of this node.
     #[error("it is this node's own address")]

@@ -375,7 +375,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         (
             "pong, IPv6",
             Request::Ping,
-            pong(250, "[2001:db8::1]:65535", Some("0.4.0")),
+            pong(250, "[2001:db8::1]:65535", Some("0.5.0")),
         ),
         (
             "nodes",

@@ -127,15 +127,10 @@ fn max_storage_limits_the_store_as_a_flag_and_as_a_config_key() {
 }
 
 #[test]
-fn wrong_sizes_and_removed_limits_are_refused_with_the_setting_to_use() {
+fn wrong_sizes_are_refused_with_an_example() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("node.toml");
-    for content in [
-        "max_storage = \"lots\"",
-        "max_storage = -1",
-        "[limits]\nbytes = 1000",
-        "[limits]\nown_records = 1",
-    ] {
+    for content in ["max_storage = \"lots\"", "max_storage = -1"] {
         fs::write(&config, content).unwrap();
         let error = run(&["run", "--config", path(&config)]).failure(2);
         assert!(

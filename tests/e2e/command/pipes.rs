@@ -432,9 +432,6 @@ async fn a_peer_that_opens_no_stream_does_not_block_a_listener() {
 
 #[test]
 fn failed_connections_are_explained_with_a_remedy() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = dir.path().join("node.toml");
-    fs::write(&config, "allow_forward = [\"22\"]").unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
     let unknown = run_with_input(&["connect", &"ab".repeat(32), &at], b"");
@@ -452,10 +449,6 @@ fn failed_connections_are_explained_with_a_remedy() {
         not_listening.stderr
     );
     for (arguments, why) in [
-        (
-            vec!["run", "--config", path(&config)],
-            "kad-node service add",
-        ),
         (vec!["service", "add", "22", "ssh"], "begins with a letter"),
         (vec!["service", "add", "ssh", "0"], "1 to 65535"),
         (vec!["service", "add", "ssh", "::1:22"], "in brackets"),

@@ -223,7 +223,7 @@ fn a_node_that_becomes_a_member_keeps_its_id_and_its_limits_but_not_its_old_netw
 }
 
 #[test]
-fn settings_that_are_damaged_or_of_version_0_4_are_refused_and_nothing_is_changed() {
+fn damaged_settings_are_refused_and_nothing_is_changed() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path();
     start(data, &[LOOPBACK]).stop(Signal::SIGTERM);
@@ -255,10 +255,4 @@ fn settings_that_are_damaged_or_of_version_0_4_are_refused_and_nothing_is_change
         assert!(error.contains(name) && error.contains(reason), "{error}");
         assert!(files() == before);
     }
-
-    fs::write(data.join("network.json"), "{}").unwrap();
-    let before = files();
-    let error = finish(kad_node().args(["run", "--data", path(data)])).failure(2);
-    assert!(error.contains("version 0.4"), "{error}");
-    assert!(files() == before);
 }

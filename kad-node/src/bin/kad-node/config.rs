@@ -29,16 +29,6 @@ use crate::log::LogFormat;
 /// Limit on the size of the file. The example with all its comments has 6 KB.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// Keys of `[limits]` in version 0.3, which `max_storage` replaces.
-const REMOVED_LIMITS: [&str; 6] = [
-    "records",
-    "bytes",
-    "records_per_source",
-    "bytes_per_source",
-    "own_records",
-    "own_bytes",
-];
-
 /// The keys of the config file. The `apply` methods of the arguments override them with the
 /// flags. A data directory saves all keys that are serialised.
 #[derive(Serialize, Deserialize)]
@@ -327,7 +317,7 @@ pub(crate) fn read(path: &Path) -> Result<Keys, Failure> {
         )));
     }
     let text = fs::read_to_string(path).map_err(|e| unreadable(e.to_string()))?;
-    let explain = |error| removed_limit(&text).unwrap_or_else(|| located(&text, &error));
+    let explain = |error| located(&text, &error);
     let file: Settings = toml::from_str(&text).map_err(|error| unreadable(explain(error)))?;
     file.check().map_err(|e| unreadable(e.to_owned()))?;
     let table = text.parse().map_err(|error| unreadable(explain(error)))?;
@@ -489,25 +479,6 @@ impl Settings {
         core.chunk_replicas = self.copies.unwrap_or(core.chunk_replicas);
         core
     }
-}
-
-/// The error for a file with one of the [`REMOVED_LIMITS`].
-fn removed_limit(text: &str) -> Option<String> {
-    let file: toml::Table = toml::from_str(text).ok()?;
-    if file.contains_key("allow_forward") || file.contains_key("from") {
-        return Some(
-            "allow_forward and from were removed; use 'kad-node service add NAME PORT --allow ID'"
-                .to_owned(),
-        );
-    }
-    let limits = file.get("limits")?.as_table()?;
-    let key = REMOVED_LIMITS
-        .iter()
-        .find(|key| limits.contains_key(**key))?;
-    Some(format!(
-        "limits.{key} was removed; set the space for all records with max_storage = \"500GB\" at \
-         the top of the file"
-    ))
 }
 
 /// Formats an error of the parser in one line, with its line number.

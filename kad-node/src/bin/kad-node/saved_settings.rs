@@ -8,7 +8,7 @@ use kad_core::Keypair;
 use kad_node::api::MEMBER_FILE;
 use kad_node::api::types::Code;
 use kad_node::members::JoinFile;
-use kad_node::{Node, StoreError, secrets};
+use kad_node::{Node, secrets};
 use serde::{Deserialize, Serialize};
 
 use crate::config::keys::{Keys, is_part_of};
@@ -17,9 +17,6 @@ use crate::data_directory::DataDirectory;
 use crate::failure::Failure;
 
 const FILE_NAME: &str = "settings.toml";
-
-/// The settings of version 0.4. They identify its data directory, also without an embedded store.
-const OBSOLETE_FILE: &str = "network.json";
 
 /// The key with which a standalone node admits its commands. It is secret, unlike the settings.
 const STANDALONE_KEY_FILE: &str = "standalone.key";
@@ -97,9 +94,6 @@ pub(crate) fn path(data: &DataDirectory) -> PathBuf {
 impl SavedSettings {
     /// `None` if no node has run in the directory.
     pub(crate) fn read(data: &DataDirectory) -> Result<Option<Self>, Failure> {
-        if data.path.join(OBSOLETE_FILE).exists() {
-            return Err(StoreError::ObsoleteFormat.into());
-        }
         let path = path(data);
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,

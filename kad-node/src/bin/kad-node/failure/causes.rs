@@ -106,7 +106,7 @@ impl From<StoreError> for Failure {
             ),
             StoreError::ObsoleteFormat => usage
                 .with_hint(
-                    "fetch your files with the old version, and store them in a new data \
+                    "read the data with the version that wrote it, and store it in a new data \
                      directory (--data) or database",
                 )
                 .with_hint("to keep the node id, copy the file 'key' into the new directory"),
