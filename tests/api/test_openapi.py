@@ -1,4 +1,4 @@
-"""The OpenAPI document against a node with peers, and against docs/reference/api.md."""
+"""The OpenAPI document against a node with peers, and against the pages on the API in docs/."""
 
 import json
 import re
@@ -24,6 +24,6 @@ def test_schemathesis_finds_no_failures(network: Network, work: Path, options: l
 
 def test_the_guide_lists_every_route_and_error_code() -> None:
     document = json.loads((ROOT / "kad-node/openapi.json").read_text())
-    guide = (ROOT / "docs/reference/api.md").read_text()
+    guide = (ROOT / "docs/reference/api.md").read_text() + (ROOT / "docs/apps/api.md").read_text()
     quoted = {word for text in re.findall(r"`([^`\n]+)`", guide) for word in text.split()}
     assert not {*document["paths"], *document["components"]["schemas"]["Code"]["enum"]} - quoted

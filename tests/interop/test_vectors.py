@@ -1,4 +1,4 @@
-"""The test vectors of docs/reference/protocol.md, in both directions: value to bytes, and bytes to value."""
+"""The test vectors of both protocol pages in docs/, in both directions: value to bytes, and bytes to value."""
 
 import re
 from dataclasses import replace
@@ -43,6 +43,7 @@ from nkad.wire import (
 )
 
 DOCUMENT = Path(__file__).resolve().parents[2] / "docs/reference/protocol.md"
+APPLICATIONS_DOCUMENT = DOCUMENT.parents[1] / "apps/protocol.md"
 NOW = 1800000000
 MICROS = NOW * 10**6
 TAGS = 16
@@ -50,8 +51,8 @@ NETWORK = Network(types={TAGS: lambda key, value, now: (records.subkey_of(value)
 END = NOW + NETWORK.max_lifetime
 
 
-def read_vectors(name: str = "vectors") -> dict[str, bytes]:
-    block = re.search(rf"```{name}\n(.*?)```", DOCUMENT.read_text(), re.DOTALL).group(1)
+def read_vectors(name: str = "vectors", document: Path = DOCUMENT) -> dict[str, bytes]:
+    block = re.search(rf"```{name}\n(.*?)```", document.read_text(), re.DOTALL).group(1)
     lines = re.sub(r"\n +", "", block).strip().splitlines()
     return {name: bytes.fromhex(digits) for name, digits in (line.split(" = ") for line in lines)}
 
@@ -390,7 +391,7 @@ class TestFiles:
             await self.read(parts[-1].key, held)
 
     async def test_an_erasure_coded_file_is_read_without_its_parity(self):
-        vectors = read_vectors("file-vectors")
+        vectors = read_vectors("file-vectors", APPLICATIONS_DOCUMENT)
         data = bytes(at % 251 for at in range(files.MAX_CHUNK + 1))
         root = Immutable(vectors["root of the coded file"], Content.FILE_INDEX)
         assert root.key == vectors["key of the coded file"]

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.long
 
 STRANGERS = 112
 
-# The request for a circuit (docs/reference/protocol.md, section 12).
+# The request for a circuit (docs/reference/protocol.md, section 11).
 OPEN = 0x27
 
 

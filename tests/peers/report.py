@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the results of speed.py into docs/reference/performance.md, its chart, and the README.
+"""Writes the results of speed.py into the two performance pages, their charts, and the README.
 
 Rows that were not measured again keep their results from docs/reference/performance.json. Targets are not published.
 """
@@ -9,9 +9,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from chart import chart
-from results import PAGE_ROWS, ROOT, Table, load, markdown, number, save
+from results import APPLICATION_ROWS, DHT_ROWS, PAGE_ROWS, ROOT, Table, load, markdown, number, save
 
-PUBLISHED = ROOT / "docs/reference/performance.json"
+DOCS = ROOT / "docs"
+PUBLISHED = DOCS / "reference/performance.json"
 
 # The figures in the README: their row, their label, and their text there.
 QUOTED = [
@@ -25,8 +26,6 @@ QUOTED = [
     ("internet-100ms", "get, median ms", "median get of such a value"),
     ("internet-100ms", "kv put with 15 % dead, median ms", "median put of a pair, after 15 % of the nodes have died"),
     ("internet-100ms", "kv get with 15 % dead, p99 ms", "99th percentile of the gets of pairs after that"),
-    ("files", "put, MB/s", "store a file of 1 GB on three nodes, over an unlimited link"),
-    ("link-30ms", "get, MB/s", "read a file over a link of 100 Mbit/s"),
 ]
 
 
@@ -57,21 +56,20 @@ def readme_table(tables: dict[str, Table]) -> str:
             ours = figures[label].ours
             # rust-libp2p has one kind of record, which stands beside our pairs too.
             theirs = figures[label.removeprefix("kv ")].theirs
-            unit = next((f" {unit}" for unit in ("ms", "MB/s") if label.endswith(unit)), "")
-            # A row with files and tunnels names scp first.
-            peer = table.peer.split(",")[0]
-            rows.append([text, f"{number(ours)}{unit}", f"{peer}: {number(theirs)}{unit}"])
+            unit = " ms" if label.endswith("ms") else ""
+            rows.append([text, f"{number(ours)}{unit}", f"{table.peer}: {number(theirs)}{unit}"])
             commits.add(f"`{table.commit}`")
     return f"{markdown(rows)}\nMeasured at commit {' and '.join(sorted(commits))}.\n"
 
 
-def write_page(tables: dict[str, Table]) -> None:
-    page = ROOT / "docs/reference/performance.md"
-    for name in PAGE_ROWS:
+def write_page(page: Path, image: Path, rows: tuple[str, ...], tables: dict[str, Table]) -> None:
+    for name in rows:
         replace_between_markers(page, name, page_table(name, tables.get(name)))
-    settings = sorted({table.setting for table in tables.values()})
+
+    shown = [tables[name] for name in rows if name in tables]
+    settings = sorted({table.setting for table in shown})
     replace_between_markers(page, "setting", "".join(f"{setting}\n" for setting in settings))
-    (ROOT / "docs/images/performance.svg").write_text(chart([table for table in tables.values() if table.peer]))
+    image.write_text(chart([table for table in shown if table.peer]))
 
 
 def main() -> None:
@@ -80,7 +78,8 @@ def main() -> None:
     results = load(PUBLISHED) | load(parser.parse_args().json or PUBLISHED)
     tables = {name: without_targets(results[name]) for name in PAGE_ROWS if name in results}
     save(PUBLISHED, tables)
-    write_page(tables)
+    write_page(DOCS / "reference/performance.md", DOCS / "images/performance.svg", DHT_ROWS, tables)
+    write_page(DOCS / "apps/performance.md", DOCS / "images/performance-apps.svg", APPLICATION_ROWS, tables)
     replace_between_markers(ROOT / "README.md", "speed results", readme_table(tables))
 
 

@@ -10,8 +10,10 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 
-# The rows that docs/reference/performance.md shows, in its order.
-PAGE_ROWS = ("small-values", "internet-100ms", "tail", "joins", "files", "tunnel", "link-30ms", "members-30ms")
+# The rows that docs/reference/performance.md and docs/apps/performance.md show, in their order.
+DHT_ROWS = ("small-values", "internet-100ms", "tail", "joins")
+APPLICATION_ROWS = ("files", "tunnel", "link-30ms", "members-30ms")
+PAGE_ROWS = DHT_ROWS + APPLICATION_ROWS
 
 MB, GB, MIB = 10**6, 10**9, 1 << 20
 

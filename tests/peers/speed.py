@@ -3,7 +3,7 @@
 
 Run it as root on an otherwise idle machine. A failed or wrong transfer fails the run; a missed target does not.
 Each result records the commit of the checkout, so the measured program must be built from it.
-docs/reference/performance.md explains the rows that it shows, and report.py writes them into the documents.
+The performance pages in docs/ explain the rows that they show, and report.py writes them into the documents.
 """
 
 import argparse
@@ -71,7 +71,7 @@ def parse_size(text: str) -> int:
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
-    rows = f"{', '.join(ROWS)}; page for the rows of docs/reference/performance.md; or all"
+    rows = f"{', '.join(ROWS)}; page for the rows of the performance pages; or all"
     add("rows", nargs="*", metavar="ROW", help=f"{rows} [default: all but {', '.join(LONG_ROWS)}]")
     add("--program", metavar="FILE", help="program to measure [default: kad-node on PATH]")
     add("--json", type=Path, metavar="FILE", help="results; other rows in the file stay [default: target/speed.json]")

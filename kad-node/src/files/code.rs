@@ -1,7 +1,7 @@
 //! Erasure coding: Reed-Solomon parity over the chunks of a stripe.
 //!
 //! A stripe has up to [`ErasureCode::data`] data chunks and [`ErasureCode::parity`] parity chunks.
-//! Any [`ErasureCode::data`] of them restore the others. `docs/reference/protocol.md` defines the
+//! Any [`ErasureCode::data`] of them restore the others. `docs/apps/protocol.md` defines the
 //! code with a formula, and a test here compares the library with it.
 //!
 //! The library allocates tables of 8 MiB on first use and never frees them.
@@ -335,7 +335,7 @@ mod tests {
         }
 
         /// The factor of data chunk `data` in parity chunk `parity` of `count`, by the formula in
-        /// `docs/reference/protocol.md`.
+        /// `docs/apps/protocol.md`.
         fn coefficient(&self, data: u16, parity: u16, count: u16) -> u16 {
             let m = count.max(2).next_power_of_two();
             let at = |number: u16| self.element[usize::from(number)];
@@ -347,7 +347,7 @@ mod tests {
             })
         }
 
-        /// The symbols of a chunk, in the layout of `docs/reference/protocol.md`.
+        /// The symbols of a chunk, in the layout of `docs/apps/protocol.md`.
         fn symbols(&self, chunk: &[u8]) -> Vec<u16> {
             let blocks = chunk.chunks(64).flat_map(|block| {
                 let (low, high) = block.split_at(block.len() / 2);

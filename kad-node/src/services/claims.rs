@@ -1,4 +1,4 @@
-//! Who owns the name of a service: signed entries of the shared set (`docs/reference/protocol.md`,
+//! Who owns the name of a service: signed entries of the shared set (`docs/apps/protocol.md`,
 //! "Services").
 //!
 //! The latest claim of each member to a name counts, unless the member is revoked. A member can

@@ -1,7 +1,7 @@
 //! The providing end: connects the tunnels of admitted peers to the target of a service.
 //!
 //! A tunnel begins with one byte in each direction: a request and its answer
-//! (`docs/reference/protocol.md`, "Services").
+//! (`docs/apps/protocol.md`, "Services").
 
 use std::io;
 use std::sync::Arc;

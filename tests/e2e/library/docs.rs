@@ -1,5 +1,5 @@
-//! `docs/reference/defaults.md` matches the code, and the tests that `docs/reference/security.md`
-//! and `docs/reference/guarantees.md` name exist.
+//! The documented defaults match the code, and the tests that the pages on security and guarantees
+//! name exist.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -56,7 +56,7 @@ fn every_default_matches_its_documented_value() {
     flatten(&mut settings, &GetFileOptions::default(), &[]);
     flatten(&mut settings, &CrawlOptions::default(), &[]);
     assert!(settings.len() > 50, "the settings could not be read");
-    for row in rows("docs/reference/defaults.md") {
+    for row in default_rows() {
         let setting = &row[0];
         let documented = &row[1];
         if setting.contains(" --") {
@@ -79,7 +79,7 @@ fn every_default_matches_its_documented_value() {
 
 #[test]
 fn every_flag_has_its_documented_default() {
-    let rows = rows("docs/reference/defaults.md");
+    let rows = default_rows();
     let flags: Vec<_> = rows
         .iter()
         .filter_map(|row| row[0].split_once(" --").zip(row.get(1)))
@@ -139,9 +139,13 @@ fn every_documented_attack_on_nat_traversal_names_a_test() {
 
 #[test]
 fn every_guarantee_names_a_test_that_exists() {
-    let text = fs::read_to_string(root().join("docs/reference/guarantees.md"))
-        .expect("docs/reference/guarantees.md");
-    let (_, promises) = text.split_once("\n## ").expect("a section");
+    let mut promises = String::new();
+    for page in ["docs/reference/guarantees.md", "docs/apps/guarantees.md"] {
+        let text = fs::read_to_string(root().join(page)).expect(page);
+        let (_, sections) = text.split_once("\n## ").expect("a section");
+        promises.push_str(sections);
+    }
+
     let mut sources = String::new();
     for directory in [
         "kad-core",
@@ -174,6 +178,12 @@ fn every_guarantee_names_a_test_that_exists() {
         let is_defined = forms.iter().any(|form| sources.contains(form));
         assert!(is_defined, "there is no test {test}");
     }
+}
+
+/// The rows of the tables of defaults, of the DHT and of the applications.
+fn default_rows() -> Vec<Vec<String>> {
+    let pages = ["docs/reference/defaults.md", "docs/apps/defaults.md"];
+    pages.into_iter().flat_map(rows).collect()
 }
 
 /// Appends all Rust and Python files below a directory.

@@ -1,4 +1,4 @@
-"""Files as trees of records (docs/reference/protocol.md, section 11).
+"""Files as trees of records (docs/apps/protocol.md, Files).
 
 The reader checks the level, total and child count of each index node against its position in the tree. It reads
 erasure-coded files if no data chunk is lost, but no encrypted files. The writer adds no parity.

@@ -1,4 +1,4 @@
-"""Member certificates, and their exchange on a new connection (docs/reference/protocol.md, section 2, Members)."""
+"""Member certificates, and their exchange on a new connection (docs/apps/protocol.md, Members)."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ from nkad.wire import Contact, Socket
 # The network of all daemons in the laboratories.
 NETWORK = Network("natlab")
 
-# The first byte of streams for NAT traversal requests (docs/reference/protocol.md, section 12).
+# The first byte of streams for NAT traversal requests (docs/reference/protocol.md, section 11).
 REACH_STREAM = b"\x02"
 
 # Concurrent short-lived connections in `from_each`.

@@ -1,4 +1,4 @@
-//! The test vectors of files in `docs/reference/protocol.md` match what is stored.
+//! The test vectors of files in `docs/apps/protocol.md` match what is stored.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -20,8 +20,8 @@ fn hex(bytes: &[u8]) -> String {
 /// The lines `name = hex` of the block marked `file-vectors`. Indented lines continue the previous
 /// one.
 fn printed() -> BTreeMap<String, String> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/protocol.md");
-    let text = std::fs::read_to_string(path).expect("docs/reference/protocol.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/apps/protocol.md");
+    let text = std::fs::read_to_string(path).expect("docs/apps/protocol.md");
     let block = text
         .split_once("```file-vectors\n")
         .expect("it has the block")
@@ -104,6 +104,6 @@ async fn the_documented_test_vectors_match_the_stored_records() {
         });
     assert!(
         printed() == vectors,
-        "docs/reference/protocol.md should have:\n{all}"
+        "docs/apps/protocol.md should have:\n{all}"
     );
 }

@@ -100,7 +100,7 @@ impl Certificate {
         })
     }
 
-    /// The encoding of `docs/reference/protocol.md`: at most 449 bytes.
+    /// The encoding of `docs/apps/protocol.md`: at most 449 bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         [
@@ -189,7 +189,7 @@ impl Revocation {
         authority.verifies(&Self::signed_message(self.id), &self.signature)
     }
 
-    /// The encoding of `docs/reference/protocol.md`: 96 bytes.
+    /// The encoding of `docs/apps/protocol.md`: 96 bytes.
     pub(crate) fn to_bytes(self) -> Vec<u8> {
         [&self.id.to_key().to_bytes()[..], &self.signature].concat()
     }

@@ -1,4 +1,4 @@
-//! The signed form of an entry of the shared set (`docs/reference/protocol.md`, "The shared set").
+//! The signed form of an entry of the shared set (`docs/apps/protocol.md`, "The shared set").
 //!
 //! Each entry carries the certificate of its author, so a member verifies it without any other
 //! entry, in whatever order they arrive.
