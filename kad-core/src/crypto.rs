@@ -35,7 +35,8 @@ pub enum Domain {
     RecordSignature,
     /// The digest of a record.
     RecordDigest,
-    /// A node of the Merkle tree over a set of records: see [`summary`](crate::summary).
+    /// A node of the Merkle tree over a set of records: see
+    /// [`summary`](crate::replication::summary).
     Fingerprint,
     /// The stateless reset token of a connection (RFC 9000, section 10.3).
     ConnectionReset,

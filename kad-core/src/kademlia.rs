@@ -8,11 +8,13 @@
 //! | `requests.rs`, `timeouts.rs`, `dial_limits.rs` | requests to peers; late responses; which contacts may be dialled |
 //! | `contacts.rs` | which peers enter and leave the routing table |
 //! | `serving.rs`, `admission.rs` | responses to peers; which requests and records are refused |
+//! | `clocks.rs` | the offset of the wall clock from the clocks of peers |
 //! | `store.rs` | operations on the local store |
 //! | `maintenance.rs`, `replication.rs` | periodic work for the routing table and for own records |
 //! | `repair.rs`, `storing_nodes.rs` | when a repair runs; which of one's own machines count |
 
 mod admission;
+mod clocks;
 mod contacts;
 mod dial_limits;
 mod lookups;
@@ -31,21 +33,21 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
 
+use self::clocks::Clocks;
 use self::store::PendingStoreOp;
-use crate::clocks::Clocks;
-use crate::density::{Density, NetworkSize, Samples};
-use crate::maintenance::Maintenance;
-use crate::peers::{Liveness, PeerCache};
+use crate::limits::write_limits::{REWRITE_BURST, WriteLimits};
 use crate::query::Query;
+use crate::query::requests::{Requests, TimeoutEstimator};
 use crate::raw::{Command, Config, Event, Input, Outbox, Output, Prefix, Stats};
+use crate::replication::storing_nodes::StoringNodes;
 use crate::replication::{ForwardingCredit, Replication};
-use crate::requests::{Requests, TimeoutEstimator};
-use crate::rng::Rng;
-use crate::slab::{Handle, Slab};
-use crate::storing_nodes::StoringNodes;
-use crate::table::{ClosestScratch, RoutingTable};
-use crate::timers::{Timer, Timers};
-use crate::write_limits::{REWRITE_BURST, WriteLimits};
+use crate::routing::density::{Density, NetworkSize, Samples};
+use crate::routing::maintenance::Maintenance;
+use crate::routing::peers::{Liveness, PeerCache};
+use crate::routing::table::{ClosestScratch, RoutingTable};
+use crate::util::rng::Rng;
+use crate::util::slab::{Handle, Slab};
+use crate::util::timers::{Timer, Timers};
 use crate::{Address, Instant, Key, NodeId, Now, QueryId};
 
 /// Timers that one [`Input::Timeout`] handles, to limit its output. The rest follows a microsecond

@@ -91,71 +91,46 @@ extern crate alloc;
 #[cfg(feature = "std")]
 extern crate std;
 
-mod access;
-mod call;
-mod clocks;
-mod config;
-mod contact;
-pub mod contract;
 pub mod crypto;
-mod density;
+mod driver;
 #[cfg(feature = "wire")]
 mod endpoint;
-mod holders;
-mod id;
-mod input;
 mod kademlia;
-mod listing;
+mod limits;
 mod lookup;
 #[cfg(feature = "mainline")]
 pub mod mainline;
-mod maintenance;
-mod message;
-mod network;
-pub mod outcome;
-mod output;
-mod peers;
+mod protocol;
 mod query;
 pub mod raw;
 pub mod record;
-mod record_store;
 mod replication;
-mod requests;
-mod rng;
-#[cfg(feature = "serde")]
-mod serde_bytes;
-#[cfg(feature = "serde")]
-mod serialization;
-mod shares;
-mod slab;
-mod source;
-mod stats;
-mod storing_nodes;
-pub mod summary;
-pub mod table;
-mod task;
-mod time;
-mod timers;
-mod token_bucket;
+mod routing;
+mod util;
 #[cfg(feature = "wire")]
 pub mod wire;
-mod write_limits;
 
-pub use self::access::{Access, BanTarget, MAX_BANS, ParseBanTargetError, Subnet, TooManyBans};
-pub use self::contact::{Address, Contact};
 pub use self::crypto::{Keypair, PublicKey};
+pub use self::driver::contract;
+pub use self::driver::input::QueryId;
+pub use self::driver::time::{Duration, Instant, Now, UnixTime};
 #[cfg(feature = "wire")]
 pub use self::endpoint::{
     Config, ConfigBuilder, ConfigError, Endpoint, Event, Output, PutError, PutOptions, Stored,
 };
-pub use self::id::{Distance, Key, NodeId, ParseIdError, Subkey};
-pub use self::input::QueryId;
-pub use self::listing::Listing;
-pub use self::network::{NetworkId, Parameters};
+pub use self::limits::access::{
+    Access, BanTarget, MAX_BANS, ParseBanTargetError, Subnet, TooManyBans,
+};
 pub use self::outcome::QueryError;
+pub use self::protocol::network::{NetworkId, Parameters};
+pub use self::query::listing::Listing;
+pub use self::query::outcome;
+pub use self::record::store::RecordStore;
 pub use self::record::{
     Announcement, Checked, KeyValueVersion, Kind, MutableVersion, Record, RecordError, RecordType,
     RecordTypeId, Rules, Verdict,
 };
-pub use self::record_store::RecordStore;
-pub use self::time::{Duration, Instant, Now, UnixTime};
+pub use self::replication::summary;
+pub use self::routing::contact::{Address, Contact};
+pub use self::routing::id::{Distance, Key, NodeId, ParseIdError, Subkey};
+pub use self::routing::table;

@@ -1,10 +1,11 @@
-//! One iterative lookup: which peer to ask next on the way to a key (Kademlia paper, section 2.3).
+//! The iterative lookup: which peer to ask next on the way to a key (Kademlia paper, section 2.3).
 //!
 //! It has no clock and sends nothing: the caller reports responses and failures, and
 //! [`Lookup::next`] returns the next peer. So a lookup can be tested against a simulated network.
 //!
-//! A lookup for records ranks its candidates in the order of holders (`holders.rs`), which in an
-//! open network differs from that by distance. *Closest* then means first in that order.
+//! A lookup for records ranks its candidates in the order of holders (`replication/holders.rs`),
+//! which in an open network differs from that by distance. *Closest* then means first in that
+//! order.
 //!
 //! A request without a response first becomes *late*: the lookup *hedges*, that is, asks another
 //! peer as well. Then it is *abandoned*: the lookup no longer waits for it, but still uses its
@@ -17,7 +18,7 @@
 //! Its query may end sooner: with enough records (`query/find_value.rs`), once a peer is located
 //! (`query/find_node.rs`), or on a timeout (`kademlia/queries.rs`). It may also end later: a read
 //! without a result and a search for the exact k closest wait for overdue responses, and a Sybil
-//! cluster causes further lookups (`density/sybil_defence.rs`).
+//! cluster causes further lookups (`routing/density/sybil_defence.rs`).
 //!
 //! ```text
 //!             ┌────────────── on_response(id, closer) ◄────────────┐

@@ -1,12 +1,26 @@
-//! A running query: its lookup, its requests, and the task that decides what to do next
-//! (`task.rs`).
+//! Queries: the operations that a node runs, such as a bootstrap, a read or a write.
+//!
+//! A running [`Query`] has a lookup, its requests, and a task that decides what to do next.
+//!
+//! | file | content |
+//! |---|---|
+//! | `bootstrap.rs`, `find_node.rs` | joining a network; finding the closest nodes |
+//! | `find_value.rs`, `store.rs` | reading; writing |
+//! | `call.rs`, `single.rs` | a request of the application along a lookup; one request to one contact |
+//! | `task.rs` | the interface that each of these tasks implements |
+//! | `requests.rs`, `transfer_times.rs` | requests in flight and their timeouts; slow peers in bulk transfers |
+//! | `outcome.rs`, `listing.rs`, `trace.rs` | the results |
 
 mod bootstrap;
 mod call;
 mod find_node;
 mod find_value;
+pub(crate) mod listing;
+pub mod outcome;
+pub(crate) mod requests;
 mod single;
 mod store;
+pub(crate) mod task;
 mod trace;
 mod transfer_times;
 
@@ -21,11 +35,11 @@ pub(crate) use self::store::{StoreReason, StoreTask};
 use self::trace::Trace;
 use self::transfer_times::TransferTimes;
 use crate::lookup::{Lookup, Referrers};
+use crate::query::requests::{OFFER_TIMEOUT, PendingRequest, RequestKind};
+use crate::query::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::raw::{Event, MAX_CLOSER, QUERY_TIMEOUT, QueryStats, Response, StoreReply};
 use crate::replication::{AntiEntropy, Census, IncomingOffer, Publish};
-use crate::requests::{OFFER_TIMEOUT, PendingRequest, RequestKind};
-use crate::slab::Handle;
-use crate::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
+use crate::util::slab::Handle;
 use crate::{Address, Contact, Duration, Instant, NodeId, QueryError, QueryId};
 
 /// How often a bulk transfer checks for slow peers.

@@ -27,8 +27,8 @@
 //!
 //! Late and repeated responses have no effect. The core has a timeout for each request, so a
 //! transport needs none. The transport checks that a response comes from the peer that was asked,
-//! and proves the id of the sender of each request. [`contract::Checked`](crate::contract::Checked)
-//! checks a driver in tests.
+//! and proves the id of the sender of each request.
+//! [`contract::Checked`](crate::driver::contract::Checked) checks a driver in tests.
 //!
 //! # Messages
 //!
@@ -107,44 +107,44 @@
 //!
 //! | what | limit | when reached |
 //! |---|---|---|
-//! | contacts of a bucket, and their replacements | [`TableConfig`](crate::table::TableConfig) | the new contact becomes a replacement, and the oldest is pinged; the oldest replacement is dropped |
-//! | contacts of an address group | [`GroupLimits`](crate::table::GroupLimits) | [`RejectReason::Diversity`](crate::table::RejectReason) |
+//! | contacts of a bucket, and their replacements | [`TableConfig`](crate::routing::table::TableConfig) | the new contact becomes a replacement, and the oldest is pinged; the oldest replacement is dropped |
+//! | contacts of an address group | [`GroupLimits`](crate::routing::table::GroupLimits) | [`RejectReason::Diversity`](crate::routing::table::RejectReason) |
 //! | queries of the application | [`Config::max_queries`] | [`QueryError::TooMany`](crate::QueryError::TooMany) |
 //! | queries, with read repairs and writes that continue in the background | twice [`Config::max_queries`] | the repair is skipped, the write is cancelled |
 //! | requests of a lookup in flight | [`Config::alpha`] a path; k near the target and when no response brings progress | the others wait |
 //! | requests of peers that wait for the store | [`Tuning::max_pending_requests`] | [`Rejection::Busy`] |
 //! | versions of a record stored for others | 16 and one each [`Tuning::rewrite_interval`] | [`Verdict::RateLimited`](crate::Verdict::RateLimited) |
 
-pub use crate::access::Bans;
-pub use crate::call::{Call, CallAnswer, MAX_CALL_BYTES, MAX_PROTOCOL};
-pub use crate::config::{
+pub use crate::driver::config::{
     Config, MAX_REPUBLISHED_REGIONS, NetworkKind, QUERY_TIMEOUT, RENEWED_LIFETIME, RequestTimeouts,
     Tuning,
 };
-pub use crate::contact::{AddressGroups, MAX_HOSTS};
-pub use crate::density::NetworkSize;
-pub use crate::holders::sort_holders;
-pub use crate::id::{ID_BITS, ID_BYTES};
-pub use crate::input::{
+pub use crate::driver::input::{
     Command, DueRecord, Input, MAX_BULK, MAX_SEEDS, Pinned, Read, ReplyId, RequestId, StoreId,
     StoreReply, UnreadValue,
 };
+pub use crate::driver::output::{Due, Event, Origin, Outbox, Outcome, Output, StoreOp};
+pub use crate::driver::stats::{Refused, Stats};
 pub use crate::kademlia::Kademlia;
-pub use crate::message::{
+pub use crate::limits::access::Bans;
+pub use crate::limits::shares::{Shares, eviction_victim, is_within_share};
+pub use crate::limits::source::Source;
+pub use crate::limits::token_bucket::TokenBucket;
+pub use crate::limits::write_limits::{REWRITE_BURST, WRITER_BURST, WriteLimits};
+pub use crate::outcome::{Finished, Holder, Placement, QueryStats};
+pub use crate::protocol::call::{Call, CallAnswer, MAX_CALL_BYTES, MAX_PROTOCOL};
+pub use crate::protocol::message::{
     Failure, FindValue, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES,
     MAX_RECORD_BYTES, MAX_RECORDS, Offered, Rejection, Request, Response, Space, StoreEntry, Want,
 };
-pub use crate::outcome::{Finished, Holder, Placement, QueryStats};
-pub use crate::output::{Due, Event, Origin, Outbox, Outcome, Output, StoreOp};
+#[cfg(feature = "serde")]
+pub use crate::protocol::serialization::InvalidMessage;
 pub use crate::record::{
     Content, MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE, RawRecord, ReplicaClass, Slot,
 };
-#[cfg(feature = "serde")]
-pub use crate::serialization::InvalidMessage;
-pub use crate::shares::{Shares, eviction_victim, is_within_share};
-pub use crate::source::Source;
-pub use crate::stats::{Refused, Stats};
-pub use crate::storing_nodes::{MAX_STORING_NODES, StoringNode};
-pub use crate::summary::{Difference, Fingerprint, Prefix, Segment};
-pub use crate::token_bucket::TokenBucket;
-pub use crate::write_limits::{REWRITE_BURST, WRITER_BURST, WriteLimits};
+pub use crate::replication::holders::sort_holders;
+pub use crate::replication::storing_nodes::{MAX_STORING_NODES, StoringNode};
+pub use crate::replication::summary::{Difference, Fingerprint, Prefix, Segment};
+pub use crate::routing::contact::{AddressGroups, MAX_HOSTS};
+pub use crate::routing::density::NetworkSize;
+pub use crate::routing::id::{ID_BITS, ID_BYTES};

@@ -18,6 +18,7 @@ mod error;
 mod kind;
 mod layout;
 mod precedence;
+pub(crate) mod store;
 mod types;
 mod versions;
 

@@ -12,15 +12,21 @@
 //! Each pinned record has a *due time*. It is in the store, so replication continues after a
 //! restart where it was. A *scan* reads the due records, which are then republished.
 //! [`Replication`] is the schedule of this work, and `kademlia/replication.rs` starts its queries.
+//!
+//! `holders.rs` defines the replica set of a key, `storing_nodes.rs` lists the nodes of a cluster,
+//! and `summary.rs` has the fingerprints by which two holders compare their stores.
 
 mod anti_entropy;
 mod census;
 mod forwarding;
+pub(crate) mod holders;
 mod offer;
 mod placement;
 mod publish;
 mod repair;
 pub(crate) mod replicas;
+pub(crate) mod storing_nodes;
+pub mod summary;
 
 use alloc::collections::BTreeSet;
 
@@ -31,9 +37,9 @@ pub(crate) use self::offer::{IncomingOffer, OfferedValue};
 pub(crate) use self::placement::PlacementPolicy;
 pub(crate) use self::publish::{Publish, Republish};
 pub(crate) use self::repair::Planner;
+use crate::query::task::NextRepublish;
 use crate::raw::{Config, MAX_RECORD_BYTES, NetworkKind, RENEWED_LIFETIME};
-use crate::rng::Rng;
-use crate::task::NextRepublish;
+use crate::util::rng::Rng;
 use crate::{Duration, Instant, Now, UnixTime};
 
 /// Bytes of own records in flight to the nodes of a region when they are republished: one of the

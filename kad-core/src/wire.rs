@@ -40,7 +40,7 @@ pub(crate) use self::datagrams::Unsigned;
 pub use self::datagrams::{DATAGRAM_OVERHEAD, Datagrams};
 pub use self::error::{DecodeError, EncodeError};
 use self::records::Context;
-pub use crate::message::parse_software_version;
+pub use crate::protocol::message::parse_software_version;
 use crate::raw::{Rejection, Request, Response};
 use crate::{Rules, UnixTime};
 

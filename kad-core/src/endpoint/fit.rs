@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use super::Config;
 use crate::raw::{Difference, Found, Rejection, Request, Response};
 use crate::record::MARK_BYTES;
-use crate::summary::LISTED;
+use crate::replication::summary::LISTED;
 use crate::wire::EncodeAddress;
 use crate::{Contact, Key, Subkey, UnixTime};
 

@@ -11,7 +11,7 @@ use super::Config;
 use super::fit::subkey_of;
 use crate::raw::{FindValue, Found, MAX_RECORDS, Request, Response};
 use crate::record::MARK_BYTES;
-use crate::summary::LISTED;
+use crate::replication::summary::LISTED;
 use crate::wire::HEADER_BYTES;
 use crate::{Kind, Subkey, UnixTime};
 
@@ -293,7 +293,7 @@ mod tests {
             crate::record::next_version(None, b"salt", Some(&[0; 800]), lifetime, rules, NOW);
         let record =
             Record::mutable(&Keypair::from_secret(&[1; 32]), &version, rules, NOW).unwrap();
-        let read = crate::task::record_query(record.key(), Kind::Mutable);
+        let read = crate::query::task::record_query(record.key(), Kind::Mutable);
         let closer = vec![Contact::new(crate::NodeId::default(), 1_u32); 20];
         let whole = Response::Values {
             is_partial: false,
@@ -325,7 +325,7 @@ mod tests {
     #[test]
     fn a_holder_cannot_prolong_a_read_with_empty_pages() {
         let config = Config::builder("test").build().unwrap();
-        let read = crate::task::record_query(Key::default(), Kind::Provider);
+        let read = crate::query::task::record_query(Key::default(), Kind::Provider);
         let mut pages = Pages::<u32>::new(Request::FindValue(read), &config, NOW);
         let last = (1..=u8::MAX).find(|&number| {
             let (page, _) = pages.next_page().unwrap();

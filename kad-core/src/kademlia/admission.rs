@@ -12,7 +12,7 @@
 //! 1. verification, the deny list and the application's validator, before the core sees the record
 //!    (`kad-node/src/dht/storage/policy.rs`);
 //! 2. [`Kademlia::admit`]: this node stores nothing for others, is not near the key, or has stored
-//!    too many versions of the record lately (`write_limits.rs`);
+//!    too many versions of the record lately (`limits/write_limits.rs`);
 //! 3. the driver's writer thread: the disk has failed, or the deny list has changed meanwhile
 //!    (`kad-node/src/dht/storage/writer.rs`);
 //! 4. the store: the order of versions (`record/precedence.rs`), then space and shares
@@ -32,9 +32,9 @@ use crate::raw::{
     ReplicaClass, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreOp,
     StoreReply, is_within_share,
 };
-use crate::replication::{IncomingOffer, OfferedValue};
-use crate::summary::{MAX_COMPARED, is_shared_set};
-use crate::{Address, Contact, Key, Kind, Verdict, holders};
+use crate::replication::summary::{MAX_COMPARED, is_shared_set};
+use crate::replication::{IncomingOffer, OfferedValue, holders};
+use crate::{Address, Contact, Key, Kind, Verdict};
 
 /// A node is not near a key if 8 times k nodes are expected to be closer.
 const NOT_NEAR_FACTOR: u64 = 8;
@@ -185,8 +185,8 @@ impl<A: Address> Kademlia<A> {
     ///
     /// - In the smallest likely network (`size`), 8 k nodes are expected to be closer. So a network
     ///   of fewer nodes refuses nothing, and neither does a node without samples of the size. A
-    ///   writer that defends a key against Sybil nodes (`density/sybil_defence.rs`) is refused only
-    ///   if its own estimate is an eighth of `size`.
+    ///   writer that defends a key against Sybil nodes (`routing/density/sybil_defence.rs`) is
+    ///   refused only if its own estimate is an eighth of `size`.
     /// - This node knows k live contacts that are closer, in an open network in k address groups.
     ///   So a network that has shrunk keeps its holders.
     fn is_far_from(&mut self, key: Key, size: NetworkSize) -> bool {

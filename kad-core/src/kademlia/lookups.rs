@@ -3,11 +3,12 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::density::Samples;
 use crate::lookup::{Lookup, LookupConfig, Seed};
-use crate::maintenance::first_sparse_bucket;
 use crate::raw::{NetworkKind, Prefix};
-use crate::{Address, Contact, Key, holders};
+use crate::replication::holders;
+use crate::routing::density::Samples;
+use crate::routing::maintenance::first_sparse_bucket;
+use crate::{Address, Contact, Key};
 
 /// Contacts of the table that a lookup starts with for each result, and for each of k if there are
 /// fewer. If many nodes have just died, peers still name the same dead contacts, and the lookup

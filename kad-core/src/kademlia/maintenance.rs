@@ -6,10 +6,10 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use super::lookups::MAINTENANCE_PARALLELISM;
 use crate::lookup::Lookup;
-use crate::maintenance::{PINGS_PER_ROUND, first_sparse_bucket};
 use crate::query::{FindNode, Query, Task};
-use crate::table::Entry;
-use crate::timers::Timer;
+use crate::routing::maintenance::{PINGS_PER_ROUND, first_sparse_bucket};
+use crate::routing::table::Entry;
+use crate::util::timers::Timer;
 use crate::{Address, Contact, Duration};
 
 /// A node of a small network pings contacts that were idle for this time when a client asks for

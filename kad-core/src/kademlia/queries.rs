@@ -11,9 +11,9 @@ use super::Kademlia;
 use super::dial_limits::Dial;
 use super::repair::REPAIR_TIMEOUT;
 use super::store::Purpose;
-use crate::density::SybilDefence;
 use crate::lookup::Lookup;
-use crate::maintenance::first_sparse_bucket;
+use crate::query::requests::{OFFER_TIMEOUT, RequestState};
+use crate::query::task::{QueryAction, record_query};
 use crate::query::{
     Bootstrap, CallTask, FindNode, FindValueTask, Query, ReadPolicy, SingleRequest, StoreReason,
     StoreTask, Task,
@@ -23,12 +23,14 @@ use crate::raw::{
     QueryStats, Read, Request, StoreOp, Want,
 };
 use crate::replication::replicas::Payload;
-use crate::replication::{AntiEntropy, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish};
-use crate::requests::{OFFER_TIMEOUT, RequestState};
-use crate::slab::Handle;
-use crate::task::{QueryAction, record_query};
-use crate::timers::Timer;
-use crate::{Address, Contact, Duration, Key, Kind, QueryError, QueryId, Subkey, holders};
+use crate::replication::{
+    AntiEntropy, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish, holders,
+};
+use crate::routing::density::SybilDefence;
+use crate::routing::maintenance::first_sparse_bucket;
+use crate::util::slab::Handle;
+use crate::util::timers::Timer;
+use crate::{Address, Contact, Duration, Key, Kind, QueryError, QueryId, Subkey};
 
 /// How long a query waits before it retries contacts that may not be dialled yet.
 const DIAL_RETRY_DELAY: Duration = Duration::from_millis(100);

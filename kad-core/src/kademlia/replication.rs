@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::store::Purpose;
-use crate::density::SybilDefence;
 use crate::lookup::Lookup;
+use crate::query::task::{NextRepublish, record_query};
 use crate::query::{FindValueTask, StoreReason, StoreTask, Task};
 use crate::raw::{
     Due, DueRecord, Event, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Pinned, Prefix, Read, Slot,
@@ -14,10 +14,10 @@ use crate::raw::{
 };
 use crate::replication::{
     MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish,
-    URGENT_LIFETIME, max_due_time,
+    URGENT_LIFETIME, holders, max_due_time,
 };
-use crate::task::{NextRepublish, record_query};
-use crate::{Address, Duration, Key, Record, UnixTime, holders};
+use crate::routing::density::SybilDefence;
+use crate::{Address, Duration, Key, Record, UnixTime};
 
 /// Expired records removed at once; if there are more, the next batch follows at once.
 const EXPIRE_BATCH: usize = 256;

@@ -6,15 +6,15 @@ use super::Kademlia;
 use crate::lookup::{Lookup, Referrers};
 use crate::outcome::RequestOutcome;
 use crate::query::Query;
+use crate::query::requests::{
+    Direction, PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator,
+};
+use crate::query::task::InvalidResponse;
 use crate::raw::{
     Difference, Event, Failure, Found, Output, Rejection, Request, RequestId, Response,
 };
-use crate::requests::{
-    Direction, PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator,
-};
-use crate::slab::Handle;
-use crate::task::InvalidResponse;
-use crate::timers::Timer;
+use crate::util::slab::Handle;
+use crate::util::timers::Timer;
 use crate::{Address, Contact, Duration, QueryError, Verdict};
 
 /// The size of the first record in a response to FIND_VALUE.

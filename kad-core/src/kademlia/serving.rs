@@ -5,12 +5,12 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::store::{Deferred, Purpose};
+use crate::query::task::record_query;
 use crate::raw::{
     CallAnswer, Event, Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output, Rejection,
     ReplyId, Request, Response, Segment, Source, Space, StoreOp, StoreReply, Want,
 };
-use crate::table::Entry;
-use crate::task::record_query;
+use crate::routing::table::Entry;
 use crate::{Address, Contact, Duration, Key, Kind};
 
 /// Contacts that are looked up beyond those of a response, to replace the requester and failed

@@ -7,7 +7,7 @@ use crate::raw::{
     FindValue, Origin, Output, QUERY_TIMEOUT, ReplyId, Slot, Source, StoreEntry, StoreId, StoreOp,
     StoreReply,
 };
-use crate::slab::Handle;
+use crate::util::slab::Handle;
 use crate::{Address, Contact, Instant, Key, Verdict};
 
 /// Operations that fail at once for lack of a reply; further ones fail a minute later.

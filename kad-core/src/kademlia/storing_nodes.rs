@@ -1,12 +1,12 @@
-//! Keeps the list of storing nodes (`src/storing_nodes.rs`) up to date. It stays empty in an open
-//! network.
+//! Keeps the list of storing nodes (`replication/storing_nodes.rs`) up to date. It stays empty in
+//! an open network.
 
 use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::Seed;
 use crate::raw::{Event, NetworkKind, Rejection, Request, Response, StoringNode};
-use crate::storing_nodes::StoringNodes;
+use crate::replication::storing_nodes::StoringNodes;
 use crate::{Address, Contact, Duration, NodeId, Verdict};
 
 /// Writes still ask a storing node for this time after its last response, although it has missed

@@ -8,7 +8,7 @@
 //! dead, or the network has shrunk. Otherwise the new result is checked in the same way.
 //!
 //! A lookup with a plausible result costs nothing more. This does not detect malicious nodes that
-//! are as dense near the target as the honest ones: `density/sybil_defence.rs` does.
+//! are as dense near the target as the honest ones: `routing/density/sybil_defence.rs` does.
 
 use alloc::vec::Vec;
 

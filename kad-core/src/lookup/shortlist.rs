@@ -1,10 +1,11 @@
-//! The candidates of a lookup, in the order of holders (`holders.rs`).
+//! The candidates of a lookup, in the order of holders (`replication/holders.rs`).
 
 use alloc::vec::Vec;
 
 use super::Referrers;
 use crate::raw::NetworkKind;
-use crate::{Address, Contact, Distance, Key, NodeId, holders};
+use crate::replication::holders;
+use crate::{Address, Contact, Distance, Key, NodeId};
 
 /// Addresses tried for one id: peers may return a wrong or an old address, and three of them rarely
 /// all do. More would let malicious peers direct a lookup at as many addresses as they can make up.

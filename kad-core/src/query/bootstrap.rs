@@ -2,12 +2,12 @@
 //!
 //! Lookups are exact if every node knows its neighbours and one node of each bucket (Kademlia
 //! paper, section 3). Further contacts save hops, and each costs a handshake, so they follow in the
-//! background (`maintenance/filling.rs`).
+//! background (`routing/maintenance/filling.rs`).
 
 use crate::lookup::{Lookup, Step};
+use crate::query::task::{QueryAction, QueryEnd, QueryTask};
 use crate::raw::Event;
-use crate::table::RoutingTable;
-use crate::task::{QueryAction, QueryEnd, QueryTask};
+use crate::routing::table::RoutingTable;
 use crate::{Address, outcome};
 
 #[derive(Debug, Default)]

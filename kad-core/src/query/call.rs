@@ -1,8 +1,8 @@
 //! A lookup that sends a request of the application to each node on its way.
 
 use crate::lookup::{Lookup, Step};
+use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::raw::{Call, CallAnswer, Event, Request, Response};
-use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Contact, outcome};
 
 #[derive(Debug)]

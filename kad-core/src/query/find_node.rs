@@ -4,11 +4,11 @@ use alloc::vec::Vec;
 
 use super::trace::Trace;
 use crate::lookup::{Lookup, Step};
-use crate::raw::{Event, Request, Response, StoreOp, StoreReply};
-use crate::record::{Record, precedence};
-use crate::task::{
+use crate::query::task::{
     InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask, record_query,
 };
+use crate::raw::{Event, Request, Response, StoreOp, StoreReply};
+use crate::record::{Record, precedence};
 use crate::{Address, Contact, Instant, Key, Kind, outcome};
 
 /// A lookup of contacts. The default is that of a bucket refresh.

@@ -6,14 +6,17 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use self::versions::{HolderSet, Versions};
-use crate::density::SybilDefence;
 use crate::lookup::{Lookup, Step};
+use crate::query::task::{
+    InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask,
+};
 use crate::raw::{
     Event, FindValue, Found, Holder, MAX_RECORDS, NetworkKind, Read, Request, Response, Source,
     StoreOp, StoreReply, Want,
 };
-use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask};
-use crate::{Address, Contact, Kind, NodeId, Record, Subkey, holders, outcome};
+use crate::replication::holders;
+use crate::routing::density::SybilDefence;
+use crate::{Address, Contact, Kind, NodeId, Record, Subkey, outcome};
 
 /// The most holders that a read reports; enough for the k closest and those that were asked on the
 /// way.

@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
+use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::raw::{Event, MAX_CLOSER, Request, Response};
-use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Contact, NodeId, outcome};
 
 /// A request that no other peer can answer.

@@ -1,8 +1,8 @@
 //! Writing one record: find the nodes closest to its key, and store it at the first k in its order
-//! (`holders.rs`) that accept it.
+//! (`replication/holders.rs`) that accept it.
 //!
 //! If these are a Sybil cluster, the other nodes within the result radius store the record as well
-//! (`density/sybil_defence.rs`).
+//! (`routing/density/sybil_defence.rs`).
 //!
 //! While the lookup makes progress it sends FIND_NODE. Near the key it sends STORE at once: the
 //! response to a STORE names closer contacts too, so most holders cost one request and not two.
@@ -12,15 +12,15 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::density::SybilDefence;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, Step};
+use crate::query::task::{
+    InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask,
+};
 use crate::raw::{Event, Request, Response, Source, StoreEntry, StoreReply};
 use crate::record::{Kind, Record};
 use crate::replication::PlacementPolicy;
 use crate::replication::replicas::{Next, Payload, Replicas};
-use crate::task::{
-    InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask,
-};
+use crate::routing::density::SybilDefence;
 use crate::{Address, Contact, Key, NodeId, outcome};
 
 #[derive(Debug)]

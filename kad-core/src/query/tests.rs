@@ -7,12 +7,12 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::density::SybilDefence;
 use crate::lookup::{LookupConfig, Seed};
 use crate::outcome;
 use crate::raw::{FindValue, Found, NetworkSize, Outcome, Read, Request, StoreOp, Want};
 use crate::replication::PlacementPolicy;
-use crate::rng::Rng;
+use crate::routing::density::SybilDefence;
+use crate::util::rng::Rng;
 use crate::{Distance, Key, Kind, NetworkId, Parameters, Record, Rules, UnixTime, Verdict};
 
 const K: usize = 20;

@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
 use crate::outcome::{MAX_TRACED_REQUESTS, RequestOutcome, TracedRequest};
+use crate::query::requests::PendingRequest;
 use crate::raw::MAX_CLOSER;
-use crate::requests::PendingRequest;
 use crate::{Address, Contact, Instant, NodeId};
 
 #[derive(Debug)]

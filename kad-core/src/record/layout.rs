@@ -21,7 +21,7 @@ use super::{
     MAX_VALUE, RecordError, RecordTypeId, ReplicaClass, chosen_key, immutable_key, mutable_key,
 };
 use crate::crypto::{self, Domain, Keypair, PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES};
-use crate::id::ID_BYTES;
+use crate::routing::id::ID_BYTES;
 use crate::{Key, NodeId, Subkey, UnixTime};
 
 /// The longest salt in bytes.
@@ -337,7 +337,7 @@ impl RawRecord {
     }
 
     /// The first 96 bits of the [`digest`](Self::digest), and 32 zero bits: see
-    /// [`summary`](crate::summary).
+    /// [`summary`](crate::replication::summary).
     #[must_use]
     pub fn mark(&self) -> u128 {
         let digest = self.digest();

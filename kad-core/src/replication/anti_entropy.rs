@@ -19,14 +19,14 @@ use alloc::vec::Vec;
 use core::mem;
 
 use crate::lookup::Lookup;
-use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::outcome::Synchronized;
+use crate::protocol::message::{MAX_RECORD_BYTES, MAX_RECORDS};
+use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::raw::{
     Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Prefix, Request, Response, Segment,
     Source, StoreEntry, StoreOp, StoreReply,
 };
-use crate::summary::{MAX_COMPARED, PARTS, find_record};
-use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
+use crate::replication::summary::{MAX_COMPARED, PARTS, find_record};
 use crate::{Address, Contact, Duration, Instant, NodeId, Record, Verdict};
 
 /// Parts that wait to be compared: the 1,024 of one response for each of the 16 lengths of a

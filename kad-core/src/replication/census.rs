@@ -25,17 +25,18 @@ use core::mem;
 use self::part::{Listing, Peer, Tally};
 use crate::lookup::{Lookup, Step};
 use crate::outcome::Copies;
+use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::raw::{
     Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Prefix, ReplicaClass, Request,
     Response, Segment, StoreOp, StoreReply,
 };
-use crate::rng::Rng;
-use crate::summary::LISTED;
-use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
-use crate::{Address, Contact, NodeId, QueryError, holders};
+use crate::replication::holders;
+use crate::replication::summary::LISTED;
+use crate::util::rng::Rng;
+use crate::{Address, Contact, NodeId, QueryError};
 
 /// Segments in one COMPARE: the lists of 32 fit into its response.
-const MAX_BATCH: usize = crate::summary::MAX_MARKS / LISTED;
+const MAX_BATCH: usize = crate::replication::summary::MAX_MARKS / LISTED;
 
 /// Regions that a count of pins examines. Pins lie anywhere in the key space, and a region costs
 /// about 120 requests.

@@ -10,11 +10,11 @@
 use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
-use crate::message::MAX_RECORD_BYTES;
+use crate::protocol::message::MAX_RECORD_BYTES;
+use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryTask, record_query};
 use crate::raw::{
     Found, ReplyId, Request, Response, Source, StoreEntry, StoreOp, StoreReply, Want,
 };
-use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryTask, record_query};
 use crate::{Address, Contact, Key, Kind, NodeId, Record, UnixTime, Verdict};
 
 /// Values that are fetched at a time.

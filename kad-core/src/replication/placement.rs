@@ -8,11 +8,12 @@
 use alloc::vec::Vec;
 
 use super::replicas::{Next, Payload, Replicas};
-use crate::density::SybilDefence;
 use crate::lookup::{Lookup, MIN_LATE_PEERS};
-use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
+use crate::protocol::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::raw::{NetworkKind, NetworkSize, Prefix, ReplicaClass, Request, UnreadValue};
-use crate::{Address, Contact, Key, NodeId, Verdict, holders};
+use crate::replication::holders;
+use crate::routing::density::SybilDefence;
+use crate::{Address, Contact, Key, NodeId, Verdict};
 
 /// Bytes of values that a node is offered at a time: two seconds over an uplink of 1 Mbit/s.
 const MAX_OFFERED_BYTES: usize = MAX_RECORD_BYTES;

@@ -24,13 +24,13 @@ use alloc::vec::Vec;
 use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
 use super::replicas::Payload;
 use crate::lookup::{Lookup, Step};
-use crate::message::MAX_RECORDS;
+use crate::protocol::message::MAX_RECORDS;
+use crate::query::task::{
+    InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
+};
 use crate::raw::{
     Due, DueRecord, Event, Pinned, Placement, Prefix, Response, Slot, Source, StoreOp, StoreReply,
     UnreadValue,
-};
-use crate::task::{
-    InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
 };
 use crate::{Address, Contact, Duration, Key, Kind, NodeId, Record, UnixTime, outcome};
 

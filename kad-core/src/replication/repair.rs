@@ -1,10 +1,10 @@
 //! Chooses the peers with which this node compares its records (`anti_entropy.rs`).
 //!
 //! Holders do not republish the records of others. Instead, each node compares the records for
-//! whose keys it is responsible (`table/responsibility.rs`) with a few other holders, and fetches
-//! the missing ones. So a node that is new, returns, or replaces a dead holder gets each record
-//! once, from one peer and not from k. If nothing has changed, a repair costs a hundred bytes for
-//! each peer, whatever the number of records.
+//! whose keys it is responsible (`routing/table/responsibility.rs`) with a few other holders, and
+//! fetches the missing ones. So a node that is new, returns, or replaces a dead holder gets each
+//! record once, from one peer and not from k. If nothing has changed, a repair costs a hundred
+//! bytes for each peer, whatever the number of records.
 //!
 //! The records of an optional kind are compared like those with k replicas. If a peer does not know
 //! the kind, the next holder of the segment takes its place.
@@ -18,9 +18,10 @@ use alloc::vec::Vec;
 
 use super::anti_entropy::{AntiEntropy, Assignment};
 use crate::raw::{NetworkKind, Prefix, ReplicaClass, Segment, sort_holders};
-use crate::rng::Rng;
-use crate::table::{ClosestScratch, RoutingTable};
-use crate::{Address, Contact, Key, NodeId, holders};
+use crate::replication::holders;
+use crate::routing::table::{ClosestScratch, RoutingTable};
+use crate::util::rng::Rng;
+use crate::{Address, Contact, Key, NodeId};
 
 /// Holders with which a repair compares each segment: one may have no records, and one may lie.
 const REPAIR_PEERS: usize = 3;

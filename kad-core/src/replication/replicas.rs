@@ -14,12 +14,11 @@
 use alloc::vec::Vec;
 
 use super::PlacementPolicy;
-use crate::message::{MAX_OFFER_HOLDERS, Offered};
+use crate::protocol::message::{MAX_OFFER_HOLDERS, Offered};
+use crate::query::task::NextRepublish;
 use crate::raw::{MAX_RECORD, NetworkKind, Pinned, ReplicaClass, Slot, UnreadValue};
-use crate::task::NextRepublish;
-use crate::{
-    Address, Contact, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict, holders, outcome,
-};
+use crate::replication::holders;
+use crate::{Address, Contact, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict, outcome};
 
 /// Nodes that fetch a value from one source at a time: the other holders of a chunk, by default.
 const FETCHES_PER_SOURCE: usize = 4;

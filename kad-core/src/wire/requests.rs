@@ -6,7 +6,7 @@ use super::{DecodeError, EncodeError, calls, kind, summaries};
 use crate::raw::{
     FindValue, ID_BYTES, MAX_OFFER_HOLDERS, MAX_RECORDS, Offered, Request, StoreEntry, Want,
 };
-use crate::summary::MAX_COMPARED;
+use crate::replication::summary::MAX_COMPARED;
 use crate::{Duration, Key, Kind, NodeId, Subkey, UnixTime};
 
 const WANT_RECORD: u8 = 0;

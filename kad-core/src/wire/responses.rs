@@ -9,7 +9,7 @@ use crate::raw::{
     FindValue, Found, ID_BYTES, MAX_PEER_RECORD_BYTES, MAX_RECORDS, RawRecord, Rejection, Request,
     Response, Space, Want,
 };
-use crate::summary::is_same_record;
+use crate::replication::summary::is_same_record;
 use crate::{Kind, Record, RecordError, Subkey, UnixTime, Verdict};
 
 const FOUND_RECORD: u8 = 0;

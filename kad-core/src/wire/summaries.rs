@@ -17,7 +17,7 @@ use super::body::{BodyReader, BodyWriter};
 use super::{DecodeError, EncodeError};
 use crate::raw::{Difference, Fingerprint, Prefix, ReplicaClass, Segment};
 use crate::record::MARK_BYTES;
-use crate::summary::{MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS};
+use crate::replication::summary::{MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS};
 
 const SAME: u8 = 0;
 const IN_PARTS: u8 = 1;

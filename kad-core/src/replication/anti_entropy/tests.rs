@@ -193,7 +193,7 @@ fn peers_that_report_differences_but_send_no_records_are_replaced() {
             }
         }
         for (id, parts) in asked {
-            let differences = [different; crate::summary::PARTS];
+            let differences = [different; crate::replication::summary::PARTS];
             task.on_compared(id, vec![Difference::Parts(differences.into()); parts]);
         }
     }

@@ -5,10 +5,11 @@ use alloc::vec::Vec;
 
 use super::{CensusGoal, CensusPolicy};
 use crate::outcome::{Copies, is_majority};
+use crate::query::task::QueryAction;
 use crate::raw::{Difference, NetworkKind, ReplicaClass, Request, Segment, StoreEntry, StoreOp};
-use crate::summary::{Position, covers, is_same_record};
-use crate::task::QueryAction;
-use crate::{Address, Contact, Key, Kind, Record, Verdict, holders};
+use crate::replication::holders;
+use crate::replication::summary::{Position, covers, is_same_record};
+use crate::{Address, Contact, Key, Kind, Record, Verdict};
 
 /// A storing node of a region.
 #[derive(Debug)]
@@ -165,7 +166,7 @@ impl Tally {
     }
 }
 
-/// A segment with few records, at most [`MAX_LISTED`](crate::summary::MAX_LISTED).
+/// A segment with few records, at most [`MAX_LISTED`](crate::replication::summary::MAX_LISTED).
 #[derive(Debug)]
 pub(super) struct Listing {
     pub(super) segment: Segment,

@@ -1,0 +1,454 @@
+//! Inputs of the state machine.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::raw::{Difference, Failure, Fingerprint, Found, ReplicaClass, Request, Response};
+use crate::record::{Record, Verdict};
+use crate::replication::{REPUBLISH_OFFER_THRESHOLD, URGENT_LIFETIME};
+use crate::{Contact, Duration, Key, Kind, NodeId, Subkey, UnixTime};
+
+/// Something that happened outside of the core.
+#[derive(Debug, Clone)]
+pub enum Input<A> {
+    /// Cancels a query, which then ends without an event. Unknown ids are ignored.
+    Cancel {
+        /// The query.
+        query: QueryId,
+    },
+    /// A request of a peer. The core answers it with exactly one
+    /// [`Output::Response`](crate::raw::Output::Response).
+    Request {
+        /// The sender. The transport must have proven its id.
+        from: Contact<A>,
+        /// Whether the sender is in client mode, in which it must not enter routing tables.
+        client_mode: bool,
+        /// Identifies this request in the response. The driver never reuses it.
+        reply_to: ReplyId,
+        /// The request.
+        request: Request,
+    },
+    /// The proven address of the peer that received an
+    /// [`Output::Request`](crate::raw::Output::Request), if it differs from the one in the output:
+    /// an address may name several hosts, of which one has answered. Comes before the response. The
+    /// routing table keeps this address. Unknown and ended ids are ignored.
+    AddressVerified {
+        /// The request.
+        id: RequestId,
+        /// The address of the peer.
+        address: A,
+    },
+    /// The progress of an [`Output::Request`](crate::raw::Output::Request). Optional: without it,
+    /// the deadlines of a request start when the core emits it, which suits requests that are sent
+    /// at once.
+    ///
+    /// A driver that queues large requests for the node's own uplink passes `sent: false` at once,
+    /// and `sent: true` when the peer's host has acknowledged the last byte. In between, the
+    /// request has no deadline as long as any request makes progress, or `sent: false` is repeated
+    /// within 30 s because other users of the uplink make progress. Afterwards its deadlines start.
+    /// While a large response arrives, `sent: true` may be repeated: it marks the peer as slow, not
+    /// as unresponsive. A driver also passes `sent: false` if the response has arrived, and waits
+    /// for the application. Unknown and ended ids are ignored.
+    Progress {
+        /// The request.
+        id: RequestId,
+        /// Whether the peer's host has the whole request.
+        sent: bool,
+    },
+    /// The response to an [`Output::Request`](crate::raw::Output::Request). Unknown and ended ids
+    /// are ignored and counted.
+    Response {
+        /// The request.
+        id: RequestId,
+        /// The response of the peer that was asked.
+        response: Response<A>,
+        /// The round-trip time without the time to connect. Only for PING and FIND_NODE, which need
+        /// no disk.
+        rtt: Option<Duration>,
+    },
+    /// A request failed.
+    Failure {
+        /// The request.
+        id: RequestId,
+        /// What the failure says about the peer.
+        failure: Failure,
+    },
+    /// The reply to an [`Output::Store`](crate::raw::Output::Store).
+    Store {
+        /// The operation.
+        id: StoreId,
+        /// Its result.
+        reply: StoreReply,
+    },
+    /// Switches the node to client or server mode. The mode at the start is
+    /// [`Config::client_mode`](crate::raw::Config::client_mode). The driver marks requests with the
+    /// new mode from now on.
+    SetMode {
+        /// Whether the node is in client mode.
+        client_mode: bool,
+    },
+    /// Starts a repair now, or after the running one: the node fetches the records that it should
+    /// hold, and sends missing replicas if that is due. Ends in
+    /// [`Event::Repaired`](crate::raw::Event::Repaired). Without this input, a node repairs when it
+    /// has filled its buckets and once in each
+    /// [`repair_interval`](crate::raw::Config::repair_interval).
+    Repair,
+    /// Begins or ends leaving. A leaving node takes no records and counts as no holder, but serves
+    /// reads. Its [repairs](Self::Repair) send its records to the nodes that replace it.
+    SetLeaving {
+        /// Whether the node is leaving.
+        is_leaving: bool,
+    },
+    /// Stops counting one of the [storing nodes](crate::raw::Kademlia::storing_nodes) until it
+    /// answers again. Unknown ids are ignored.
+    Forget {
+        /// The id of the node.
+        id: NodeId,
+    },
+    /// This node no longer admits a peer [fully](crate::Access::Full). The peer leaves the routing
+    /// table and the storing nodes, and a repair replaces its replicas 10 s later. The driver keeps
+    /// it out: requests to it fail with [`Failure::Excluded`], and its own requests are dropped or
+    /// count as requests of a client.
+    Exclude {
+        /// The id of the peer.
+        id: NodeId,
+    },
+    /// The latest [`Output::Deadline`](crate::raw::Output::Deadline) is reached.
+    Timeout,
+}
+
+/// A query of the application, for [`Kademlia::query`](crate::raw::Kademlia::query).
+#[derive(Debug, Clone)]
+pub enum Command<A> {
+    /// Finds the k contacts closest to a key. Ends in
+    /// [`Event::Closest`](crate::raw::Event::Closest).
+    FindNode {
+        /// The key.
+        target: Key,
+    },
+    /// Finds the first k nodes in the [order of holders](crate::raw::sort_holders) of a key, in
+    /// which the ids of one address group cannot displace the other groups. Ends in
+    /// [`Event::Closest`](crate::raw::Event::Closest).
+    FindHolders {
+        /// The key.
+        key: Key,
+    },
+    /// Runs the lookup of [`FindNode`](Self::FindNode), and logs each request. Ends in
+    /// [`Event::Traced`](crate::raw::Event::Traced), which has a result even if no peer answered.
+    Trace {
+        /// The key.
+        target: Key,
+    },
+    /// Finds a node: looks up its id, and collects its peer record on the way. Ends in
+    /// [`Event::Located`](crate::raw::Event::Located).
+    Locate {
+        /// The id of the node.
+        id: NodeId,
+    },
+    /// Runs the lookup of [`FindHolders`](Self::FindHolders) with a request of the application in
+    /// place of FIND_NODE. Each response causes an [`Event::Answered`](crate::raw::Event::Answered).
+    /// Ends in [`Event::Closest`](crate::raw::Event::Closest).
+    Query {
+        /// The key.
+        key: Key,
+        /// As [`Call::protocol`](crate::raw::Call::protocol).
+        protocol: String,
+        /// As [`Call::payload`](crate::raw::Call::payload).
+        payload: Bytes,
+    },
+    /// Reads the records under a key. Ends in [`Event::Found`](crate::raw::Event::Found).
+    FindValue {
+        /// The key.
+        key: Key,
+        /// The kind of record.
+        kind: Kind,
+        /// When the read ends.
+        read: Read,
+    },
+    /// Stores a record at the first k nodes of its [order](crate::raw::sort_holders) that accept
+    /// it. Ends in [`Event::Stored`](crate::raw::Event::Stored) once `quorum` of them have
+    /// acknowledged it. The other requests continue in the background, and
+    /// [`Event::Placed`](crate::raw::Event::Placed) has the final result. The outcome says whether
+    /// the write [is a success](crate::outcome::Stored::is_success).
+    Store {
+        /// The record.
+        record: Record,
+        /// Compare-and-swap: a holder refuses the record if it has a later version than this.
+        /// `Some(0)` expects that no version exists, and `None` stores without this condition.
+        expected: Option<u64>,
+        /// Whether this node keeps a copy and republishes it.
+        pin: bool,
+        /// Acknowledgements for the query to end; `usize::MAX` waits for all.
+        /// [`Config::write_quorum`](crate::raw::Config::write_quorum) is the usual choice.
+        quorum: usize,
+    },
+    /// Stores many records, with one lookup for each region of the key space that has any of them.
+    /// Ends in [`Event::StoredMany`](crate::raw::Event::StoredMany) when all requests have ended.
+    /// Records with the same [`Kademlia::region_of`](crate::raw::Kademlia::region_of) share a
+    /// lookup.
+    StoreMany {
+        /// The records to store. Only the first [`MAX_BULK`] are used.
+        records: Vec<Record>,
+        /// Whether this node keeps copies and republishes them.
+        pin: bool,
+    },
+    /// Extends the lifetimes of immutable values that their holders have already, as
+    /// [`StoreMany`](Self::StoreMany) would, but sends only keys. A node that lacks a value fetches
+    /// it from another holder. Ends in [`Event::StoredMany`](crate::raw::Event::StoredMany).
+    Renew {
+        /// The keys of the values. Only the first [`MAX_BULK`] are used.
+        keys: Vec<Key>,
+        /// The replica class of the values.
+        replicas: ReplicaClass,
+        /// The new expiry.
+        expiry: UnixTime,
+    },
+    /// Joins the network: looks up the node's own id, then one contact for each empty bucket. Ends
+    /// in [`Event::Bootstrapped`](crate::raw::Event::Bootstrapped). The buckets are then filled in
+    /// the background.
+    Bootstrap {
+        /// Contacts to ask first, besides those of the table. At most [`MAX_SEEDS`]; the others are
+        /// ignored.
+        contacts: Vec<Contact<A>>,
+    },
+    /// Sends one PING. Ends in [`Event::Pong`](crate::raw::Event::Pong).
+    Ping {
+        /// The peer.
+        contact: Contact<A>,
+    },
+    /// Sends one FIND_NODE to one peer, for crawls. Ends in
+    /// [`Event::Contacts`](crate::raw::Event::Contacts).
+    QueryPeer {
+        /// The peer. A node never asks itself.
+        contact: Contact<A>,
+        /// The key.
+        target: Key,
+    },
+    /// Sends one SPACE. Ends in [`Event::Space`](crate::raw::Event::Space).
+    QuerySpace {
+        /// The peer.
+        contact: Contact<A>,
+    },
+    /// Sends one FORGET. Ends in [`Event::Space`](crate::raw::Event::Space).
+    Forget {
+        /// The peer.
+        contact: Contact<A>,
+        /// The node that is gone.
+        id: NodeId,
+    },
+    /// Counts the records of this node that lack replicas at other nodes, and transfers none. Ends
+    /// in [`Event::Counted`](crate::raw::Event::Counted).
+    CountCopies {
+        /// Whether to count only pinned records, in up to 16 random regions of the key space.
+        pins_only: bool,
+    },
+    /// Fetches the entries of the [shared set](ReplicaClass::Shared) that a peer has and this node
+    /// lacks. It does not wait for a running repair. Ends in
+    /// [`Event::Synchronized`](crate::raw::Event::Synchronized).
+    Synchronize {
+        /// The peer. A node never asks itself.
+        contact: Contact<A>,
+    },
+}
+
+impl<A> Command<A> {
+    /// Reads an immutable value.
+    #[must_use]
+    pub const fn get(key: Key) -> Self {
+        let kind = Kind::Immutable;
+        let read = Read::First;
+        Self::FindValue { key, kind, read }
+    }
+
+    /// Stores a record at the k closest nodes, and ends when all of them have answered. This node
+    /// keeps no copy.
+    #[must_use]
+    pub const fn put(record: Record) -> Self {
+        Self::Store {
+            record,
+            expected: None,
+            pin: false,
+            quorum: usize::MAX,
+        }
+    }
+}
+
+/// Most contacts that one [`Command::Bootstrap`] starts from.
+pub const MAX_SEEDS: usize = 64;
+
+/// Most records of one [`Command::StoreMany`]. Small ones fit into two STOREs to each of about 40
+/// nodes.
+pub const MAX_BULK: usize = 256;
+
+/// When a read ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Read {
+    /// The read ends at the first record. This suits immutable values, which the key verifies.
+    First,
+    /// Like `First`, for a value that is expected to be large, such as a chunk of a file. One node
+    /// is asked at a time, so that the value is transferred once. Another node is asked as well if
+    /// the first is silent or unusually slow.
+    Large,
+    /// The read ends after this many holders have sent all their pages; in an open network,
+    /// holders in this many address groups. The newest version of each subkey wins, and is sent to
+    /// holders of older versions.
+    Quorum(usize),
+    /// When this many providers are known, and holders in three address groups have answered or
+    /// none is left to ask.
+    Providers(usize),
+    /// When all of the k closest nodes have been asked. They send digests only. Counts replicas.
+    CountReplicas,
+}
+
+/// The result of a [`StoreOp`](crate::raw::StoreOp).
+#[derive(Debug, Clone)]
+pub enum StoreReply {
+    /// To [`StoreOp::Get`](crate::raw::StoreOp::Get).
+    Found {
+        /// Verified records; empty if there are none.
+        found: Vec<Found>,
+        /// The subkey after which the next page starts; `None` if this is the last one.
+        next: Option<Subkey>,
+        /// As in [`Response::Values`].
+        is_partial: bool,
+    },
+    /// To [`StoreOp::Put`](crate::raw::StoreOp::Put),
+    /// [`StoreOp::Renew`](crate::raw::StoreOp::Renew) and
+    /// [`StoreOp::Reschedule`](crate::raw::StoreOp::Reschedule): one for each entry, in order. The
+    /// records are durable now.
+    Put(Vec<Verdict>),
+    /// To [`StoreOp::Space`](crate::raw::StoreOp::Space): bytes of new data that the store would
+    /// admit; 0 while it fails.
+    Space(u64),
+    /// To [`StoreOp::List`](crate::raw::StoreOp::List): ascending, with the marks as they are
+    /// listed to peers.
+    Listed(Vec<crate::replication::summary::Position>),
+    /// To [`StoreOp::Due`](crate::raw::StoreOp::Due): records that are due, verified after reading.
+    Due(Vec<DueRecord>),
+    /// To [`StoreOp::Expire`](crate::raw::StoreOp::Expire): whether the limit was reached.
+    Expired {
+        /// Whether more expired records may be left.
+        more: bool,
+    },
+    /// To [`StoreOp::Summarize`](crate::raw::StoreOp::Summarize): one for each segment, in order.
+    Summaries(Vec<Fingerprint>),
+    /// To [`StoreOp::Compare`](crate::raw::StoreOp::Compare): one for each segment, in order.
+    Compared(Vec<Difference>),
+    /// To [`StoreOp::Missing`](crate::raw::StoreOp::Missing): the marks that the store lacks.
+    Missing(Vec<u128>),
+    /// To [`StoreOp::Fetch`](crate::raw::StoreOp::Fetch): at most
+    /// [`MAX_RECORDS`](crate::raw::MAX_RECORDS) and
+    /// [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES), verified after reading.
+    Fetched {
+        /// The records.
+        records: Vec<Record>,
+        /// Whether there are more.
+        more: bool,
+    },
+    /// The operation failed. The core needs no reason.
+    Failed,
+}
+
+impl StoreReply {
+    /// The reply to a [`StoreOp::Get`](crate::raw::StoreOp::Get) of a key without records.
+    pub const NOT_FOUND: Self = Self::Found {
+        found: Vec::new(),
+        next: None,
+        is_partial: false,
+    };
+
+    /// Whether the store has accepted any of the records.
+    pub(crate) fn has_stored(&self) -> bool {
+        matches!(self, Self::Put(verdicts) if verdicts.iter().any(Verdict::is_acknowledgement))
+    }
+}
+
+/// A pinned record that is due to be republished.
+#[derive(Debug, Clone)]
+pub struct DueRecord {
+    /// The record.
+    pub record: Pinned,
+    /// The time at which it became due.
+    pub due: UnixTime,
+}
+
+/// A pinned record, with the expiry with which it is republished.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Pinned {
+    /// A record that the store has read.
+    Record(Record),
+    /// An immutable value that the store has not read.
+    Unread(UnreadValue),
+}
+
+impl Pinned {
+    /// The key.
+    #[must_use]
+    pub const fn key(&self) -> Key {
+        match self {
+            Self::Record(record) => record.key(),
+            Self::Unread(value) => value.key,
+        }
+    }
+
+    /// The time at which the republished replicas [end](crate::raw::RawRecord::end).
+    #[must_use]
+    pub fn expiry(&self) -> UnixTime {
+        match self {
+            Self::Record(record) => record.end(),
+            Self::Unread(value) => value.expiry,
+        }
+    }
+}
+
+/// The metadata of a pinned immutable value. The core offers the value to its holders by its key,
+/// and asks for its bytes with [`StoreOp::Get`](crate::raw::StoreOp::Get) only if it has to send
+/// them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UnreadValue {
+    /// The key.
+    pub key: Key,
+    /// How many nodes hold it.
+    pub replicas: ReplicaClass,
+    /// The time at which the republished replicas expire.
+    pub expiry: UnixTime,
+    /// The length of the record in bytes.
+    pub length: usize,
+}
+
+impl UnreadValue {
+    /// Whether a store may leave the value unread. A value that is hardly longer than an offer is
+    /// sent at once, and a value that lives for at most 20 minutes may be republished alone, ahead
+    /// of others.
+    #[must_use]
+    pub fn is_allowed(&self, now: UnixTime) -> bool {
+        self.length >= REPUBLISH_OFFER_THRESHOLD && self.expiry > now + URGENT_LIFETIME
+    }
+}
+
+macro_rules! id_type {
+    ($(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub struct $name(pub u64);
+    };
+}
+
+id_type! {
+    /// A query. The core chooses the id; it is unique in one [`Kademlia`](crate::raw::Kademlia).
+    QueryId
+}
+id_type! {
+    /// A peer's request. The driver chooses the id.
+    ReplyId
+}
+id_type! {
+    /// A request of this node. The core chooses the id.
+    RequestId
+}
+id_type! {
+    /// An operation on the store. The core chooses the id.
+    StoreId
+}

@@ -1,0 +1,369 @@
+//! Outputs of the state machine.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use crate::outcome::{self, Finished};
+use crate::raw::{
+    CallAnswer, FindValue, Fingerprint, Prefix, ReplyId, Request, RequestId, Response, Segment,
+    Slot, Source, StoreEntry, StoreId,
+};
+use crate::record::Record;
+use crate::{Contact, Instant, Key, NodeId, QueryId, UnixTime};
+
+/// Something that the driver has to do, or an event for the application.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Output<A> {
+    /// Send a request to a peer. The driver passes one
+    /// [`Input::Response`](crate::raw::Input::Response) or
+    /// [`Input::Failure`](crate::raw::Input::Failure) for it, unless it is cancelled.
+    Request {
+        /// Identifies the request in its response.
+        id: RequestId,
+        /// The peer.
+        to: Contact<A>,
+        /// The request.
+        request: Request,
+    },
+    /// The core no longer waits for this response; the driver may drop the request.
+    Cancel {
+        /// The request.
+        id: RequestId,
+    },
+    /// Send a response to a peer.
+    Response {
+        /// The request of the peer.
+        reply_to: ReplyId,
+        /// The response.
+        response: Response<A>,
+    },
+    /// Execute an operation on the store. The driver passes one
+    /// [`Input::Store`](crate::raw::Input::Store) with the reply.
+    Store {
+        /// Identifies the operation in its reply.
+        id: StoreId,
+        /// The operation.
+        op: StoreOp,
+    },
+    /// An event for the application.
+    Event(Event<A>),
+    /// Pass [`Input::Timeout`](crate::raw::Input::Timeout) at this time, which replaces the
+    /// previous deadline. It is the last output of each call that changes the deadline. After a
+    /// timeout at t it is later than t.
+    Deadline(Instant),
+}
+
+/// An operation on the store. An expired record is absent for every operation, unless it is pinned.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StoreOp {
+    /// Read records.
+    Get {
+        /// The records; for kinds with subkeys a page of at most [`MAX_RECORDS`](crate::raw::MAX_RECORDS)
+        /// and [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES).
+        query: FindValue,
+        /// Whether the records are for a read of this node's application.
+        for_application: bool,
+    },
+    /// Store records, each according to [`put_status`](crate::record::put_status).
+    Put {
+        /// The records to store. [`StoreEntry::record`] is `Ok` in every entry.
+        entries: Vec<StoreEntry>,
+        /// Where they come from.
+        origin: Origin,
+    },
+    /// Extend the lifetimes of immutable values. The reply is
+    /// [`StoreReply::Put`](crate::raw::StoreReply::Put), with
+    /// [`Verdict::Wanted`](crate::Verdict::Wanted) for a value that is absent or expired, or
+    /// [`Verdict::Full`](crate::Verdict::Full) if the store has no space for the absent value.
+    Renew {
+        /// The keys of the values, each with its new expiry.
+        values: Vec<(Key, UnixTime)>,
+        /// The address group that renews the values. They count towards its share from now on.
+        source: Source,
+    },
+    /// Record that pinned immutable values were republished, like a put with
+    /// [`Origin::Republished`]. The reply is [`StoreReply::Put`](crate::raw::StoreReply::Put).
+    Reschedule {
+        /// The keys of the values, each with the expiry of its replicas.
+        values: Vec<(Key, UnixTime)>,
+        /// When they are due next.
+        due: UnixTime,
+    },
+    /// Find out how many bytes of new data the store would admit now, after all earlier writes.
+    Space {
+        /// The address group that would send the data; [`Source::UNKNOWN`] for this node.
+        source: Source,
+    },
+    /// Read the pinned records that are due, in the order of their slots, and
+    /// [renew](crate::record::renew) them. A record that cannot be renewed is returned as it is,
+    /// even if it has expired. An immutable value may stay
+    /// [unread](crate::raw::UnreadValue::is_allowed). The reply may end early once it has 4 MiB of
+    /// records.
+    Due(Due),
+    /// List the first [`MAX_LISTED`](crate::replication::summary::MAX_LISTED) records of a segment.
+    List {
+        /// The segment.
+        segment: Segment,
+        /// Whether to list only the records that this node has pinned.
+        pinned_only: bool,
+    },
+    /// Summarize the records in each of these segments of the key space.
+    Summarize {
+        /// The segments.
+        segments: Vec<Segment>,
+    },
+    /// Compare the records of this node with those of a peer.
+    Compare {
+        /// The segments, and what the peer holds there.
+        parts: Vec<(Segment, Fingerprint)>,
+    },
+    /// Find out which of these records the store lacks: no listed record
+    /// [`covers`](crate::replication::summary::covers) them.
+    Missing {
+        /// The segment that has them.
+        segment: Segment,
+        /// Their marks.
+        marks: Vec<u128>,
+    },
+    /// Read records of a segment.
+    Fetch {
+        /// The segment.
+        segment: Segment,
+        /// Marks, ascending.
+        marks: Vec<u128>,
+    },
+    /// Remove expired records, at most `limit`.
+    Expire {
+        /// The time.
+        now: UnixTime,
+        /// Most records to remove.
+        limit: usize,
+    },
+}
+
+impl StoreOp {
+    /// Reads records for a peer, or for the node itself.
+    #[must_use]
+    pub const fn get(query: FindValue) -> Self {
+        Self::Get {
+            query,
+            for_application: false,
+        }
+    }
+}
+
+/// Where the records of a [`StoreOp::Put`] come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// A peer has sent, offered or served the records; [`Source::UNKNOWN`] if this node stores them
+    /// without a pin. A pinned slot stays pinned, and its due time is not postponed. Only the pin
+    /// of a key-value pair ends, if the new version has another writer.
+    Peer(Source),
+    /// This node pins the records.
+    Pin {
+        /// When they are due to be republished.
+        due: UnixTime,
+    },
+    /// This node has republished the records. If a slot is no longer pinned, nothing changes, and
+    /// the verdict is [`Verdict::Unchanged`](crate::Verdict::Unchanged).
+    Republished {
+        /// When they are due next.
+        due: UnixTime,
+    },
+}
+
+/// Selects pinned records that are due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Due {
+    /// Only keys with this prefix.
+    pub within: Prefix,
+    /// Only records after this slot.
+    pub after: Option<Slot>,
+    /// Only records that are due at this time or before.
+    pub due_by: UnixTime,
+    /// Also records that are due at this time or later. No record waits that long, so the clock was
+    /// ahead when the due time was set.
+    pub or_due_from: UnixTime,
+    /// Most records to read.
+    pub limit: usize,
+}
+
+/// An event for the application.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Event<A> {
+    /// A [`Command::FindNode`](crate::raw::Command::FindNode),
+    /// [`Command::FindHolders`](crate::raw::Command::FindHolders) or
+    /// [`Command::Query`](crate::raw::Command::Query) has ended.
+    Closest(Finished<outcome::Closest<A>>),
+    /// A peer has responded to a [`Command::Query`](crate::raw::Command::Query), which continues.
+    Answered {
+        /// The query.
+        query: QueryId,
+        /// The peer.
+        from: Contact<A>,
+        /// The answer of its handler.
+        answer: CallAnswer,
+    },
+    /// A [`Command::Trace`](crate::raw::Command::Trace) has ended.
+    Traced(Finished<outcome::Traced<A>>),
+    /// A [`Command::Locate`](crate::raw::Command::Locate) has ended.
+    Located(Finished<outcome::Located<A>>),
+    /// A [`Command::FindValue`](crate::raw::Command::FindValue) has ended.
+    Found(Finished<outcome::Found<A>>),
+    /// A [`Command::Store`](crate::raw::Command::Store) has ended.
+    Stored(Finished<outcome::Stored<A>>),
+    /// A [`Command::StoreMany`](crate::raw::Command::StoreMany) or
+    /// [`Command::Renew`](crate::raw::Command::Renew) has ended.
+    StoredMany(Finished<outcome::StoredMany<A>>),
+    /// A [`Command::Bootstrap`](crate::raw::Command::Bootstrap) has ended.
+    Bootstrapped(Finished<outcome::Bootstrapped>),
+    /// A [`Command::Ping`](crate::raw::Command::Ping) has ended.
+    Pong(Finished<outcome::Pong<A>>),
+    /// A [`Command::QueryPeer`](crate::raw::Command::QueryPeer) has ended.
+    Contacts(Finished<outcome::Contacts<A>>),
+    /// A [`Command::QuerySpace`](crate::raw::Command::QuerySpace) or
+    /// [`Command::Forget`](crate::raw::Command::Forget) has ended.
+    Space(Finished<crate::raw::Space>),
+    /// A [`Command::CountCopies`](crate::raw::Command::CountCopies) has ended.
+    Counted(Finished<outcome::Copies>),
+    /// A [`Command::Synchronize`](crate::raw::Command::Synchronize) has ended.
+    Synchronized(Finished<outcome::Synchronized>),
+    /// A peer has sent the fingerprint of its [shared set](crate::raw::ReplicaClass::Shared). If
+    /// the local fingerprint differs, the driver should synchronize with the peer.
+    SharedSetSeen(NodeId, Fingerprint),
+    /// A repair has ended.
+    Repaired(outcome::Repaired),
+    /// A node was added to the [storing nodes](crate::raw::Kademlia::storing_nodes) or removed, or
+    /// has a new address.
+    StoringNodesChanged,
+    /// Another node answers at the address of this storing node, which no longer counts. The driver
+    /// should find out its id and ping it: a first node that was set up again has no bootstrap
+    /// node, and waits to be contacted.
+    StoringNodeReplaced(Contact<A>),
+    /// The closest nodes have answered, so the node can find others and be found. Its far buckets
+    /// may still be filling.
+    Joined {
+        /// Contacts in the table.
+        contacts: usize,
+    },
+    /// A peer has a contact with the id of this node, at an address that differs from the observed
+    /// one. This node may have several addresses, or a second node may have the same key.
+    OwnIdSeen(Contact<A>),
+    /// The last contact has left the table. The driver should bootstrap until it succeeds.
+    Isolated,
+    /// A contact entered the table.
+    ContactAdded(Contact<A>),
+    /// A contact left the table.
+    ContactRemoved(NodeId),
+    /// The requests that continued after [`Stored`](Self::Stored) have ended. The event carries the
+    /// final result and the total cost.
+    Placed(Finished<outcome::Stored<A>>),
+    /// The wall clock of this node differs from those of most contacts, so it or its peers may
+    /// refuse valid records. Emitted once until [`ClockRecovered`](Self::ClockRecovered).
+    ClockSkewed {
+        /// As [`Stats::clock_offset`](crate::raw::Stats::clock_offset).
+        offset: i64,
+    },
+    /// The wall clock agrees with those of the contacts again.
+    ClockRecovered,
+    /// A signed record of this node expires soon and needs a new version.
+    RepublishDue(Record),
+}
+
+/// A type of [`outcome`], for code that runs any command and takes its result with
+/// [`Event::finished`].
+pub trait Outcome<A>: Sized {
+    /// The query that this event ends, if its result has this type.
+    fn of(event: Event<A>) -> Option<Finished<Self>>;
+}
+
+/// Connects the events that end queries with the types of their results.
+macro_rules! outcomes {
+    ($($event:ident: $outcome:ty),*) => {
+        $(impl<A> Outcome<A> for $outcome {
+            fn of(event: Event<A>) -> Option<Finished<Self>> {
+                match event {
+                    Event::$event(finished) => Some(finished),
+                    _ => None,
+                }
+            }
+        })*
+
+        impl<A> Event<A> {
+            /// The query that this event ends, of whichever kind, without its outcome.
+            #[must_use]
+            pub fn ended(&self) -> Option<Finished<()>> {
+                match self {
+                    $(Self::$event(ended) => Some(ended.with(ended.result.as_ref().map(drop).map_err(|error| *error))),)*
+                    _ => None,
+                }
+            }
+
+            /// The query that this event ends, if its outcome is a `T`.
+            #[must_use]
+            pub fn finished<T: Outcome<A>>(self) -> Option<Finished<T>> {
+                T::of(self)
+            }
+        }
+    };
+}
+
+outcomes! {
+    Closest: outcome::Closest<A>,
+    Traced: outcome::Traced<A>,
+    Located: outcome::Located<A>,
+    Found: outcome::Found<A>,
+    Stored: outcome::Stored<A>,
+    StoredMany: outcome::StoredMany<A>,
+    Bootstrapped: outcome::Bootstrapped,
+    Pong: outcome::Pong<A>,
+    Contacts: outcome::Contacts<A>,
+    Space: crate::raw::Space,
+    Counted: outcome::Copies,
+    Synchronized: outcome::Synchronized
+}
+
+/// A queue of outputs. The caller owns it, so that any number of nodes can share one.
+#[derive(Debug, Clone)]
+pub struct Outbox<A>(VecDeque<Output<A>>);
+
+impl<A> Outbox<A> {
+    /// An empty queue.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self(VecDeque::new())
+    }
+
+    /// Removes the next output.
+    pub fn pop(&mut self) -> Option<Output<A>> {
+        self.0.pop_front()
+    }
+
+    /// Number of outputs.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether there are no outputs.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The outputs, first to last.
+    pub fn iter(&self) -> impl Iterator<Item = &Output<A>> {
+        self.0.iter()
+    }
+
+    pub(crate) fn push(&mut self, output: Output<A>) {
+        self.0.push_back(output);
+    }
+}
+
+impl<A> Default for Outbox<A> {
+    fn default() -> Self {
+        Self::new()
+    }
+}

@@ -1,0 +1,207 @@
+//! Verifies deserialized messages: their records, and the limits that the codec would enforce.
+
+use alloc::vec::Vec;
+use core::fmt;
+
+use crate::protocol::message::parse_software_version;
+use crate::raw::{
+    CallAnswer, Difference, Found, MAX_CALL_BYTES, MAX_CLOSER, MAX_OFFER_HOLDERS,
+    MAX_PEER_RECORD_BYTES, MAX_PROTOCOL, MAX_RECORD_BYTES, MAX_RECORDS, RawRecord, Request,
+    Response, StoreEntry,
+};
+use crate::replication::summary::{MAX_COMPARED, MAX_LISTED, MAX_MARKS};
+use crate::{Record, Rules, UnixTime};
+
+/// A deserialized message exceeds a limit of the protocol. Answer such a request with
+/// [`Rejection::Malformed`](crate::raw::Rejection::Malformed), and pass
+/// [`Failure::Malformed`](crate::raw::Failure::Malformed) for such a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct InvalidMessage {
+    what: &'static str,
+    max: usize,
+}
+
+impl fmt::Display for InvalidMessage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the message has more than {} {}", self.max, self.what)
+    }
+}
+
+impl core::error::Error for InvalidMessage {}
+
+const fn check(what: &'static str, count: usize, max: usize) -> Result<(), InvalidMessage> {
+    if count > max {
+        return Err(InvalidMessage { what, max });
+    }
+    Ok(())
+}
+
+fn check_bytes<'a>(records: impl Iterator<Item = &'a RawRecord>) -> Result<(), InvalidMessage> {
+    let bytes = records.map(|record| record.as_bytes().len()).sum();
+    check("bytes of records", bytes, MAX_RECORD_BYTES)
+}
+
+/// Limits the expiry of an immutable value, as the sender's clock may be ahead.
+fn with_valid_expiry(raw: &RawRecord, rules: &Rules, now: UnixTime) -> RawRecord {
+    raw.with_expiry(raw.expiry().min(now + rules.max_lifetime))
+}
+
+impl Request<RawRecord> {
+    /// Verifies a deserialized request. An invalid record fails only its own entry of a STORE.
+    ///
+    /// # Errors
+    /// If the request exceeds a limit of the protocol.
+    pub fn verify(self, rules: &Rules, now: UnixTime) -> Result<Request, InvalidMessage> {
+        Ok(match self {
+            Self::Ping => Request::Ping,
+            Self::FindNode {
+                target,
+                peer_record,
+            } => Request::FindNode {
+                target,
+                peer_record,
+            },
+            Self::FindValue(query) => Request::FindValue(query),
+            Self::Store {
+                entries,
+                is_passed_on,
+            } => {
+                check("records", entries.len(), MAX_RECORDS)?;
+                check_bytes(entries.iter().flat_map(|entry| &entry.record))?;
+                let verify = |entry: StoreEntry<RawRecord>| {
+                    let raw = entry.record.map(|raw| with_valid_expiry(&raw, rules, now));
+                    StoreEntry::verify(raw, entry.expected, rules, now)
+                };
+                let entries = entries.into_iter().map(verify).collect();
+                Request::Store {
+                    entries,
+                    is_passed_on,
+                }
+            }
+            Self::Offer { mut entries } => {
+                check("values", entries.len(), MAX_RECORDS)?;
+                for offered in &mut entries {
+                    check("holders", offered.holders.len(), MAX_OFFER_HOLDERS)?;
+                    offered.expiry = offered.expiry.min(now + rules.max_lifetime);
+                }
+                Request::Offer { entries }
+            }
+            Self::Compare { parts } => {
+                check("parts", parts.len(), MAX_COMPARED)?;
+                Request::Compare { parts }
+            }
+            Self::Fetch { segment, marks } => {
+                check("marks", marks.len(), MAX_RECORDS)?;
+                Request::Fetch { segment, marks }
+            }
+            Self::Space => Request::Space,
+            Self::Forget { id } => Request::Forget { id },
+            Self::Call(call) => {
+                check(
+                    "bytes in a protocol name",
+                    call.protocol.len(),
+                    MAX_PROTOCOL,
+                )?;
+                check("bytes of payload", call.payload.len(), MAX_CALL_BYTES)?;
+                Request::Call(call)
+            }
+        })
+    }
+}
+
+impl<A> Response<A, RawRecord> {
+    /// Verifies a deserialized response, and leaves out its invalid records. The state machine
+    /// checks that the response matches its request.
+    ///
+    /// # Errors
+    /// If the response exceeds a limit of the protocol.
+    pub fn verify(mut self, rules: &Rules, now: UnixTime) -> Result<Response<A>, InvalidMessage> {
+        let contacts = self.contacts_mut().map_or(0, |contacts| contacts.len());
+        check("contacts", contacts, MAX_CLOSER)?;
+        let verify =
+            |raw: RawRecord| Record::verify(with_valid_expiry(&raw, rules, now), rules, now).ok();
+        Ok(match self {
+            Self::Pong {
+                unix,
+                observed,
+                version,
+            } => {
+                let version =
+                    version.filter(|version| parse_software_version(version.as_bytes()).is_some());
+                Response::Pong {
+                    unix,
+                    observed,
+                    version,
+                }
+            }
+            Self::Nodes {
+                closer,
+                peer_record,
+            } => {
+                let bytes = peer_record.as_ref().map_or(0, |raw| raw.as_bytes().len());
+                check("bytes in a peer record", bytes, MAX_PEER_RECORD_BYTES)?;
+                let peer_record = peer_record.and_then(verify);
+                Response::Nodes {
+                    closer,
+                    peer_record,
+                }
+            }
+            Self::Values {
+                found,
+                next,
+                is_partial,
+                closer,
+            } => {
+                check("records", found.len(), MAX_RECORDS)?;
+                check_bytes(found.iter().filter_map(|found| match found {
+                    Found::Record(raw) => Some(raw),
+                    Found::Digest { .. } => None,
+                }))?;
+                let found = found.into_iter().filter_map(|found| match found {
+                    Found::Record(raw) => verify(raw).map(Found::Record),
+                    Found::Digest { seq, digest } => Some(Found::Digest { seq, digest }),
+                });
+                Response::Values {
+                    found: found.collect(),
+                    next,
+                    is_partial,
+                    closer,
+                }
+            }
+            Self::Stored { verdicts, closer } => {
+                check("verdicts", verdicts.len(), MAX_RECORDS)?;
+                Response::Stored { verdicts, closer }
+            }
+            Self::Compared { differences } => {
+                check_differences(&differences)?;
+                Response::Compared { differences }
+            }
+            Self::Fetched { records } => {
+                check("records", records.len(), MAX_RECORDS)?;
+                check_bytes(records.iter())?;
+                let records: Vec<_> = records.into_iter().filter_map(verify).collect();
+                Response::Fetched { records }
+            }
+            Self::Space(space) => Response::Space(space),
+            Self::Called { answer, closer } => {
+                if let CallAnswer::Payload(payload) = &answer {
+                    check("bytes of payload", payload.len(), MAX_CALL_BYTES)?;
+                }
+                Response::Called { answer, closer }
+            }
+            Self::Rejected(reason) => Response::Rejected(reason),
+        })
+    }
+}
+
+fn check_differences(differences: &[Difference]) -> Result<(), InvalidMessage> {
+    check("differences", differences.len(), MAX_COMPARED)?;
+    let mut total = 0;
+    for difference in differences {
+        if let Difference::Listed(marks) = difference {
+            check("marks in a list", marks.len(), MAX_LISTED)?;
+            total += marks.len();
+        }
+    }
+    check("marks", total, MAX_MARKS)
+}

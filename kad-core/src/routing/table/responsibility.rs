@@ -1,0 +1,110 @@
+//! Responsibility: the keys to which a node is one of the k closest, as prefixes.
+//!
+//! Of two nodes, the closer one to a key is the one that agrees with it in the first bit in which
+//! the two differ. So a contact that first differs from this node in bit `j` is closer to the keys
+//! that have its bit `j`. For all keys with one prefix of `b` bits this is known of every contact
+//! with `j < b`; for the others it depends on the rest of the key. If fewer than k contacts are
+//! closer even with all of the others, this node is responsible for the whole prefix. If k are
+//! certainly closer, it is responsible for no part of it. Else the prefix is halved.
+//!
+//! In an open network the nodes of one address group take turns (`replication/holders.rs`), so only
+//! the first few of them count.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use super::RoutingTable;
+use crate::Address;
+use crate::raw::{NetworkKind, Prefix};
+use crate::replication::summary::MAX_PREFIX_BITS;
+
+/// The most prefixes that describe the responsibility of a node. Among a million nodes there are
+/// about five, rarely twenty. Beyond, the smallest are included whole, although this node is
+/// responsible for a part of them only.
+pub(crate) const MAX_RESPONSIBILITIES: usize = 48;
+
+impl<A: Address> RoutingTable<A> {
+    /// The disjoint parts of the key space for all of whose keys fewer than k contacts come before
+    /// this node, the largest first.
+    pub(crate) fn responsibilities(&self, k: usize, kind: NetworkKind) -> Vec<Prefix> {
+        let own = self.local.to_key().to_limbs()[0];
+        let (large_groups, turns) = self.large_groups(k, kind);
+        // The contacts that are closer to all keys of a prefix, or to any of them, but have a later
+        // turn.
+        let later = |prefix: Prefix, to_any: bool| -> usize {
+            let is_closer = |bucket: &&u32| {
+                if **bucket < u32::from(prefix.len()) {
+                    (prefix.bits() ^ own) << **bucket >> 63 == 1
+                } else {
+                    to_any
+                }
+            };
+            let closer = large_groups
+                .iter()
+                .map(|buckets| buckets.iter().filter(is_closer).count());
+            closer.map(|closer| closer.saturating_sub(turns)).sum()
+        };
+        let mut found = Vec::new();
+        // Each entry is a prefix and the number of contacts that are closer to all of its keys.
+        // Fewer than k of them come before this node.
+        let mut undecided = VecDeque::from([(Prefix::ALL, 0)]);
+        while let Some((prefix, closer)) = undecided.pop_front() {
+            let bit = prefix.len();
+            let perhaps_closer = self.live.len() - self.live.range(bit.into()).start;
+            let is_full = found.len() + undecided.len() + 1 >= MAX_RESPONSIBILITIES;
+            match prefix
+                .halves()
+                .filter(|_| closer + perhaps_closer - later(prefix, true) >= k && !is_full)
+            {
+                None => found.push(prefix),
+                Some([zero, one]) => {
+                    let own_bit = own >> (MAX_PREFIX_BITS - 1 - bit) & 1;
+                    let (ours, theirs) = if own_bit == 0 {
+                        (zero, one)
+                    } else {
+                        (one, zero)
+                    };
+                    let halves = [
+                        (ours, closer),
+                        (theirs, closer + self.live.bucket(bit.into()).len()),
+                    ];
+                    undecided.extend(
+                        halves
+                            .into_iter()
+                            .filter(|&(half, closer)| closer - later(half, false) < k),
+                    );
+                }
+            }
+        }
+        found
+    }
+
+    /// The address groups with more contacts than turns, each as the buckets of its contacts, and
+    /// the number of turns that it takes to place k replicas.
+    fn large_groups(&self, k: usize, kind: NetworkKind) -> (Vec<Vec<u32>>, usize) {
+        let mut groups = BTreeMap::<u64, Vec<u32>>::new();
+        let mut ungrouped = 0;
+        for entry in self.contacts() {
+            let bucket = self.distance(entry.contact.id).leading_zeros();
+            match entry
+                .contact
+                .address
+                .groups()
+                .filter(|_| kind == NetworkKind::Open)
+            {
+                Some(group) => groups.entry(group.narrow).or_default().push(bucket),
+                None => ungrouped += 1,
+            }
+        }
+        let placed = |turns: usize| {
+            ungrouped
+                + groups
+                    .values()
+                    .map(|group| group.len().min(turns))
+                    .sum::<usize>()
+        };
+        let turns = (1..k).find(|&turns| placed(turns) >= k).unwrap_or(k);
+        let large = groups.into_values().filter(|group| group.len() > turns);
+        (large.collect(), turns)
+    }
+}
