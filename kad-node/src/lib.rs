@@ -81,6 +81,8 @@ mod as_text;
 // Only the applications have its types in their signatures.
 #[cfg_attr(not(feature = "members"), doc(hidden))]
 pub mod atomic_file;
+#[cfg(feature = "cli")]
+pub mod cli;
 pub mod crawl;
 mod dht;
 #[cfg(feature = "files")]

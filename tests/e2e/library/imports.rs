@@ -18,12 +18,14 @@ const LAYERS: &[&[&str]] = &[
     &["crawl", "members", "testing"],
     &["files", "services"],
     &["api", "applications"],
+    &["cli"],
 ];
 
 /// The files of `kad-node` that serve only real sockets, interfaces, files or clients, or that are
 /// the environment itself.
 const OUTSIDE_VIRTUAL_TIME: &[&str] = &[
     "api",
+    "cli",
     "dht/connectivity/interfaces",
     "dht/connectivity/mainline",
     "dht/connectivity/port_mapping",
@@ -99,7 +101,6 @@ fn no_source_files_import_each_other_in_a_cycle() {
         "kad-net/src",
         "kad-store/src",
         "kad-node/src",
-        "kad-node/src/bin/kad-node",
     ] {
         let files = in_cycles(&source_files(root)).into_iter();
         cycles.extend(files.map(|module| format!("{root}/{}", module.join("/"))));
@@ -119,7 +120,7 @@ fn messages_of_the_libraries_name_no_flag_or_command() {
         files.retain(|module, _| {
             module
                 .first()
-                .is_none_or(|name| name != "api" && name != "bin")
+                .is_none_or(|name| name != "api" && name != "cli")
         });
         for path in files.values() {
             let text = fs::read_to_string(path).expect("sources are text");
@@ -195,7 +196,7 @@ fn find_files(root: &Path, folder: &Path, files: &mut BTreeMap<Module, PathBuf>)
             .and_then(|name| name.to_str())
             .expect("a name");
         // Like `lib.rs`, `raw.rs` only re-exports items.
-        if name == "raw" || name == "tests" || name == "bin" {
+        if name == "raw" || name == "tests" || name == "main" {
             continue;
         }
         if path.is_dir() {
@@ -206,9 +207,7 @@ fn find_files(root: &Path, folder: &Path, files: &mut BTreeMap<Module, PathBuf>)
             let names = module
                 .iter()
                 .map(|name| name.to_string_lossy().into_owned());
-            let module = names
-                .filter(|name| name != "lib" && name != "main")
-                .collect();
+            let module = names.filter(|name| name != "lib").collect();
             files.insert(module, path);
         }
     }

@@ -2,9 +2,9 @@
 //! and locations of files. No text of a peer reaches the terminal with control characters.
 #![no_main]
 
-/// These parsers are part of the program, not of the library, so the target includes their files.
-#[allow(dead_code, reason = "the program uses the rest")]
-#[path = "../../../../kad-node/src/bin/kad-node"]
+/// These parsers are private to the CLI, so the target includes their files.
+#[allow(dead_code, reason = "the CLI uses the rest")]
+#[path = "../../../../kad-node/src/cli"]
 mod cli {
     pub(crate) mod location;
     pub(crate) mod untrusted;
@@ -13,6 +13,8 @@ mod cli {
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
 
+// The included files import `crate::files`.
+use kad_node::files;
 use kad_node::services::{Allowed, Invitation, ServiceAddress, Target};
 
 use self::cli::location::Location;

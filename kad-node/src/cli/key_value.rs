@@ -1,0 +1,173 @@
+//! `kv`: values under keys that their writers choose.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use clap::builder::{OsStringValueParser, TypedValueParser as _};
+use kad_core::record::{MAX_KEY, MAX_MUTABLE_VALUE};
+
+use crate::api::types::{Code, Lifetime, WriteQuery, Written};
+use crate::cli::arguments::{CopiesArgs, JoinArgs};
+use crate::cli::client::segment;
+use crate::cli::failure::Failure;
+use crate::cli::format::Columns;
+use crate::cli::input::Input;
+use crate::cli::output::{CommandResult, warn};
+use crate::cli::parse::parse_duration;
+use crate::cli::session::Session;
+use crate::cli::signed;
+use crate::cli::untrusted::Untrusted;
+use crate::cli::versions::{self, WatchArgs};
+
+pub(crate) const HELP: &str = "\
+Any node may write or delete any key, and the last write wins. For a value that only its owner can change, use \
+'kad-node record'.";
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Store a value under a key
+    #[command(after_help = "\
+Examples:
+  kad-node kv put city Paris
+  kad-node kv put session/42 - --ttl 1h < session.json
+
+Without --ttl, the running node renews the value until a node overwrites or deletes it.")]
+    Put(PutArgs),
+    /// Print the value of a key
+    #[command(after_help = "Examples:\n  kad-node kv get city\n  kad-node kv get city --json")]
+    Get(KeyArgs),
+    /// Print the value of a key, and then each change, deletion and expiry
+    #[command(after_help = "Example:\n  kad-node kv watch city")]
+    Watch {
+        #[command(flatten)]
+        watch: WatchArgs,
+        #[command(flatten)]
+        pair: KeyArgs,
+    },
+    /// Delete the value of a key
+    #[command(after_help = "Example:\n  kad-node kv rm city")]
+    Rm(KeyArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct KeyArgs {
+    /// Any text of 1 to 1024 bytes
+    #[arg(value_parser = OsStringValueParser::new().try_map(check_key))]
+    key: OsString,
+    #[command(flatten)]
+    join: JoinArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct PutArgs {
+    /// Let it expire after a time such as 90s, 10m, 24h or 7d [default: renewed, or 24h with a
+    /// temporary node]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    ttl: Option<Duration>,
+    /// Renew it despite --ttl, which then is the longest time for which it outlasts the node: at
+    /// least 10s
+    #[arg(long)]
+    renew: bool,
+    #[command(flatten)]
+    copies: CopiesArgs,
+    #[command(flatten)]
+    pair: KeyArgs,
+    /// The value, of at most 64 KiB; - is standard input
+    #[arg(value_name = "VALUE|-", default_value = "-", allow_negative_numbers = true, help_heading = None)]
+    value: OsString,
+}
+
+fn check_key(key: OsString) -> Result<OsString, String> {
+    match key.len() {
+        1..=MAX_KEY => Ok(key),
+        length => Err(format!(
+            "it has {length} bytes, and a key has 1 to {MAX_KEY}"
+        )),
+    }
+}
+
+pub(crate) async fn execute(command: Command) -> CommandResult {
+    match command {
+        Command::Put(args) => put(args).await.map_err(|failure| match failure.code() {
+            Some(Code::TooLarge) => {
+                failure.with_hint("store larger data with 'kad-node put', and its key as the value")
+            }
+            _ => failure,
+        }),
+        Command::Get(pair) => {
+            let session = Session::open(&pair.join).await?;
+            session
+                .run(async |client| versions::print(client.get(pair.url()).send().await?).await)
+                .await
+        }
+        Command::Watch { watch, pair } => {
+            let url = format!("/v1/watch/kv/{}", segment(pair.key.as_encoded_bytes()));
+            let session = Session::open(&pair.join).await?;
+            session
+                .run(async |client| watch.run(client, url).await)
+                .await
+        }
+        Command::Rm(pair) => remove(&pair).await,
+    }
+}
+
+async fn put(args: PutArgs) -> CommandResult {
+    let session = Session::open(&args.pair.join).await?;
+    let value = if args.value == "-" {
+        Input::open(Path::new("-"))
+            .await?
+            .read_all(MAX_MUTABLE_VALUE)
+            .await?
+    } else {
+        args.value.into_vec()
+    };
+    // The node would close the connection before it has read a longer value.
+    if value.len() > MAX_MUTABLE_VALUE {
+        let message = format!("the value has more than the limit of {MAX_MUTABLE_VALUE} bytes");
+        return Err(Failure::new(Code::TooLarge, message));
+    }
+    let query = WriteQuery {
+        ttl: args.ttl.map(Lifetime),
+        renew: args.renew,
+        min_copies: args.copies.min_copies,
+    };
+    let describe = |written: &Written| {
+        if written.superseded {
+            warn("a concurrent write has already replaced the value");
+        }
+        let mut text = Columns::new();
+        text.field("key", args.pair.shown());
+        text.field("version", written.version);
+        signed::describe_copies(&mut text, written, "it is overwritten or deleted");
+        text.to_string()
+    };
+    signed::write(
+        session,
+        |client| client.put(args.pair.url()).query(&query).body(value),
+        describe,
+    )
+    .await
+}
+
+async fn remove(pair: &KeyArgs) -> CommandResult {
+    let describe = |written: &Written| {
+        if written.previous.is_none() {
+            warn("the key had no value");
+        }
+        format!("deleted {} in version {}", pair.shown(), written.version)
+    };
+    let session = Session::open(&pair.join).await?;
+    signed::write(session, |client| client.delete(pair.url()), describe).await
+}
+
+impl KeyArgs {
+    fn url(&self) -> String {
+        format!("/v1/kv/{}", segment(self.key.as_encoded_bytes()))
+    }
+
+    fn shown(&self) -> Untrusted<'_> {
+        Untrusted(self.key.as_encoded_bytes())
+    }
+}

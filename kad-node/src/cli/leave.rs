@@ -1,0 +1,140 @@
+//! `leave` and `forget`: take a machine out of its network.
+
+use std::time::Instant;
+
+use clap::Args;
+use serde::Serialize;
+
+use crate::api::types::{Alive, Code, Forgotten, LeaveQuery, Leaving, Left, Pin, Status};
+use crate::cli::arguments::NodeArgs;
+use crate::cli::client::Client;
+use crate::cli::client::events::Events;
+use crate::cli::failure::Failure;
+use crate::cli::format::counted;
+use crate::cli::output::{CommandResult, Output, notice, warn};
+use crate::cli::pin::list::{self, Filter, List};
+use crate::cli::progress::{NOTICE_INTERVAL, Progress, alongside};
+use crate::cli::session::running_node;
+use crate::members::NameOrId;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  kad-node leave\n\n\
+    The other nodes first read their copies of this node's records, so that no damaged copy counts.\n\n\
+    Exit status 0 without --force: other nodes hold all records, and the node has stopped; its data directory can be \
+    deleted. After a failure or Ctrl-C, the node continues as before.\n\n\
+    A network of members keeps its pins. Otherwise the command lists the pins, so that you can add them on another node.")]
+pub(crate) struct LeaveArgs {
+    /// Leave at once and hand nothing over, even if this node has the last copy of a record
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  kad-node forget ID\n\n\
+                  Puts and 'kad-node status' go on counting a machine that does not answer. Run this command on one of \
+                  the others if the machine is gone for good. If it returns, it counts again.")]
+pub(crate) struct ForgetArgs {
+    /// Name or id of the node, as 'kad-node status' prints it
+    #[arg(value_name = "NAME|ID")]
+    id: NameOrId,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// The result of `leave` for `--json`.
+#[derive(Serialize)]
+struct Retired {
+    #[serde(flatten)]
+    left: Left,
+    /// The pins that the node no longer renews.
+    pins: Vec<Pin>,
+}
+
+pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult {
+    let data = node.required_directory()?;
+    let client = Client::Daemon(data.clone());
+    let query = LeaveQuery {
+        confirm: node_id(&client).await?,
+        force,
+    };
+    let mut pins = list::pins(&client, &Filter::All, List::Present).await?;
+    let events = Events::open(&client, "/v1/events").await?;
+    let left: Left = alongside(
+        client.post("/v1/leave").query(&query).json(),
+        show_progress(events),
+    )
+    .await?;
+    data.released().await;
+    pins.retain(|pin| !(left.keeps_pins && list::is_file(pin)));
+
+    if let Some(warning) = &left.warning {
+        warn(warning);
+    }
+    let mut text = "left the network and stopped".to_owned();
+    if !force {
+        text += &format!("; other nodes hold all records ({} sent)", left.sent);
+    }
+    if data.is_system() {
+        text +=
+            "\nRun 'sudo systemctl disable kad-node', or the node joins again at the next boot.";
+    }
+    if !pins.is_empty() {
+        text += "\n\nThe node had these pins. To keep a file, run 'kad-node pin add KEY --label \
+                 LABEL' on another node.\nTo keep a pair, a signed record or an announcement, write it \
+                 again there.\n";
+        text += &list::table(&pins);
+    }
+    Ok(Output::new(Retired { left, pins }, text))
+}
+
+async fn node_id(client: &Client) -> Result<String, Failure> {
+    match client.get("/v1/alive").json::<Alive>().await {
+        // A failing disk is a reason to leave.
+        Err(failure) if failure.code() == Some(Code::StoreFailed) => {
+            Ok(client.get("/v1/status").json::<Status>().await?.id)
+        }
+        alive => Ok(alive?.node.id),
+    }
+}
+
+async fn show_progress(mut events: Events) {
+    let progress = Progress::items("handing over", 0);
+    let mut next_notice = Instant::now();
+    let mut next_verified = Instant::now() + NOTICE_INTERVAL;
+    while let Ok(Some(Leaving {
+        verified,
+        sent,
+        total,
+    })) = events.next("leaving").await
+    {
+        if total == 0 && Instant::now() >= next_verified {
+            next_verified = Instant::now() + NOTICE_INTERVAL;
+            notice(&format!(
+                "verifying the other copies: {} so far",
+                counted(verified, "record")
+            ));
+        }
+        progress.set_count(sent as usize, total.max(sent) as usize);
+        if progress.is_hidden() && total > 0 && Instant::now() >= next_notice {
+            next_notice = Instant::now() + NOTICE_INTERVAL;
+            notice(&format!(
+                "handing over {}: {sent} sent",
+                counted(total, "record")
+            ));
+        }
+    }
+}
+
+pub(crate) async fn forget(ForgetArgs { id, node }: ForgetArgs) -> CommandResult {
+    let forgotten: Forgotten = running_node(&node)?
+        .delete(format!("/v1/peers/{id}"))
+        .json()
+        .await?;
+    let text = format!(
+        "forgot {id}, and notified {}",
+        counted(forgotten.notified as u64, "other node")
+    );
+    Ok(Output::new(forgotten, text))
+}

@@ -1,0 +1,29 @@
+//! `pin add`, `pin ls`, `pin rm` and `pin verify`: what a running node keeps until it is removed.
+
+mod add;
+pub(crate) mod list;
+mod remove;
+mod verify;
+
+use crate::cli::output::CommandResult;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Pin a stored file, so that it does not expire, or undo the removal of a pin
+    Add(add::Args),
+    /// List the files, versions, records and announcements that the node or its network keeps
+    Ls(list::Args),
+    /// Remove pins, so that their files expire
+    Rm(remove::Args),
+    /// Let each holder read its copies of pinned files, and repair the damaged copies
+    Verify(verify::Args),
+}
+
+pub(crate) async fn execute(command: Command) -> CommandResult {
+    match command {
+        Command::Add(args) => add::execute(args).await,
+        Command::Ls(args) => list::execute(args).await,
+        Command::Rm(args) => remove::execute(args).await,
+        Command::Verify(args) => verify::execute(args).await,
+    }
+}

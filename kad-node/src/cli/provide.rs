@@ -1,0 +1,175 @@
+//! `provide` and `providers`: announces and finds the nodes that provide a topic or a key.
+
+use kad_core::record::MAX_PROVIDER_PAYLOAD;
+
+use crate::api::types::{Code, Providers};
+use crate::cli::arguments::JoinArgs;
+use crate::cli::client::events::Watch;
+use crate::cli::client::{Client, PAGE_SIZE, segment};
+use crate::cli::failure::Failure;
+use crate::cli::format::{Columns, time_left};
+use crate::cli::output::{CommandResult, Output, warn};
+use crate::cli::parse::{parse_short, parse_topic};
+use crate::cli::session::Session;
+use crate::cli::signed::{self, LifetimeArgs, SignerArgs};
+use crate::cli::untrusted::Untrusted;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  kad-node provide my-service --payload http://192.0.2.7:8080
+  kad-node provide my-service --ttl 30s --renew
+  kad-node provide my-service --withdraw
+
+A node has one announcement for each topic, and renews it until it is withdrawn. By default, a topic outlasts its node \
+by at most 10 minutes, and a key by 24 hours.")]
+pub(crate) struct ProvideArgs {
+    /// Any text as a topic, or the key of a file
+    #[arg(value_name = "TOPIC|KEY", value_parser = parse_topic)]
+    topic: String,
+    /// Text for readers, such as a URL: at most 1024 bytes
+    #[arg(long, value_name = "TEXT", value_parser = |text: &str| parse_short(text, MAX_PROVIDER_PAYLOAD))]
+    payload: Option<String>,
+    /// Withdraw the announcement
+    #[arg(long, conflicts_with_all = ["payload", "ttl", "renew", "min_copies"])]
+    withdraw: bool,
+    #[command(flatten)]
+    lifetime: LifetimeArgs,
+    #[command(flatten)]
+    signer: SignerArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  kad-node providers my-service\n  kad-node providers my-service \
+        --watch --json"
+)]
+pub(crate) struct ProvidersArgs {
+    /// Any text as a topic, or the key of a file
+    #[arg(value_name = "TOPIC|KEY", value_parser = parse_topic)]
+    topic: String,
+    /// Stop after N providers
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=i64::from(PAGE_SIZE)))]
+    count: u16,
+    /// Print the list again whenever it changes
+    #[arg(long)]
+    watch: bool,
+    #[command(flatten)]
+    join: JoinArgs,
+}
+
+fn url(topic: &str) -> String {
+    format!("/v1/providers/{}", segment(topic))
+}
+
+pub(crate) async fn provide(args: ProvideArgs) -> CommandResult {
+    let session = args.signer.open().await?;
+    let url = url(&args.topic);
+    if args.withdraw {
+        let text = format!(
+            "withdrew the announcement of {}",
+            Untrusted(args.topic.as_bytes())
+        );
+        return signed::write(session, |client| client.delete(url), |_| text).await;
+    }
+    signed::write(
+        session,
+        |client| {
+            client
+                .put(url)
+                .query(&args.lifetime.query())
+                .body(args.payload.unwrap_or_default())
+        },
+        |written| signed::describe(written, "kad-node provide --withdraw"),
+    )
+    .await
+}
+
+pub(crate) async fn providers(args: ProvidersArgs) -> CommandResult {
+    let session = Session::open(&args.join).await?;
+    session
+        .run(async |client| {
+            if args.watch {
+                watch(client, &args).await
+            } else {
+                list(client, &args).await
+            }
+        })
+        .await
+}
+
+async fn list(
+    client: &Client,
+    ProvidersArgs { topic, count, .. }: &ProvidersArgs,
+) -> CommandResult {
+    let found: Providers = client
+        .get(format!("{}?limit={count}", url(topic)))
+        .json()
+        .await?;
+    if found.providers.is_empty() {
+        return Err(
+            Failure::new(Code::NotFound, format!("no provider of {topic} was found"))
+                .with_hint("a node announces itself with 'kad-node provide'"),
+        );
+    }
+    warn_if_partial(&found, *count);
+    Ok(Output::new(&found, table(&found)))
+}
+
+fn warn_if_partial(found: &Providers, count: u16) {
+    if found.complete {
+        return;
+    }
+    if found.providers.len() < usize::from(count) {
+        warn(
+            "the list may be incomplete: the holders have refused providers, or too few have answered",
+        );
+    } else {
+        warn(&format!(
+            "there may be more than {count} providers; raise --count to list them"
+        ));
+    }
+}
+
+async fn watch(
+    client: &Client,
+    ProvidersArgs { topic, count, .. }: &ProvidersArgs,
+) -> CommandResult {
+    let mut watch = Watch::open(client, format!("{}/watch?limit={count}", url(topic))).await?;
+    loop {
+        let found: Providers = watch.next("providers").await?;
+        warn_if_partial(&found, *count);
+        Output::new(&found, table(&found) + "\n").print().await?;
+    }
+}
+
+fn table(found: &Providers) -> String {
+    if found.providers.is_empty() {
+        return "no providers".to_owned();
+    }
+    let mut table = Columns::with_head(&[
+        if found.providers[0].name.is_some() {
+            "member"
+        } else {
+            "node id"
+        },
+        "addresses",
+        "expires in",
+        "payload",
+    ]);
+    for provider in &found.providers {
+        let addresses = if provider.addresses.is_empty() {
+            "-".to_owned()
+        } else {
+            provider.addresses.join(", ")
+        };
+        let payload = Untrusted(&provider.payload.to_bytes().unwrap_or_default()).to_string();
+        table.row([
+            provider.name.as_ref().unwrap_or(&provider.id),
+            &addresses,
+            &time_left(provider.expires),
+            &payload,
+        ]);
+    }
+    table.to_string()
+}

@@ -1,0 +1,377 @@
+//! `run`: a node that runs until a signal stops it.
+
+mod announce;
+mod arguments;
+mod listeners;
+mod parent;
+mod shutdown;
+mod systemd;
+
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{env, process};
+
+use futures::FutureExt as _;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use tokio::signal::unix::{Signal, SignalKind};
+use tokio::task::{self, JoinSet, spawn_blocking};
+use tokio::time::{sleep, timeout};
+
+use self::announce::announce;
+pub(crate) use self::arguments::Args;
+use self::arguments::Start;
+use self::listeners::Listeners;
+use self::shutdown::shut_down;
+use crate::api::types::Code;
+use crate::api::{Api, ApiOptions, STANDALONE_HINT, serve};
+use crate::cli::config::Settings;
+use crate::cli::data_directory::DataDirectory;
+use crate::cli::external_store::{self, ExternalStore};
+use crate::cli::failure::{Failure, error_chain};
+use crate::cli::key::client_key;
+use crate::cli::log::Log;
+use crate::cli::member_files;
+use crate::cli::output::{CommandResult, Output};
+use crate::cli::saved_settings::{self, SavedSettings};
+use crate::cli::signals::{Signals, catch_signal};
+use crate::{DenyList, JoinError, Node, SpawnError};
+
+/// Open files for four listeners with 2,048 connections each, the store and tunnels. macOS allows
+/// no more.
+const OPEN_FILES: u16 = 10_240;
+
+/// The time for the response to `leave`, `network new` or `network join`, before the node begins to
+/// stop.
+const RESPONSE_DELAY: Duration = Duration::from_millis(200);
+
+/// How long a stopped node waits for the reader of its standard output.
+const PRINT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why the node stops.
+#[derive(PartialEq)]
+enum Stop {
+    Signal,
+    Left,
+    Restart,
+    DuplicateKey,
+}
+
+pub(crate) async fn execute(args: Args) -> CommandResult {
+    let mut start = args.start()?;
+    let log = Log::for_daemon(start.settings.log_format, &start.settings.log)?;
+    log_inherited(&start);
+    start.settings.apply_membership();
+    let settings = &start.settings;
+    let mut signals = Signals::for_daemon()?;
+    args.parent.map(parent::stop_with).transpose()?;
+    let hangup = catch_signal(SignalKind::hangup())?;
+    // With this signal caught, a write beyond the limit on file sizes fails instead of ending the
+    // process.
+    let _too_large = catch_signal(SignalKind::from_raw(libc::SIGXFSZ))?;
+    if let Err(error) = raise_file_limit() {
+        tracing::warn!(%error, "the limit on open files could not be raised");
+    }
+
+    // The listeners come first: a port in use is reported at once, and commands wait while the
+    // store opens.
+    let data = start.data.as_ref();
+    let starting = systemd::StartGuard::new();
+    let (socket, socket_guard) = data.map(DataDirectory::listen).transpose()?.unzip();
+    let listeners = Listeners::bind(settings, data)?;
+    let spawning = Box::pin(spawn(&args, &start));
+    let node = signals.interruptible(spawning).await?;
+    drop(starting);
+
+    let api = Api::new(node.clone(), api_options(settings, data));
+    let mut tasks = JoinSet::new();
+    if let Some(socket) = socket {
+        tasks.spawn(serve(socket, api.router()));
+    }
+    let addresses = listeners.serve(&api, settings, &mut tasks);
+    tasks.spawn(systemd::report_running(node.clone()));
+    tasks.spawn(watch_joining(node.clone()));
+    tasks.spawn(reload(node.clone(), settings.deny.clone(), hangup));
+    let first_lines = tokio::spawn(print(announce(&node, settings, data, addresses)));
+
+    let stop = async {
+        tokio::select! {
+            _ = signals.recv() => Stop::Signal,
+            () = api.left() => Stop::Left,
+            () = api.membership_saved() => Stop::Restart,
+            // This node has taken an external store over, so the other process is about to stop.
+            () = node.refused_as_duplicate(), if ExternalStore::of(settings).is_none() => Stop::DuplicateKey,
+        }
+    };
+    let stop = wait_for_stop(&node, &mut tasks, stop).await?;
+    if stop == Stop::DuplicateKey {
+        node.shutdown().await?;
+        return Err(duplicate_key(&node));
+    }
+    if stop == Stop::Restart {
+        tracing::info!("restarting as a member");
+        sleep(RESPONSE_DELAY).await;
+        tasks.shutdown().await;
+        node.shutdown().await?;
+        drop((socket_guard, log));
+        return Err(restart());
+    }
+    systemd::report_stopping();
+    let has_left = stop == Stop::Left;
+    tracing::info!("stopping; a second signal ends the process at once");
+    if has_left {
+        // The socket stays open, because `leave` takes its end for the release of the directory.
+        sleep(RESPONSE_DELAY).await;
+    } else {
+        tasks.shutdown().await;
+    }
+    let last_lines = signals
+        .interruptible(shut_down(
+            &node,
+            has_left,
+            data,
+            ExternalStore::of(settings),
+        ))
+        .await?;
+    drop(socket_guard);
+    let printed = timeout(PRINT_TIMEOUT, first_lines.then(|_| print(last_lines))).await;
+    if printed.is_err() {
+        tracing::warn!("standard output is blocked, so its last lines are lost");
+    }
+    Ok(Output::default())
+}
+
+fn duplicate_key(node: &Node) -> Failure {
+    let failure = Failure::usage("another running process uses the key of this node");
+    failure
+        .with_hint("to move the node here, stop that process first")
+        .with_hint(if node.is_member() {
+            "a second machine needs a join file of its own, from 'kad-node member add NAME'"
+        } else {
+            "a second node needs a new data directory, and no --identity of another node"
+        })
+}
+
+/// Runs the same command again in this process, whose id a service manager watches. Returns only if
+/// that fails.
+fn restart() -> Failure {
+    let error = match env::current_exe() {
+        Ok(program) => process::Command::new(program)
+            .args(env::args_os().skip(1))
+            .exec(),
+        Err(error) => error,
+    };
+    Failure::new(
+        Code::Internal,
+        format!("the node cannot restart itself: {error}"),
+    )
+    .with_hint("start it again")
+}
+
+/// Logs only the names of the keys, because an edited file may have a password in a URL.
+fn log_inherited(start: &Start) {
+    let keys = start.inherited.names().collect::<Vec<_>>().join(", ");
+    if let Some(data) = &start.data
+        && !keys.is_empty()
+    {
+        tracing::info!(
+            "{} sets {keys}; flags override these settings, and --reset KEY removes one",
+            saved_settings::path(data).display()
+        );
+    }
+}
+
+/// Starts the node, and then saves its settings. A start that fails saves nothing.
+async fn spawn(args: &Args, start: &Start) -> Result<Node, Failure> {
+    let settings = &start.settings;
+    let data = start.data.as_ref();
+    let saved_key = match data {
+        Some(data) => saved_settings::read_standalone_key(data)?,
+        None => None,
+    };
+    let is_new_key = saved_key.is_none();
+    let standalone_key = saved_key.map_or_else(|| client_key(None), Ok)?;
+    let mut builder = args
+        .builder(settings)?
+        .standalone_by_default(standalone_key.clone());
+    let store = ExternalStore::of(settings);
+    if let Some(store) = store {
+        builder = builder.store(store.open(settings.object_retention).await?);
+    } else if let Some(data) = data {
+        external_store::check_not_used_by(&data.path)?;
+    }
+    if let Some(data) = data {
+        builder = builder.data(&data.path);
+    } else if store.is_none() {
+        tracing::info!("there is no data directory: identity, records and contacts are not saved");
+    }
+    let node = builder.spawn().await.map_err(|error| match error {
+        // The hints for a `SpawnError` are about the data directory.
+        SpawnError::Store(error) if store.is_some() => Failure::from(error),
+        error => error.into(),
+    })?;
+    if let Some(data) = data {
+        if let (Some(file), Some(_)) = (&settings.membership, &settings.join) {
+            let saved = member_files::save(file, data);
+            if let Err(error) = saved {
+                // A node has to start on a full disk.
+                tracing::warn!("{error}; give --join again at the next start");
+            }
+        }
+        if node.is_standalone() && is_new_key {
+            saved_settings::save_standalone_key(&standalone_key, data);
+        }
+        SavedSettings::save(&node, settings, &start.changes, start.saved.as_ref(), data);
+        if store.is_some() {
+            external_store::mark_used_by(&data.path);
+        }
+    }
+    Ok(node)
+}
+
+fn api_options(settings: &Settings, data: Option<&DataDirectory>) -> ApiOptions {
+    let mut options = ApiOptions::default();
+    options.data = data.map(|data| data.path.clone());
+    options.external_store = ExternalStore::of(settings).map(|store| store.to_string());
+    options.mode = settings.mode.into();
+    options.external_address = settings.external_address;
+    options
+}
+
+pub(crate) fn raise_file_limit() -> nix::Result<()> {
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(
+        Resource::RLIMIT_NOFILE,
+        soft.max(OPEN_FILES.into()).min(hard),
+        hard,
+    )
+}
+
+/// The output of a daemon only describes it, so a failure does not stop it.
+async fn print(output: Output) {
+    if let Err(error) = output.write().await {
+        tracing::warn!(%error, "standard output cannot be written");
+    }
+}
+
+/// Waits for `stop`. If the node stops before, or one of the daemon's `tasks` panics, the command
+/// fails, so that a service manager restarts it.
+async fn wait_for_stop<T>(
+    node: &Node,
+    tasks: &mut JoinSet<()>,
+    stop: impl Future<Output = T>,
+) -> Result<T, Failure> {
+    let cause = tokio::select! {
+        reason = stop => return Ok(reason),
+        () = node.stopped() => node.failure().map(|error| error.to_string()),
+        Some(panic) = first_panic(tasks) => Some(panic.to_string()),
+    };
+    let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+    // This saves what can be saved.
+    let _ = node.shutdown().await;
+    Err(Failure::new(
+        Code::Internal,
+        format!("the node has stopped unexpectedly{cause}"),
+    )
+    .with_hint("see its log, and restart it"))
+}
+
+/// `None` once all tasks have ended without a panic.
+async fn first_panic(tasks: &mut JoinSet<()>) -> Option<task::JoinError> {
+    while let Some(ended) = tasks.join_next().await {
+        if let Err(panic) = ended {
+            return Some(panic);
+        }
+    }
+    None
+}
+
+/// Logs once if there is no node to join. The node logs everything else itself.
+async fn watch_joining(node: Node) {
+    if node.is_standalone() {
+        tracing::info!("{STANDALONE_HINT}");
+        return;
+    }
+    let joined = node.joined().await;
+    if joined == Err(JoinError::NoBootstrapNodes) {
+        tracing::info!("no other node is known yet: waiting for connections");
+    }
+}
+
+/// Reloads the deny list on SIGHUP. An invalid file changes nothing.
+async fn reload(node: Node, deny: Option<PathBuf>, mut hangup: Signal) {
+    while hangup.recv().await.is_some() {
+        let Some(path) = deny.clone() else {
+            tracing::info!(
+                "SIGHUP: there is no deny list to reload; restart the node to change other settings"
+            );
+            continue;
+        };
+        let read = spawn_blocking(move || DenyList::read(&path)).await;
+        let list = match read.expect("reading a deny list does not panic") {
+            Ok(list) => list,
+            Err(error) => {
+                tracing::warn!("{}; the previous list stays in effect", error_chain(&error));
+                continue;
+            }
+        };
+        let entries = list.len();
+        match node.set_deny_list(list).await {
+            Ok(removed) => tracing::info!(entries, removed, "the deny list was reloaded"),
+            Err(error) => {
+                tracing::error!(entries, %error, "the deny list is in effect, but denied \
+                    records may still be on the disk");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddr};
+
+    use crate::Mdns;
+
+    use super::*;
+
+    async fn start() -> Node {
+        Node::builder()
+            .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
+            .port_mapping(false)
+            .mdns(Mdns::Off)
+            .spawn()
+            .await
+            .unwrap()
+    }
+
+    /// The failure of a daemon that gets no signal for a minute.
+    async fn failure_of(node: &Node, mut tasks: JoinSet<()>) -> Failure {
+        let signal = tokio::time::sleep(Duration::from_secs(60));
+        wait_for_stop(node, &mut tasks, signal).await.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn an_unexpected_stop_fails_the_process() {
+        let node = start().await;
+        let signal = std::future::ready(());
+        wait_for_stop(&node, &mut JoinSet::new(), signal)
+            .await
+            .unwrap();
+
+        node.shutdown().await.unwrap();
+        let failure = failure_of(&node, JoinSet::new()).await;
+        assert_eq!(failure.status, crate::cli::failure::EXIT_FAILURE);
+    }
+
+    #[tokio::test]
+    async fn a_panic_of_a_task_fails_the_process() {
+        let node = start().await;
+        let mut tasks = JoinSet::new();
+        tasks.spawn(async {});
+        tasks.spawn(async { panic!("on purpose") });
+
+        let failure = failure_of(&node, tasks).await;
+        assert_eq!(failure.status, crate::cli::failure::EXIT_FAILURE);
+        assert!(format!("{failure:?}").contains("on purpose"), "{failure:?}");
+    }
+}

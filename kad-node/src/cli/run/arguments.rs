@@ -1,0 +1,296 @@
+//! The flags of `run`. Each setting has a config key of the same name; `--no-relay` is
+//! `relay = false`, `--store` is `store_url`, and `--mdns` is `mdns_on_loopback`.
+
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::path::{self, PathBuf};
+use std::time::Duration;
+
+use crate::cli::arguments::JoinArgs;
+use crate::cli::config::keys::{Keys, parse_name};
+use crate::cli::config::{ContentSetting, ModeSetting, Settings, given_or};
+use crate::cli::data_directory::DataDirectory;
+use crate::cli::external_store::ExternalStore;
+use crate::cli::failure::Failure;
+use crate::cli::key::read_key;
+use crate::cli::log::LogFormat;
+use crate::cli::parse::{
+    parse_duration, parse_external_address, parse_listen, parse_max_storage, parse_rate,
+};
+use crate::cli::saved_settings::{Changes, SavedSettings};
+use crate::cli::{member_files, system_service};
+use crate::{Builder, DenyList, Mdns};
+
+/// The UDP port without `--listen`.
+const DEFAULT_PORT: u16 = 4000;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  kad-node run
+  kad-node run --join home.join
+  kad-node run --listen 0.0.0.0:4000 --data /srv/kad-node
+  kad-node run --bootstrap 192.0.2.7:4000 --api 127.0.0.1:4080 --gateway 127.0.0.1:8080
+  kad-node run --mainline --network NAME
+  kad-node run --config kad-node.toml --log-format json
+  kad-node run --reset max_storage,relay
+
+Without --listen, --bootstrap, --network or a membership, a new node serves only the commands of this machine.
+
+The data directory saves the settings in settings.toml, so a later 'kad-node run' needs no options. Flags and the config \
+file override the saved settings, and are saved in turn.
+
+SIGINT or SIGTERM stops the node, which saves its data and says how many chunks no other node holds; a second signal \
+ends it at once. To retire the node, run 'kad-node leave'. SIGHUP reloads the deny list. With --json, the first line of \
+standard output has the id, the addresses and the network, and the last line has what was saved, and which records \
+were refused.")]
+pub(crate) struct Args {
+    /// Join a network of members with the file from 'kad-node member add'; the data directory keeps
+    /// a copy
+    #[arg(long = "join", value_name = "FILE")]
+    join_file: Option<PathBuf>,
+    /// Address to listen on, at most one IPv4 and one IPv6; port 0 is any free port [default:
+    /// 0.0.0.0:4000 and [::]:4000]
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
+    listen: Vec<SocketAddr>,
+    /// Address at which peers reach this node, if a router or a container host forwards it to the
+    /// listening address; implies server mode [default: the address that peers see]
+    #[arg(long, value_name = "ADDR", value_parser = parse_external_address)]
+    external_address: Option<SocketAddr>,
+    /// Space for all records and pins, such as 500GB [default: half of the disk that was free when
+    /// the data directory was created, at most 5GB in an open network; 1GB without a directory]
+    #[arg(long, value_name = "SIZE", value_parser = parse_max_storage)]
+    max_storage: Option<u64>,
+    /// How long the removal of a pin can be undone; its chunks use their space until then [default: 7d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    undo_period: Option<Duration>,
+    /// Limit on the rate at which this node sends chunks and other large records, such as 2MB/s or
+    /// 10Mbit/s [default: none]
+    #[arg(long, value_name = "RATE", value_parser = parse_rate)]
+    max_upload: Option<NonZeroU64>,
+    /// Limit on the average rate at which this node receives chunks and other large records
+    /// [default: none]
+    #[arg(long, value_name = "RATE", value_parser = parse_rate)]
+    max_download: Option<NonZeroU64>,
+    /// Key file to use as this node's identity [default: the one in the data directory, or a new
+    /// one]
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
+    /// Server or client mode; `auto` becomes a server once other nodes can reach this one [default:
+    /// auto]
+    #[arg(long, value_enum, value_name = "MODE")]
+    mode: Option<ModeSetting>,
+    /// Do not store records for other nodes; routing continues
+    #[arg(long)]
+    no_store: bool,
+    /// Return saved settings to their defaults; give keys of settings.toml in the data directory
+    #[arg(long, value_name = "KEY", value_delimiter = ',', value_parser = parse_name)]
+    reset: Vec<String>,
+    /// Use a store of another node id or network, and record the new id and network; needed once,
+    /// so it is not saved
+    #[arg(long)]
+    reassign_store: bool,
+    /// Stop when the parent process, which has this id, ends; for programs that start a node, so it
+    /// is not saved
+    #[arg(long, value_name = "PID")]
+    pub(super) parent: Option<u32>,
+    /// The data directory will be deleted, so one's own machines do not count this node as a holder of
+    /// copies; it is not saved
+    #[arg(long)]
+    temporary: bool,
+    /// Deny list: a file of keys and publishers that this node does not serve, and of peers that it bans; reloaded on SIGHUP
+    #[arg(long, value_name = "FILE")]
+    deny: Option<PathBuf>,
+    /// Keep records and pins in PostgreSQL: postgres://USER@HOST/DATABASE?schema=NAME, with the
+    /// password in PGPASSWORD; needs --max-storage, and --join or --identity [default: the data
+    /// directory]
+    #[arg(long, value_name = "URL", help_heading = "External store")]
+    store: Option<String>,
+    /// Keep large records in s3://BUCKET/PREFIX, with the endpoint and the credentials in AWS_*
+    /// variables
+    #[arg(long, value_name = "URL", help_heading = "External store")]
+    object_store: Option<String>,
+    /// Keep the object of a removed record for this long, for backups of the database [default:
+    /// 24h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "External \
+        store")]
+    object_retention: Option<Duration>,
+    /// Serve the HTTP API on TCP too, such as at 127.0.0.1:4080; 'kad-node token' prints its token
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
+    api: Option<SocketAddr>,
+    /// Serve files, directories and names to browsers and download tools, read-only and without a
+    /// token
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
+    gateway: Option<SocketAddr>,
+    /// What the gateway serves [default: all on loopback, else pinned]
+    #[arg(long, value_enum, value_name = "CONTENT", help_heading = "HTTP")]
+    gateway_content: Option<ContentSetting>,
+    /// DNS name, without a port, under which clients reach the API or the gateway; repeat the flag
+    /// for more than one
+    #[arg(long, value_name = "NAME", help_heading = "HTTP")]
+    http_host: Vec<String>,
+    /// Serve metrics for Prometheus at http://ADDR/metrics; anyone who reaches the address can read
+    /// them
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
+    metrics: Option<SocketAddr>,
+    /// Format of the log on standard error [default: text]
+    #[arg(long, value_enum, value_name = "FORMAT")]
+    log_format: Option<LogFormat>,
+    /// Do not publish this node's addresses; it can then be found only in server mode
+    #[arg(long)]
+    no_peer_record: bool,
+    /// Do not relay traffic for nodes behind NATs
+    #[arg(long)]
+    no_relay: bool,
+    /// Do not ask the router for a port mapping
+    #[arg(long)]
+    no_port_mapping: bool,
+    #[command(flatten)]
+    join: JoinArgs,
+    /// Use mDNS on loopback too [default: only if other machines can reach this node]
+    #[arg(long, conflicts_with = "no_mdns", help_heading = "Network")]
+    mdns: bool,
+}
+
+/// The settings of one start, and their sources.
+pub(super) struct Start {
+    pub(super) settings: Settings,
+    pub(super) data: Option<DataDirectory>,
+    pub(super) saved: Option<SavedSettings>,
+    pub(super) changes: Changes,
+    /// The saved keys with which this start has begun.
+    pub(super) inherited: Keys,
+}
+
+impl Args {
+    /// The saved settings, overridden by the config file, and then by the environment and the
+    /// flags.
+    pub(super) fn start(&self) -> Result<Start, Failure> {
+        let node = &self.join.network.node;
+        let changes = Changes {
+            config: node.config()?,
+            reset: self.reset.clone(),
+        };
+        let configured = changes.apply(Keys::default());
+        let data = node.directory(&configured);
+        let join = self.join_file.clone().or(configured.join);
+        if let Some(data) = data.as_ref().filter(|data| data.is_reserved()) {
+            return Err(if data.is_system() {
+                system_service::refuse_run(join.as_deref())
+            } else {
+                data.refuse_foreign()
+            });
+        }
+        let mut membership = member_files::read(join.as_deref(), data.as_ref())?;
+        let mut saved = None;
+        if let Some(data) = &data {
+            saved = SavedSettings::read(data)?;
+            if let Some(file) = &mut membership {
+                member_files::replace_if_superseded(file, data)?;
+            }
+        }
+        let inherited = match &saved {
+            Some(saved) => saved.inherited(&changes, membership.as_ref()),
+            None => Keys::default(),
+        };
+
+        let mut settings = changes.apply(inherited.clone());
+        settings.join = join;
+        settings.membership = membership;
+        self.apply(&mut settings)?;
+        if let (Some(saved), Some(data)) = (&saved, &data) {
+            saved.check_daemon(&settings, &changes, data)?;
+        }
+        if settings.membership.is_some() && matches!(settings.mode, ModeSetting::Client) {
+            return Err(Failure::usage("a member cannot run in client mode")
+                .with_hint("give --mode auto; with --no-store, the member holds no copies"));
+        }
+        ExternalStore::check(&settings)?;
+        Ok(Start {
+            settings,
+            data,
+            saved,
+            changes,
+            inherited,
+        })
+    }
+
+    fn apply(&self, settings: &mut Settings) -> Result<(), Failure> {
+        self.join.apply(settings)?;
+        settings.listen = given_or(&self.listen, &settings.listen);
+        settings.external_address = self.external_address.or(settings.external_address);
+        settings.max_storage = self.max_storage.or(settings.max_storage);
+        settings.undo_period = self.undo_period.or(settings.undo_period);
+        settings.max_upload = self.max_upload.or(settings.max_upload);
+        settings.max_download = self.max_download.or(settings.max_download);
+        settings.identity = self.identity.clone().or_else(|| settings.identity.take());
+        settings.deny = self.deny.clone().or_else(|| settings.deny.take());
+        settings.api = self.api.or(settings.api);
+        settings.gateway = self.gateway.or(settings.gateway);
+        settings.gateway_content = self.gateway_content.or(settings.gateway_content);
+        settings.http_host = given_or(&self.http_host, &settings.http_host);
+        settings.metrics = self.metrics.or(settings.metrics);
+        settings.mode = self.mode.unwrap_or(settings.mode);
+        settings.log_format = self.log_format.unwrap_or(settings.log_format);
+        settings.store &= !self.no_store;
+        settings.peer_record &= !self.no_peer_record;
+        settings.relay &= !self.no_relay;
+        settings.port_mapping &= !self.no_port_mapping;
+        settings.store_url = self.store.clone().or_else(|| settings.store_url.take());
+        settings.object_store = self
+            .object_store
+            .clone()
+            .or_else(|| settings.object_store.take());
+        settings.object_retention = self.object_retention.or(settings.object_retention);
+        settings.mdns |= self.mdns;
+        settings.mdns_on_loopback |= self.mdns;
+        // The next start may have another working directory.
+        for file in [&mut settings.identity, &mut settings.deny]
+            .into_iter()
+            .flatten()
+        {
+            *file = path::absolute(&file)
+                .map_err(|error| Failure::unreadable(file.display(), error))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn builder(&self, settings: &Settings) -> Result<Builder, Failure> {
+        let mdns = if settings.mdns_on_loopback {
+            Mdns::Always
+        } else {
+            Mdns::Auto
+        };
+        let mut builder = settings
+            .builder(mdns)?
+            .mode(settings.mode.into())
+            .default_port(DEFAULT_PORT)
+            .stores(settings.store)
+            .peer_record(settings.peer_record)
+            .relay(settings.relay)
+            .port_mapping(settings.port_mapping);
+        for address in &settings.listen {
+            builder = builder.listen(*address);
+        }
+        if let Some(address) = settings.external_address {
+            builder = builder.external_address(address);
+        }
+        if let Some(bytes) = settings.max_storage {
+            builder = builder.max_storage(bytes);
+        }
+        if let Some(period) = settings.undo_period {
+            builder = builder.undo_period(period);
+        }
+        if self.temporary {
+            builder = builder.temporary(true);
+        }
+        if let Some(path) = &settings.identity {
+            builder = builder.keypair(read_key(path)?);
+        }
+        builder = builder.reassign_store(self.reassign_store);
+        if let Some(path) = &settings.deny {
+            builder = builder.deny_list(DenyList::read(path)?);
+        }
+        Ok(builder)
+    }
+}

@@ -1,0 +1,73 @@
+//! Stops a daemon, and reports what it has saved and which records no other node holds.
+
+use std::time::Duration;
+
+use serde_json::{Map, json};
+
+use crate::Node;
+use crate::cli::data_directory::DataDirectory;
+use crate::cli::external_store::ExternalStore;
+use crate::cli::format::counted;
+use crate::cli::output::{CommandResult, Output};
+
+/// How long a node that stops counts the records that only it holds. Docker kills a process 10 s
+/// after SIGTERM.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) async fn shut_down(
+    node: &Node,
+    has_left: bool,
+    data: Option<&DataDirectory>,
+    store: Option<ExternalStore<'_>>,
+) -> CommandResult {
+    let only_here = if has_left {
+        Some(0)
+    } else {
+        let counted = tokio::time::timeout(COUNT_TIMEOUT, node.copies()).await;
+        counted
+            .ok()
+            .and_then(Result::ok)
+            .map(|copies| copies.only_here)
+    };
+    let stats = node.stats().await?.core;
+    let refused: Map<_, _> = (stats.refused.by_name().into_iter())
+        .map(|(reason, count)| (reason.to_owned(), count.into()))
+        .collect();
+    let report = node.shutdown().await?;
+    let contacts = report.contacts;
+    let records = report.records;
+    let mut text = match (store, data) {
+        (Some(store), _) => format!("stopped; saved {} in {store}", counted(records, "record")),
+        (None, Some(data)) => format!(
+            "stopped; {} and {} are saved in {data}",
+            counted(contacts as u64, "contact"),
+            counted(records, "record")
+        ),
+        (None, None) => "stopped; nothing was saved (no data directory)".to_owned(),
+    };
+    text += &match only_here {
+        Some(0) if has_left => "\nthe node has left its network".to_owned(),
+        Some(0) => "\nother nodes hold all of its records".to_owned(),
+        Some(records) => format!(
+            "\nno other node holds {} of this node; 'kad-node leave' hands records over before a \
+             node stops",
+            counted(records, "record")
+        ),
+        None => {
+            "\nit is not known whether other nodes hold all of its records: not all answered in time"
+                .to_owned()
+        }
+    };
+    let fields = json!({
+        "stopped": true,
+        "contacts": contacts,
+        "records": records,
+        "left": has_left,
+        "only_here": only_here,
+        "stored": stats.records_stored,
+        "refused": refused,
+        "invalid_responses": stats.invalid_responses,
+        "clock_offset": stats.clock_offset,
+    });
+    Ok(Output::new(fields, text))
+}

@@ -1,0 +1,271 @@
+//! The nodes of the demo.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use kad_core::{Key, NodeId};
+use kad_net::WireAddress as _;
+use kad_store::{RedbBackend, RedbConfig};
+use tokio::time::sleep;
+
+use crate::api::types::Code;
+use crate::cli::failure::Failure;
+use crate::cli::format::counted;
+use crate::cli::progress::Progress;
+use crate::{Builder, Config, Node, QuicLimits};
+
+/// Nodes that join, or repair, at a time.
+const PARALLELISM: usize = 8;
+
+/// The demo fails if a repair adds no copy for this time.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The shortest pause between two counts of the copies, and between two rounds of repairs.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The running nodes. The first node is the bootstrap node, and is never killed.
+pub(super) struct Network {
+    nodes: Vec<Node>,
+}
+
+/// The copies of each record.
+pub(super) struct Holders(BTreeMap<Key, Copies>);
+
+#[derive(Clone)]
+struct Copies {
+    /// The nodes that hold the record.
+    nodes: Vec<NodeId>,
+    /// The copies that the record should have in a network of this size.
+    wanted: usize,
+}
+
+impl Network {
+    /// Starts nodes that join through the first node. They keep their records in the directory
+    /// `stores`, or else in memory.
+    pub(super) async fn start(count: usize, stores: Option<&Path>) -> Result<Self, Failure> {
+        let bar = Progress::items("starting nodes", count);
+        let mut nodes = vec![builder(0, stores)?.spawn().await?];
+        let bootstrap = address(&nodes[0]);
+        let joining = (1..count).map(async |number| {
+            let node = builder(number, stores)?
+                .bootstrap(bootstrap)
+                .spawn()
+                .await?;
+            node.joined().await?;
+            Ok::<_, Failure>(node)
+        });
+        let mut joining = stream::iter(joining).buffered(PARALLELISM);
+        while let Some(node) = joining.try_next().await? {
+            nodes.push(node);
+            bar.set_count(nodes.len(), count);
+        }
+        Ok(Self { nodes })
+    }
+
+    pub(super) fn nodes(&self) -> &[Node] {
+        &self.nodes
+    }
+
+    /// The node that stores the value.
+    pub(super) fn writer(&self) -> &Node {
+        &self.nodes[self.nodes.len() - 1]
+    }
+
+    pub(super) async fn mean_contacts(&self) -> Result<usize, Failure> {
+        let mut sum = 0;
+        for node in &self.nodes {
+            sum += node.contacts().await?.len();
+        }
+        Ok(sum / self.nodes.len())
+    }
+
+    /// The nodes to kill: the writer, and nodes at even steps of their distance to the key. So the
+    /// holders lose the same share as the whole network, in every run.
+    pub(super) fn choose_victims(&self, key: Key, count: usize) -> BTreeSet<NodeId> {
+        let Some(steps) = count.checked_sub(1) else {
+            return BTreeSet::new();
+        };
+        let mut others = Vec::from_iter(self.nodes[1..self.nodes.len() - 1].iter().map(Node::id));
+        others.sort_unstable_by_key(|id| id.distance(key));
+        let victims = (0..steps).map(|step| others[step * others.len() / steps]);
+        victims.chain([self.writer().id()]).collect()
+    }
+
+    /// The survivor with the longest way to the key: its closest contact is the farthest. Many nodes
+    /// of a small network know the closest node already.
+    pub(super) async fn choose_reader(
+        &self,
+        key: Key,
+        victims: &BTreeSet<NodeId>,
+    ) -> Result<Node, Failure> {
+        let mut candidates = BTreeMap::new();
+        for node in self
+            .nodes
+            .iter()
+            .filter(|node| !victims.contains(&node.id()))
+        {
+            let contacts = node.contacts().await?;
+            let distances = contacts.iter().map(|(_, contact)| contact.id.distance(key));
+            let own_distance = node.id().distance(key);
+            let first_hop = distances.fold(own_distance, Ord::min);
+            candidates.insert((first_hop, own_distance), node);
+        }
+        let (_, reader) = candidates.pop_last().expect("the first node survives");
+        Ok(reader.clone())
+    }
+
+    pub(super) fn kill(&mut self, victims: &BTreeSet<NodeId>) {
+        for node in self
+            .nodes
+            .extract_if(.., |node| victims.contains(&node.id()))
+        {
+            // The node stops sending before it is dropped, so that its peers are not notified. This
+            // returns false only without QUIC.
+            let _ = node.blackhole();
+        }
+    }
+
+    /// Looks into the store of each node.
+    pub(super) async fn holders(&self) -> Result<Holders, Failure> {
+        let config = Config::default();
+        let mut holders = BTreeMap::new();
+        for node in &self.nodes {
+            let mut records = node.local_records(None);
+            while let Some(record) = records.try_next().await? {
+                let wanted = config.replicas(record.entry.content.replicas());
+                let copies = holders.entry(record.entry.key).or_insert_with(|| Copies {
+                    nodes: Vec::new(),
+                    wanted: wanted.min(self.nodes.len()),
+                });
+                copies.nodes.push(node.id());
+            }
+        }
+        Ok(Holders(holders))
+    }
+
+    /// Runs repairs, until each remaining record has its copies.
+    pub(super) async fn repair(&self) -> Result<Holders, Failure> {
+        let _progress = Progress::waiting("repairing");
+        tokio::select! {
+            restored = self.wait_for_copies() => restored,
+            Err(failure) = self.run_repairs() => Err(failure),
+        }
+    }
+
+    /// Lets one holder of each record that lacks copies repair, and then the next holder.
+    async fn run_repairs(&self) -> Result<(), Failure> {
+        for round in 0.. {
+            let holders = self.holders().await?;
+            let mut repairers = BTreeSet::new();
+            for nodes in holders.incomplete() {
+                if !nodes.iter().any(|holder| repairers.contains(holder)) {
+                    repairers.insert(nodes[round % nodes.len()]);
+                }
+            }
+            if repairers.is_empty() {
+                break;
+            }
+            let nodes = self.nodes.iter();
+            stream::iter(nodes.filter(|node| repairers.contains(&node.id())))
+                .map(heal)
+                .buffer_unordered(PARALLELISM)
+                .try_collect::<()>()
+                .await?;
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_copies(&self) -> Result<Holders, Failure> {
+        let mut most_copies = 0;
+        let mut last_progress = Instant::now();
+        loop {
+            let began = Instant::now();
+            let holders = self.holders().await?;
+            if holders.incomplete().count() == 0 {
+                return Ok(holders);
+            }
+            if holders.copies() > most_copies {
+                most_copies = holders.copies();
+                last_progress = Instant::now();
+            } else if last_progress.elapsed() > REPAIR_TIMEOUT {
+                let records = counted(holders.incomplete().count() as u64, "record");
+                let message = format!("the repair has left {records} with too few copies");
+                return Err(Failure::new(Code::Internal, message));
+            }
+            // Counting the copies of a large file must leave time for the repair.
+            sleep(POLL_INTERVAL.max(began.elapsed())).await;
+        }
+    }
+}
+
+/// Does now what a node does once an hour: it pings its contacts, and then runs a repair.
+async fn heal(node: &Node) -> Result<(), Failure> {
+    let contacts = node.contacts().await?;
+    // The routing table learns the results.
+    join_all(contacts.into_iter().map(|(_, contact)| node.ping(contact))).await;
+    // A health check starts a repair.
+    node.health().await?;
+    Ok(())
+}
+
+impl Holders {
+    pub(super) fn records(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn copies(&self) -> usize {
+        self.0.values().map(|copies| copies.nodes.len()).sum()
+    }
+
+    /// The copies on all nodes but the victims. A record without such a copy is left out.
+    pub(super) fn without(&self, victims: &BTreeSet<NodeId>) -> Self {
+        let mut remaining = self.0.clone();
+        remaining.retain(|_, copies| {
+            copies.nodes.retain(|node| !victims.contains(node));
+            !copies.nodes.is_empty()
+        });
+        Self(remaining)
+    }
+
+    /// The holders of each record that lacks copies.
+    fn incomplete(&self) -> impl Iterator<Item = &[NodeId]> {
+        let records = self.0.values();
+        records
+            .filter(|copies| copies.nodes.len() < copies.wanted)
+            .map(|copies| copies.nodes.as_slice())
+    }
+}
+
+/// The name of the network, which differs between test networks on one machine.
+pub(super) fn name() -> String {
+    format!("testnet-{}", std::process::id())
+}
+
+pub(super) fn address(node: &Node) -> SocketAddr {
+    node.local().address.sockets()[0]
+}
+
+/// A node on loopback.
+///
+/// The node has no data directory: it would save its contacts there in the background, while the
+/// directory is removed.
+fn builder(number: usize, stores: Option<&Path>) -> Result<Builder, Failure> {
+    let builder = Node::builder()
+        .network(name())
+        .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
+        // All nodes share the memory of one machine.
+        .quic_limits(QuicLimits::default());
+    let Some(directory) = stores else {
+        return Ok(builder);
+    };
+    let path = directory.join(format!("{number}.redb"));
+    let store = RedbBackend::open(&path, &RedbConfig::default()).map_err(|error| {
+        Failure::usage(format!("{} cannot be created: {error}", path.display()))
+    })?;
+    Ok(builder.store(store))
+}
