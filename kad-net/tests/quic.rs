@@ -7,6 +7,5 @@ mod delivery;
 mod identity;
 mod lifecycle;
 mod limits;
-mod nodes;
 mod streams;
 mod violations;

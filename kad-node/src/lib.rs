@@ -89,9 +89,6 @@ mod dht;
 pub mod files;
 #[cfg(feature = "members")]
 pub mod members;
-#[cfg(test)]
-#[path = "../../kad-store/tests/backends/observed.rs"]
-mod observed;
 mod private;
 pub mod secrets;
 #[cfg(feature = "services")]

@@ -66,10 +66,6 @@
 //! large records in object storage.
 #![forbid(unsafe_code)]
 
-// The test backends in tests/backends import this crate by its name.
-#[cfg(test)]
-extern crate self as kad_store;
-
 pub mod answer;
 pub mod backend;
 pub mod conformance;

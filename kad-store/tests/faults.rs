@@ -2,8 +2,6 @@
 //! trips.
 
 mod copy;
-#[path = "backends/remote.rs"]
-mod remote;
 
 use std::ops::Range;
 use std::thread;
@@ -13,8 +11,7 @@ use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime, Verdict
 use kad_store::{
     Backend, Change, Commit, Deadlines, Limits, Put, Store, StoreError, Table, answer,
 };
-
-use self::remote::{Fault, Remote, rows};
+use kad_test_support::remote::{Fault, Remote, rows};
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 const HOUR: Duration = Duration::from_secs(3600);

@@ -1,6 +1,7 @@
 //! The integration tests of `kad-store`. They share one program, which is quicker to build and to
 //! run.
 
+mod calls;
 mod conformance;
 mod faults;
 mod flood;

@@ -10,9 +10,9 @@ use kad_net::quic::{
     QuicAddress, QuicTransport, StreamError,
 };
 use kad_net::{Transport, WireAddress as _};
+use kad_test_support::quic::*;
+use kad_test_support::soon;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use crate::quic::nodes::*;
 
 fn protocol(name: &str) -> Protocol {
     Protocol::new(name).unwrap()

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use kad_net::quic::QuicTransport;
 use kad_net::{Reply as _, Transport as _};
-
-use super::nodes::{ask, bind, config, soon};
+use kad_test_support::quic::{ask, bind, config};
+use kad_test_support::soon;
 
 /// Headers of a datagram over IPv4.
 const UDP_AND_IP: u64 = 28;

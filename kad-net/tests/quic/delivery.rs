@@ -14,12 +14,13 @@ use kad_net::quic::{
     QuicTransport, Stream,
 };
 use kad_net::{Transport, WireAddress};
+use kad_test_support::quic::*;
+use kad_test_support::{TIMEOUT, soon};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::quic::applications::connect_at;
-use crate::quic::nodes::*;
 
 /// Bytes of a stream that the peer buffers before its application has read any.
 const WINDOW: usize = 2 * 1024 * 1024;
@@ -284,7 +285,7 @@ async fn an_outage_longer_than_the_path_timeout_loses_no_data() {
     cut.store(true, Ordering::Relaxed);
     let mut path = ours.path();
     let lost = path.wait_for(|path| path.kind.is_none());
-    timeout(2 * PATIENCE, lost).await.unwrap().unwrap();
+    timeout(TIMEOUT, lost).await.unwrap().unwrap();
     cut.store(false, Ordering::Relaxed);
     // Nothing searches for a path here; a second connection provides one.
     let _again = soon(connect_at(&a, &to, Protocol::new("test/2").unwrap())).await;
@@ -324,7 +325,7 @@ async fn a_peer_that_moves_during_an_outage_is_found_by_its_new_peer_record() {
     writing.shutdown().await.unwrap();
     let mut path = ours.path();
     let lost = path.wait_for(|path| path.kind.is_none());
-    timeout(2 * PATIENCE, lost).await.unwrap().unwrap();
+    timeout(TIMEOUT, lost).await.unwrap().unwrap();
     a.update_peer_record(id, &peer_record(new_address), &AddressHints::default());
     let mut all = String::new();
     soon(reading.read_to_string(&mut all)).await.unwrap();

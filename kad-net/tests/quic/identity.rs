@@ -7,9 +7,9 @@ use kad_core::raw::Failure;
 use kad_core::{Contact, NetworkId, Parameters};
 use kad_net::quic::{BindError, KeyConflict, QuicConfig, QuicError, QuicTransport};
 use kad_net::{Reply, Transport, TransportError, WireAddress};
+use kad_test_support::quic::*;
+use kad_test_support::{soon, wait_until};
 use tokio::net::UdpSocket;
-
-use crate::quic::nodes::*;
 
 #[tokio::test]
 async fn both_sides_learn_the_id_of_the_other() {
@@ -67,7 +67,7 @@ async fn a_node_of_another_network_is_refused_with_that_reason() {
         soon(a.identify(&b.local().address)).await,
         Err(QuicError::OtherNetwork)
     );
-    eventually("both handshakes are counted", || b.stats().refused == 2).await;
+    wait_until("both handshakes are counted", || b.stats().refused == 2).await;
     assert_eq!(b.stats().accepted, 0);
 }
 
@@ -83,7 +83,7 @@ async fn a_client_without_a_certificate_is_refused() {
             "{reason}"
         );
     }
-    eventually("it is counted", || a.stats().refused == 1).await;
+    wait_until("it is counted", || a.stats().refused == 1).await;
     assert_eq!((a.stats().accepted, a.stats().connections), (0, 0));
 }
 
@@ -99,7 +99,7 @@ async fn a_client_with_the_certificate_of_another_key_is_refused() {
             .set_default_client_config(client_with(Some(credentials), &alpn));
         let _connection = plain.try_connect(&a).await;
         let counted = || (a.stats().refused, a.stats().accepted) == (1, accepted);
-        eventually("only the owner of the key is accepted", counted).await;
+        wait_until("only the owner of the key is accepted", counted).await;
     }
 }
 
@@ -141,7 +141,7 @@ async fn another_protocol_is_refused() {
         matches!(error, quinn::ConnectionError::ConnectionClosed(_)),
         "{error}"
     );
-    eventually("it is counted", || a.stats().refused == 1).await;
+    wait_until("it is counted", || a.stats().refused == 1).await;
 }
 
 #[tokio::test]
@@ -155,7 +155,7 @@ async fn dialling_the_own_address_fails_as_a_self_dial() {
         soon(a.identify(&a.local().address)).await,
         Err(QuicError::SelfDial)
     );
-    eventually("the connection is gone", || a.stats().connections == 0).await;
+    wait_until("the connection is gone", || a.stats().connections == 0).await;
 }
 
 #[tokio::test]

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kad_core::raw::Failure;
 use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
 use kad_net::{Reply, Transport, TransportError, WireAddress};
-
-use crate::quic::nodes::*;
+use kad_test_support::quic::*;
+use kad_test_support::{soon, wait_until};
 
 #[tokio::test]
 async fn both_sides_ask_over_one_connection() {
@@ -45,7 +45,7 @@ async fn simultaneous_opens_converge_to_one_connection() {
             (one.unwrap().frame, other.unwrap().frame),
             ("x".into(), "y".into())
         );
-        eventually("one is left", || {
+        wait_until("one is left", || {
             a.stats().connections == 1 && b.stats().connections == 1
         })
         .await;
@@ -95,7 +95,7 @@ async fn a_peer_that_left_is_unreachable() {
         ask(&a, &to, b"y").await.unwrap_err().failure(),
         Failure::Unreachable
     );
-    eventually("the dead connection is gone", || a.stats().connections == 0).await;
+    wait_until("the dead connection is gone", || a.stats().connections == 0).await;
 }
 
 #[tokio::test]
@@ -141,7 +141,7 @@ async fn a_blackholed_node_sends_no_further_datagrams() {
         }
     });
     ask(&a, &to, b"x").await.unwrap();
-    eventually("the last acknowledgement is out", || {
+    wait_until("the last acknowledgement is out", || {
         seen.load(std::sync::atomic::Ordering::SeqCst) == a.quic_stats().socket.sent
     })
     .await;
@@ -204,7 +204,7 @@ async fn closing_ends_all_requests_dials_and_connections() {
         listen: a.local().address.sockets().to_vec(),
         ..config(1)
     }));
-    eventually("the peer knows", || b.stats().connections == 0).await;
+    wait_until("the peer knows", || b.stats().connections == 0).await;
     soon(inbound.reply.send("too late".into())).await;
 }
 
@@ -220,7 +220,7 @@ async fn idle_connections_close() {
     });
     let b = echo(2);
     ask(&a, &b.local(), b"x").await.unwrap();
-    eventually("both have closed it", || {
+    wait_until("both have closed it", || {
         a.stats().connections + b.stats().connections == 0
     })
     .await;
@@ -234,11 +234,11 @@ async fn a_closed_transport_frees_its_port_although_requests_were_never_accepted
     let asker = a.clone();
     let to = b.local();
     let asked = tokio::spawn(async move { ask(&asker, &to, b"x").await });
-    eventually("the request has arrived", || b.stats().bytes_received > 0).await;
+    wait_until("the request has arrived", || b.stats().bytes_received > 0).await;
     b.close().await;
     asked.await.unwrap().unwrap_err();
     let port = b.local().address.sockets()[0];
-    eventually("the port is free", || {
+    wait_until("the port is free", || {
         std::net::UdpSocket::bind(port).is_ok()
     })
     .await;

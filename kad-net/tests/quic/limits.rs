@@ -4,8 +4,8 @@ use futures::future::join_all;
 use kad_net::nat::reachability::ModePolicy;
 use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
 use kad_net::{MAX_FRAME, Reply, Transport};
-
-use crate::quic::nodes::*;
+use kad_test_support::quic::*;
+use kad_test_support::{TIMEOUT, soon, wait_until};
 
 fn limited(n: u8, limits: QuicLimits) -> std::sync::Arc<kad_net::quic::QuicTransport> {
     bind(QuicConfig {
@@ -29,11 +29,11 @@ async fn a_full_pool_closes_the_connection_that_was_idle_longest() {
     }
     assert!(ask(&a, &peers[0].local(), b"x").await.unwrap().reused);
     ask(&a, &peers[2].local(), b"x").await.unwrap();
-    eventually("the second one is closed", || {
+    wait_until("the second one is closed", || {
         peers[1].stats().connections == 0
     })
     .await;
-    eventually("two are left", || a.stats().connections == 2).await;
+    wait_until("two are left", || a.stats().connections == 2).await;
     assert!(ask(&a, &peers[0].local(), b"x").await.unwrap().reused);
     assert!(ask(&a, &peers[2].local(), b"x").await.unwrap().reused);
 }
@@ -129,7 +129,7 @@ async fn a_large_pool_holds_more_peers_but_no_more_of_one_host() {
         for peer in &peers {
             ask(peer, &a.local(), b"x").await.unwrap();
         }
-        eventually("the excess is closed", || a.stats().connections == expected).await;
+        wait_until("the excess is closed", || a.stats().connections == expected).await;
     }
 }
 
@@ -300,7 +300,7 @@ async fn a_flood_of_connections_is_bounded() {
     let attempts: Vec<_> = (0..500)
         .map(|_| {
             let connecting = flood.0.connect(address, "nkad").unwrap();
-            tokio::spawn(tokio::time::timeout(PATIENCE, connecting))
+            tokio::spawn(tokio::time::timeout(TIMEOUT / 2, connecting))
         })
         .collect();
     let mut most = 0;
@@ -316,7 +316,7 @@ async fn a_flood_of_connections_is_bounded() {
     assert!(most <= 40, "{most} connections at once");
     assert!(failed > 0 && a.stats().refused > 0);
     // All have the same id, so only one stays in the pool.
-    eventually("one connection is left", || a.stats().connections == 1).await;
+    wait_until("one connection is left", || a.stats().connections == 1).await;
     assert_eq!(
         ask(&node(3), &a.local(), b"still there")
             .await

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kad_core::raw::Failure;
 use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
 use kad_net::{MAX_FRAME, Reply, Transport, TransportError};
-
-use crate::quic::nodes::*;
+use kad_test_support::quic::*;
+use kad_test_support::{soon, wait_until};
 
 #[tokio::test]
 async fn frames_of_every_size_round_trip() {
@@ -64,7 +64,7 @@ async fn an_oversized_request_is_refused_by_the_receiver() {
 async fn an_oversized_response_is_refused_by_the_receiver() {
     let a = node(1);
     let connection = Plain::member(2).connect(&a).await;
-    eventually("the connection is in the pool", || {
+    wait_until("the connection is in the pool", || {
         a.stats().connections == 1
     })
     .await;
@@ -130,7 +130,7 @@ async fn requests_beyond_the_queue_limit_are_refused_as_busy() {
             tokio::spawn(async move { ask(&a, &to, &[i]).await })
         })
         .collect();
-    eventually("three are refused", || b.stats().requests_refused == 3).await;
+    wait_until("three are refused", || b.stats().requests_refused == 3).await;
     for _ in 0..2 {
         let inbound = soon(b.accept()).await.unwrap();
         inbound.reply.send(inbound.frame).await;
@@ -268,7 +268,7 @@ async fn request_connections_drop_datagrams_and_allow_no_unidirectional_streams(
             .unwrap();
     }
     // Some may be lost on the way; what counts is that they are counted.
-    eventually("they were counted", || a.quic_stats().unknown_streams >= 10).await;
+    wait_until("they were counted", || a.quic_stats().unknown_streams >= 10).await;
     let (mut send, mut recv) = connection.open_bi().await.unwrap();
     send.write_all(&[1, 7]).await.unwrap();
     send.finish().unwrap();

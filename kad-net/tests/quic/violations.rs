@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use kad_net::Transport;
 use kad_net::quic::{Connection, Listener, Protocol, QuicConfig, QuicLimits, QuicTransport};
+use kad_test_support::quic::*;
+use kad_test_support::{soon, wait_until};
 use quinn::{ReadError, ReadExactError, RecvStream, SendStream};
 use tokio::io::AsyncReadExt;
-
-use crate::quic::nodes::*;
 
 const UNKNOWN_STREAM: u64 = 3;
 const TOO_SLOW: u64 = 4;

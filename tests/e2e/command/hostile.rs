@@ -10,9 +10,6 @@ mod floods;
 mod frames;
 mod honest;
 mod liars;
-#[allow(dead_code, reason = "the tests of kad-net use more of it")]
-#[path = "../../../kad-net/tests/quic/nodes.rs"]
-mod nodes;
 mod slow;
 mod stores;
 

@@ -9,10 +9,9 @@ use std::time::Duration;
 use kad_core::Contact;
 use kad_net::WireAddress as _;
 use kad_node::{Node, PutOptions};
+use kad_test_support::soon;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
-
-use crate::command::process::DEADLINE;
 
 const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
@@ -69,12 +68,6 @@ impl Proxy {
         soon(self.marks.recv()).await.unwrap();
         self.sent.load(Ordering::SeqCst)
     }
-}
-
-async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(DEADLINE, future)
-        .await
-        .expect("it hangs")
 }
 
 async fn node(listen: SocketAddr) -> Node {

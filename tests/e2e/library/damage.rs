@@ -3,9 +3,6 @@
 //!
 //! Tests of disks and of the threads that call a database run in real time.
 
-#[path = "../../../kad-store/tests/backends/observed.rs"]
-pub(super) mod observed;
-
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -20,8 +17,8 @@ use kad_node::{DenyList, Node, PutOptions, testing};
 use kad_store::{
     Backend, Limits, MemoryBackend, RedbBackend, RedbConfig, SCRUB_PERIOD, Store, StoreError, Table,
 };
+use kad_test_support::observed::{self, Call, Observed};
 
-use self::observed::{Call, Observed};
 use super::support::{HOUR, eventually, with_k};
 
 /// Also the number of nodes, so that each holds every record.

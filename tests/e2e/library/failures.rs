@@ -13,8 +13,7 @@ use kad_node::{
     Builder, JoinError, Keypair, Node, NodeError, NodeFailure, PeerErrorKind, PutOptions,
     SpawnError, StoreError, testing,
 };
-
-use super::damage::observed::{Call, Observed};
+use kad_test_support::observed::{Call, Observed};
 
 /// A node whose store calls `before` from the time at which the returned flag is set.
 fn faulty(

@@ -1,8 +1,5 @@
 //! A node whose database hangs, loses commits, is far away, or is taken over by another node.
 
-#[path = "../../../kad-store/tests/backends/remote.rs"]
-mod remote;
-
 use std::time::{Duration, Instant};
 
 use kad_node::files::PutFileOptions;
@@ -12,10 +9,10 @@ use kad_node::{
     PutOptions, SpawnError, WireAddress as _,
 };
 use kad_store::{Backend as _, Change, Commit, Limits, Store, StoreError, TAKEOVER_DELAY, Table};
+use kad_test_support::remote::{Fault, Remote, rows};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{sleep, timeout};
 
-use self::remote::{Fault, Remote, rows};
 use super::support::{CHUNK, eventually, noise, on_loopback, pins, read};
 
 use crate::members;

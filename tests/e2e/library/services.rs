@@ -7,26 +7,11 @@ use kad_node::services::{
     Naming, Service, ServiceError, ServiceState, Target, Tunnel, TunnelError,
 };
 use kad_node::{Node, topic_key};
+use kad_test_support::{eventually, soon};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
-use tokio::time::{sleep, timeout};
 
 use crate::members::{authority, builder, join_file, network};
-
-async fn soon<T>(future: impl Future<Output = T>) -> T {
-    timeout(Duration::from_secs(50), future)
-        .await
-        .expect("it hangs")
-}
-
-async fn until(mut holds: impl AsyncFnMut() -> bool) {
-    soon(async {
-        while !holds().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
-}
 
 async fn web() -> (Service, TcpListener) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -122,7 +107,7 @@ async fn a_name_claimed_on_both_sides_of_a_partition_is_ambiguous() {
         .spawn()
         .await
         .unwrap();
-    until(async || {
+    eventually("the name is ambiguous", async || {
         matches!(
             connect(&laptop, "web").await,
             Err(ServiceError::Ambiguous { .. })
@@ -130,7 +115,7 @@ async fn a_name_claimed_on_both_sides_of_a_partition_is_ambiguous() {
     })
     .await;
     both[1].services().remove(&web.name).await.unwrap();
-    until(async || {
+    eventually("one provider is left", async || {
         connect(&laptop, "web")
             .await
             .is_ok_and(|tunnel| tunnel.peer() == both[0].id())
@@ -253,7 +238,7 @@ async fn a_service_is_announced_until_its_removal_and_its_port_is_not_probed() {
     let name = web.name.clone();
     let announced = async || laptop.providers(topic_key("web"), 10).await.unwrap().len();
     home.services().add(web).await.unwrap();
-    until(async || announced().await == 1).await;
+    eventually("the service is announced", async || announced().await == 1).await;
     let mut connections = 0;
     let counting = async {
         while listener.accept().await.is_ok() {
@@ -266,7 +251,10 @@ async fn a_service_is_announced_until_its_removal_and_its_port_is_not_probed() {
     drop(listener);
     assert!(matches!(refusal(&laptop, "web").await, TunnelError::Down));
     home.services().remove(&name).await.unwrap();
-    until(async || announced().await == 0).await;
+    eventually("the announcement is withdrawn", async || {
+        announced().await == 0
+    })
+    .await;
 }
 
 #[tokio::test]

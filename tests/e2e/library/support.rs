@@ -11,6 +11,7 @@ use kad_node::files::GetFileError;
 use kad_node::files::pins::{Pin, PinFilter};
 use kad_node::testing::{Network, TestNode};
 use kad_node::{Builder, ModePolicy, NetworkKind, Node, WireAddress};
+pub(super) use kad_test_support::{eventually, eventually_within};
 
 pub(super) const MINUTE: Duration = Duration::from_secs(60);
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
@@ -112,26 +113,6 @@ pub(super) fn noise(seed: u8, length: usize) -> Vec<u8> {
         .finalize_xof()
         .fill(&mut bytes);
     bytes
-}
-
-/// Polls a condition for two minutes, in real or in virtual time.
-pub(super) async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
-    eventually_within(2 * MINUTE, what, condition).await;
-}
-
-/// Polls a condition at equal intervals, and panics with `what` if it is still false at the limit.
-pub(super) async fn eventually_within(
-    limit: Duration,
-    what: &str,
-    condition: impl AsyncFn() -> bool,
-) {
-    const POLLS: u32 = 2400;
-    let polling = async {
-        while !condition().await {
-            tokio::time::sleep(limit / POLLS).await;
-        }
-    };
-    tokio::time::timeout(limit, polling).await.expect(what);
 }
 
 /// The content of a file.

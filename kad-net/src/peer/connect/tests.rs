@@ -6,6 +6,7 @@ mod links;
 mod replays;
 
 use kad_core::Contact;
+use kad_test_support::{soon, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
@@ -15,7 +16,7 @@ use crate::nat::prefix::Family;
 use crate::nat::reachability::ModePolicy;
 use crate::nat::relay::RelayConfig;
 use crate::peer::reachability::tests::{
-    config, dial, enable_filtering, eventually, key, node, socket_of, soon, wait_for_report,
+    config, dial, enable_filtering, key, node, socket_of, wait_for_report,
 };
 use crate::peer::session::listener::Listener;
 use crate::peer::session::path::{PathKind, PathReport};
@@ -189,7 +190,7 @@ async fn two_peers_behind_nats_are_relayed_at_once_and_direct_soon_after() {
     assert_eq!(report.remote, Some(socket_of(&topology.other)));
     echo(&connection, 100_000).await;
     // The circuit is no longer needed, and its slot is free.
-    eventually("the circuit is over", || {
+    wait_until("the circuit is over", || {
         topology.relay.quic_stats().relay.circuits == 0
     })
     .await;
@@ -251,7 +252,7 @@ async fn the_pause_after_a_failed_round_applies_to_the_next_circuit_too() {
     best.unwrap().connection.close(0u32.into(), b"");
     guard.session().select_path();
     let peer = (topology.other.local().id, Family::V4);
-    eventually("hole punching is paused", || {
+    wait_until("hole punching is paused", || {
         topology
             .one
             .peers
@@ -468,7 +469,7 @@ async fn a_failed_connection_reports_the_reason() {
         ConnectError::NotListening { protocol: unheard }
     );
     // The search for paths has ended.
-    eventually("no search is left", || {
+    wait_until("no search is left", || {
         one.peers.connector.searches.lock().is_empty()
     })
     .await;
@@ -521,7 +522,7 @@ async fn close_during_a_search() -> std::time::Duration {
     let peer = topology.other.local().id;
     let connecting = topology.one.connect(peer, &peer_record, protocol());
     let closing = async {
-        eventually("a search runs", || {
+        wait_until("a search runs", || {
             !topology.one.peers.connector.searches.lock().is_empty()
         })
         .await;
@@ -531,7 +532,7 @@ async fn close_during_a_search() -> std::time::Duration {
     let (connected, ()) = soon(async { tokio::join!(connecting, closing) }).await;
     assert!(connected.is_err());
     let took = begun.elapsed();
-    eventually("no search is left", || {
+    wait_until("no search is left", || {
         topology.one.peers.connector.searches.lock().is_empty()
     })
     .await;

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, NetworkId, NodeId, Parameters};
+use kad_test_support::{TIMEOUT, soon, wait_until};
 
 use super::NetworkReport;
 use super::circuits::{Circuit, CircuitInfo};
@@ -37,9 +38,6 @@ use crate::quic::{QuicConfig, QuicTransport, dial};
 use crate::wire::Scope;
 use crate::wire::nat::{NatRequest, NatResponse};
 use crate::{Transport, WireAddress};
-
-/// Long enough for a busy machine, and for checks that are seconds apart.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn network() -> NetworkId {
     NetworkId::new("test", &Parameters::default())
@@ -94,7 +92,7 @@ async fn servers(hosts: std::ops::Range<u8>) -> Vec<Arc<QuicTransport>> {
         }
     }
     // A node has no peers to ask until it has exchanged HELLO with them.
-    eventually("they have exchanged HELLO", || {
+    wait_until("they have exchanged HELLO", || {
         all.iter().all(|one| one.quic_stats().nat_requests >= 3)
     })
     .await;
@@ -103,12 +101,6 @@ async fn servers(hosts: std::ops::Range<u8>) -> Vec<Arc<QuicTransport>> {
 
 pub(crate) async fn dial(from: &QuicTransport, to: &QuicTransport) {
     soon(from.identify(&to.local().address)).await.unwrap();
-}
-
-pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(TIMEOUT, future)
-        .await
-        .expect("it hangs")
 }
 
 /// Waits until the network report of a node meets a condition.
@@ -122,15 +114,6 @@ pub(crate) async fn wait_for_report(
     match waited {
         Ok(Ok(network_report)) => network_report.clone(),
         _ => panic!("it never {what}: {:?}", node.reachability()),
-    }
-}
-
-/// Polls a condition until it holds.
-pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
-    let end = tokio::time::Instant::now() + TIMEOUT;
-    while !is_true() {
-        assert!(tokio::time::Instant::now() < end, "never came true: {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 

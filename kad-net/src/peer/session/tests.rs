@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kad_core::{Contact, Keypair, NetworkId, NodeId, Parameters};
+use kad_test_support::{TIMEOUT, soon, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::listener::Listener;
@@ -18,23 +19,6 @@ use crate::quic::address::QuicAddress;
 use crate::quic::config::QuicLimits;
 use crate::quic::{QuicConfig, QuicTransport, dial};
 use crate::{Transport, WireAddress};
-
-/// Long enough for a machine that is busy with other things.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(TIMEOUT, future)
-        .await
-        .expect("it hangs")
-}
-
-async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
-    let end = Instant::now() + TIMEOUT;
-    while !is_true() {
-        assert!(Instant::now() < end, "never came true: {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
-}
 
 fn protocol() -> Protocol {
     Protocol::new("test").unwrap()
@@ -206,7 +190,7 @@ async fn every_byte_arrives_once_and_in_order_while_path_after_path_dies() {
             read.iter()
                 .all(|read| read.load(Ordering::Relaxed) >= SIZE * round / 10)
         };
-        eventually("a tenth more has arrived", enough).await;
+        wait_until("a tenth more has arrived", enough).await;
         let old = path.clone();
         if round % 3 == 0 {
             old.connection.close(code::UNUSED, b"");
@@ -252,7 +236,7 @@ async fn a_stream_moves_to_the_better_path_and_the_other_one_is_closed() {
     assert!(report.reason.contains("a test wants it"), "{report:?}");
     // Both ends of this test have loopback addresses, so the accepting end learns the kind only
     // from the dialling end.
-    eventually("the other end agrees", || {
+    wait_until("the other end agrees", || {
         theirs.path().borrow().kind == Some(PathKind::DirectV4)
     })
     .await;
@@ -271,7 +255,7 @@ async fn a_worse_path_is_used_only_when_no_other_path_is_left() {
         (Some(PathKind::DirectV6), 1)
     );
     direct.connection.close(code::UNUSED, b"");
-    eventually("the relayed one is taken", || {
+    wait_until("the relayed one is taken", || {
         ours.path().borrow().kind == Some(PathKind::Relayed)
     })
     .await;
@@ -321,7 +305,7 @@ async fn connections_without_a_path_request_one_at_once_and_time_out() {
     assert_eq!(refused.kind(), kind);
     assert_eq!(rest, b" has come can still be read");
     assert_eq!(ours.open().await.unwrap_err(), error);
-    eventually("nothing wants a path any more", || !*needs_path.borrow()).await;
+    wait_until("nothing wants a path any more", || !*needs_path.borrow()).await;
 }
 
 #[tokio::test]
@@ -356,7 +340,7 @@ async fn a_writer_waits_while_its_reader_does_not_read() {
         one
     });
     // The whole pieces that fit into 2 MiB.
-    eventually("the window is full", || {
+    wait_until("the window is full", || {
         written.load(Ordering::Relaxed) == 2_090_000
     })
     .await;
@@ -378,7 +362,7 @@ async fn a_session_without_connections_ends() {
     let session = pair.guard;
     drop(session);
     soon(path.connection.closed()).await;
-    eventually("nothing is left of it", || {
+    wait_until("nothing is left of it", || {
         ours.known(&pair.b.local().id).is_none()
     })
     .await;
@@ -495,7 +479,7 @@ async fn a_ban_of_its_host_ends_a_connection_that_has_lost_its_path() {
     let (ours, theirs) = pair.connect().await;
     let _streams = opened(&ours, &theirs).await;
     path.connection.close(0_u32.into(), b"");
-    eventually("the path is gone", || theirs.path().borrow().kind.is_none()).await;
+    wait_until("the path is gone", || theirs.path().borrow().kind.is_none()).await;
 
     let host = pair.a.local().address.sockets()[0].ip();
     let gate = &pair.b.state.admission.gate;

@@ -2,6 +2,7 @@ use std::net::UdpSocket;
 use std::time::Duration as Wait;
 
 use kad_core::{Duration, Keypair, NetworkId, Parameters};
+use kad_test_support::{TIMEOUT, soon, wait_until};
 
 use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
@@ -17,9 +18,6 @@ use crate::peer::session::path::PathKind;
 use crate::quic::socket::{DemuxSocket, Socket};
 use crate::quic::{QuicConfig, QuicTransport, SocketStats, tls};
 use crate::transport::{Transport, WireAddress};
-
-/// Long enough for a machine that is busy with other things.
-const TIMEOUT: Wait = Wait::from_secs(30);
 
 fn node(n: u8, host: [u8; 4]) -> QuicTransport {
     let network = NetworkId::new("test", &Parameters::default());
@@ -59,20 +57,6 @@ fn plain_socket(host: [u8; 4]) -> UdpSocket {
     let socket = UdpSocket::bind(SocketAddr::from((host, 0))).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket
-}
-
-async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(TIMEOUT, future)
-        .await
-        .expect("it hangs")
-}
-
-async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
-    let end = tokio::time::Instant::now() + TIMEOUT;
-    while !is_true() {
-        assert!(tokio::time::Instant::now() < end, "never came true: {what}");
-        tokio::time::sleep(Wait::from_millis(2)).await;
-    }
 }
 
 /// A relay with a circuit between two others.
@@ -204,13 +188,13 @@ async fn a_relay_forwards_only_between_the_two_ends_of_a_circuit() {
             datagram: &[0xc0; 30],
         },
     );
-    eventually("three strays", || stats(&pair.relay).strays == 3).await;
+    wait_until("three strays", || stats(&pair.relay).strays == 3).await;
     assert_eq!(stats(&pair.relay).forwarded, 0);
     // And a node that does not relay.
     plain_socket([127, 0, 0, 9])
         .send_to(&relayed, address(one))
         .unwrap();
-    eventually("a stray", || stats(one).strays == 1).await;
+    wait_until("a stray", || stats(one).strays == 1).await;
     // From an end of the circuit the packet is forwarded. The other end has no route, and counts it
     // as a stray.
     let circuit = pair.circuit;
@@ -221,8 +205,8 @@ async fn a_relay_forwards_only_between_the_two_ends_of_a_circuit() {
             datagram: &[0xc0; 30],
         },
     );
-    eventually("a forwarded one", || stats(&pair.relay).forwarded == 1).await;
-    eventually("a stray", || stats(&pair.ends[1]).strays == 1).await;
+    wait_until("a forwarded one", || stats(&pair.relay).forwarded == 1).await;
+    wait_until("a stray", || stats(&pair.ends[1]).strays == 1).await;
 }
 
 #[tokio::test]
@@ -236,7 +220,7 @@ async fn a_node_accepts_relayed_packets_only_from_the_relay_of_an_open_route() {
     plain_socket([127, 0, 0, 1])
         .send_to(&packet, address(one))
         .unwrap();
-    eventually("a stray", || stats(one).strays == 1).await;
+    wait_until("a stray", || stats(one).strays == 1).await;
     assert_eq!(stats(one).relayed, 0);
     let send = |circuit| {
         let datagram = &[0xc0; 30];
@@ -247,10 +231,10 @@ async fn a_node_accepts_relayed_packets_only_from_the_relay_of_an_open_route() {
             .send(to, Packet::Relay { circuit, datagram });
     };
     send(pair.circuit);
-    eventually("it arrives", || stats(one).relayed == 1).await;
+    wait_until("it arrives", || stats(one).relayed == 1).await;
     drop((route, other));
     send(pair.circuit);
-    eventually("another stray", || stats(one).strays == 2).await;
+    wait_until("another stray", || stats(one).strays == 2).await;
 }
 
 #[tokio::test]
@@ -290,7 +274,7 @@ async fn a_hole_punching_packet_counts_only_with_the_mac_of_the_peer_and_while_i
     for packet in [reflected, forged, elsewhere] {
         other.peers.sideband.send(address(&one), packet);
     }
-    eventually("three strays", || stats(&one).strays == 3).await;
+    wait_until("three strays", || stats(&one).strays == 3).await;
     other.peers.sideband.send(address(&one), good);
     assert_eq!(
         soon(punches.next()).await,
@@ -307,7 +291,7 @@ async fn a_hole_punching_packet_counts_only_with_the_mac_of_the_peer_and_while_i
     for _ in 0..40 {
         other.peers.sideband.send(address(&one), good);
     }
-    eventually("all arrive", || {
+    wait_until("all arrive", || {
         stats(&one).punches + stats(&one).overflowed == 41
     })
     .await;
@@ -315,7 +299,7 @@ async fn a_hole_punching_packet_counts_only_with_the_mac_of_the_peer_and_while_i
     drop(punches);
     let before = stats(&one).strays;
     other.peers.sideband.send(address(&one), good);
-    eventually("a replay is a stray", || stats(&one).strays == before + 1).await;
+    wait_until("a replay is a stray", || stats(&one).strays == before + 1).await;
 }
 
 #[test]
@@ -363,7 +347,7 @@ async fn hosts_count_as_contacted_once_they_were_dialled_or_have_proven_their_ad
     let host = |node: &QuicTransport| address(node).ip();
     assert!(!one.peers.sideband.has_contacted(host(&other)));
     soon(other.identify(&one.local().address)).await.unwrap();
-    eventually("it has proven its address", || {
+    wait_until("it has proven its address", || {
         one.peers.sideband.has_contacted(host(&other))
     })
     .await;
@@ -392,7 +376,7 @@ async fn packets_of_unknown_kinds_are_counted_and_not_answered() {
                 garbage[0] = first;
                 socket.send_to(&garbage, address(&one)).unwrap();
                 sent += 1;
-                eventually("it is processed", || stats(&one).strays == sent).await;
+                wait_until("it is processed", || stats(&one).strays == sent).await;
             }
         }
     }

@@ -28,7 +28,7 @@ async fn a_flood_of_connections_and_peers_is_bounded() {
         }
         all
     };
-    eventually("some were evicted", || {
+    wait_until("some were evicted", || {
         idle.iter()
             .any(|(connection, _)| connection.close_reason().is_some())
     })

@@ -10,11 +10,11 @@ use kad_core::{
     Verdict,
 };
 use kad_store::{Limits, MemoryBackend, Reader};
+use kad_test_support::observed::{Call, Observed};
 
 use super::*;
 use crate::DenyList;
 use crate::dht::storage::hooks::StoreHooks;
-use crate::observed::{Call, Observed};
 
 fn rules() -> Rules {
     let parameters = Parameters::default();

@@ -10,8 +10,8 @@ use kad_net::quic::{QuicAddress, QuicConfig, QuicTransport};
 use kad_net::wire::{Codec, Scope};
 use kad_net::{Reply as _, Transport as _};
 use kad_node::DEFAULT_NETWORK;
+use kad_test_support::{quic, soon};
 
-use super::nodes;
 use crate::command::process::Daemon;
 
 pub(crate) const LOOPBACK: SocketAddr =
@@ -130,7 +130,7 @@ pub(crate) async fn answer_to(
     sent: Bytes,
     asked: &Request,
 ) -> Response<QuicAddress> {
-    let answer = nodes::soon(from.request(to, sent)).await.unwrap();
+    let answer = soon(from.request(to, sent)).await.unwrap();
     codec().decode_response(now(), answer.frame, asked).unwrap()
 }
 
@@ -154,7 +154,7 @@ impl Clients {
         number: u64,
         to: &Contact<QuicAddress>,
     ) -> Result<quinn::Connection, quinn::ConnectionError> {
-        let mut config = nodes::client(Some(&key(number)), &format!("nkad/12/{}", network()));
+        let mut config = quic::client(Some(&key(number)), &format!("nkad/12/{}", network()));
         config.transport_config(self.transport.clone());
         let address = kad_net::WireAddress::sockets(&to.address)[0];
         self.endpoint
@@ -166,7 +166,7 @@ impl Clients {
 
 /// The code with which a daemon resets a stream, or the data that it sent instead.
 pub(crate) async fn reset_code(recv: &mut quinn::RecvStream) -> Result<u64, Vec<u8>> {
-    match nodes::soon(recv.read_to_end(kad_net::MAX_FRAME)).await {
+    match soon(recv.read_to_end(kad_net::MAX_FRAME)).await {
         Ok(answer) => Err(answer),
         Err(quinn::ReadToEndError::Read(quinn::ReadError::Reset(code))) => Ok(code.into_inner()),
         Err(error) => panic!("neither an answer nor a refusal: {error}"),

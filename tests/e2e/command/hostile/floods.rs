@@ -8,12 +8,12 @@ use kad_core::raw::{Request, Response};
 use kad_core::{Contact, NodeId};
 use kad_net::Transport as _;
 use kad_net::quic::{QuicAddress, QuicError, QuicTransport};
+use kad_test_support::{soon, wait_until};
 
 use super::Measurement;
 use super::attackers::{
     Clients, answer_honestly, answer_to, find_node, frame, member, ping, target,
 };
-use super::nodes::{eventually, soon};
 
 /// Sends requests at once. Returns how many were answered, and how many were refused as Busy.
 async fn flood(
@@ -147,7 +147,7 @@ async fn a_node_withstands_connections_from_2000_identities() {
     assert!(opened >= 500, "only {opened} connections were opened");
     let asked = [&[1], &ping()[..]].concat();
     let mut polls = 0;
-    eventually("the rest is closed", || {
+    wait_until("the rest is closed", || {
         open.retain(|connection| connection.close_reason().is_none());
         // A closing packet may be lost. Another packet of the client causes a new one, but not at
         // every check.

@@ -5,11 +5,12 @@ use kad_core::raw::{Rejection, Request, Response};
 use kad_core::{Contact, NetworkId, Parameters};
 use kad_net::quic::{QuicConfig, QuicError, QuicTransport};
 use kad_net::{MAX_FRAME, Transport as _};
+use kad_test_support::quic::Plain;
+use kad_test_support::soon;
 
 use super::attackers::{
     Clients, LOOPBACK, answer_to, find_node, frame, key, member, ping, reset_code, target,
 };
-use super::nodes::{Plain, soon};
 use crate::command::process::Daemon;
 
 #[tokio::test]

@@ -12,9 +12,9 @@ use kad_core::{
 use kad_net::quic::{QuicAddress, QuicTransport};
 use kad_net::{Reply as _, Transport as _, WireAddress as _};
 use kad_node::{Node, NodeError};
+use kad_test_support::soon;
 
 use super::attackers::{LOOPBACK, answer_to, codec, frame, honest_answer, key, member, now, rules};
-use super::nodes::soon;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const SALT: &[u8] = b"salt";

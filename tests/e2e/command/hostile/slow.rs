@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
+use kad_test_support::soon;
 
 use super::Measurement;
 use super::attackers::{Clients, ping, reset_code, target};
-use super::nodes::soon;
 
 /// The limit on streams of a connection.
 const STREAMS: usize = 64;

@@ -45,11 +45,11 @@ async fn at_the_address_of_a_lost_member_another_member_gets_a_link_and_a_strang
     };
 
     dial_lost_member_at(&stranger);
-    eventually("the stranger was dialled twice", || {
+    wait_until("the stranger was dialled twice", || {
         home.stats().wrong_identity >= 2
     })
     .await;
     dial_lost_member_at(&successor);
-    eventually("the successor has a link", || has_link(&successor)).await;
+    wait_until("the successor has a link", || has_link(&successor)).await;
     assert!(!has_link(&stranger));
 }

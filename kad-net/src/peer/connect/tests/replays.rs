@@ -40,7 +40,7 @@ async fn end(topology: &Topology, connection: Connection) {
         best.connection.close(0u32.into(), b"");
     }
     drop(guard);
-    eventually("the circuit is over", || {
+    wait_until("the circuit is over", || {
         topology.relay.quic_stats().relay.circuits == 0
     })
     .await;
@@ -112,7 +112,7 @@ async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
     let punch = captured_packets(&topology.other, socket_of(&topology.one), PUNCH)[0].clone();
     let before = stats();
     attacker.replay(&punch, &topology.one);
-    eventually("all are processed", || {
+    wait_until("all are processed", || {
         let now = stats();
         now.punches + now.overflowed >= before.punches + before.overflowed + REPLAYS
     })
@@ -126,7 +126,7 @@ async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
     assert_eq!(connection.path().borrow().kind, Some(PathKind::Relayed));
 
     end(&topology, connection).await;
-    eventually("its packets are no longer expected", || {
+    wait_until("its packets are no longer expected", || {
         let circuit = circuit_of(&punch);
         let key = PunchKey([0; 32]);
         topology
@@ -140,7 +140,7 @@ async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
     .await;
     let before = stats();
     attacker.replay(&punch, &topology.one);
-    eventually("they are strays", || {
+    wait_until("they are strays", || {
         stats().strays >= before.strays + REPLAYS
     })
     .await;
@@ -167,7 +167,7 @@ async fn replayed_relay_packets_are_forwarded_only_from_an_end_of_an_open_circui
         .clone();
     let before = relay();
     attacker.replay(&packet, &topology.relay);
-    eventually("they are strays", || {
+    wait_until("they are strays", || {
         relay().socket.strays >= before.socket.strays + REPLAYS
     })
     .await;
@@ -177,7 +177,7 @@ async fn replayed_relay_packets_are_forwarded_only_from_an_end_of_an_open_circui
     // QUIC drops what it has had already.
     let before = relay();
     from(&topology.other, &packet, &topology.relay);
-    eventually("they are forwarded", || {
+    wait_until("they are forwarded", || {
         relay().relay.forwarded >= before.relay.forwarded + REPLAYS
     })
     .await;
@@ -191,7 +191,7 @@ async fn replayed_relay_packets_are_forwarded_only_from_an_end_of_an_open_circui
     let before = relay();
     from(&topology.other, &packet, &topology.relay);
     attacker.replay(&packet, &topology.relay);
-    eventually("they are strays", || {
+    wait_until("they are strays", || {
         relay().socket.strays >= before.socket.strays + 2 * REPLAYS
     })
     .await;
@@ -209,7 +209,7 @@ async fn replayed_probes_prove_nothing() {
             dial(server, other).await;
         }
     }
-    eventually("they have exchanged HELLO", || {
+    wait_until("they have exchanged HELLO", || {
         servers
             .iter()
             .all(|server| server.quic_stats().nat_requests >= 3)
@@ -224,11 +224,11 @@ async fn replayed_probes_prove_nothing() {
             .map(|server| captured_packets(server, socket_of(&subject), PROBE));
         all.flatten().collect()
     };
-    eventually("it is probed", || !probes().is_empty()).await;
+    wait_until("it is probed", || !probes().is_empty()).await;
     let probe = probes()[0].clone();
     let attacker = Attacker::new(255);
     let processed = async |before: SocketStats, sent| {
-        eventually("all are processed", || {
+        wait_until("all are processed", || {
             let now = subject.quic_stats().socket;
             now.probes + now.overflowed >= before.probes + before.overflowed + sent
         })

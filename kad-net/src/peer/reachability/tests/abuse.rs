@@ -184,7 +184,7 @@ async fn nonces_that_are_seen_again_prove_nothing() {
     let helper = Scripted::new(125, script(accomplices, seen.clone()));
     let subject = node(126, config(ModePolicy::Auto));
     connect(&subject, &helper.contact).await;
-    eventually("four checks", || seen.lock().unwrap().len() >= 4).await;
+    wait_until("four checks", || seen.lock().unwrap().len() >= 4).await;
     // Probes came from three hosts, many with old nonces, but a single helper is no proof.
     let network_report = subject.reachability().network_report().borrow().clone();
     assert_eq!(

@@ -67,12 +67,12 @@ async fn two_clients_share_a_circuit_at_a_relay() {
     one.peers
         .sideband
         .send_relayed(opened.route.virtual_address(), b"\x40 a datagram");
-    eventually("it came through", || other.quic_stats().socket.relayed == 1).await;
+    wait_until("it came through", || other.quic_stats().socket.relayed == 1).await;
     other
         .peers
         .sideband
         .send_relayed(arrived.route.virtual_address(), b"\x40 and back");
-    eventually("so did the answer", || one.quic_stats().socket.relayed == 1).await;
+    wait_until("so did the answer", || one.quic_stats().socket.relayed == 1).await;
     assert_eq!(relay.quic_stats().relay.forwarded, 2);
 
     // A third client cannot control the circuit, even with a reservation there.
@@ -111,7 +111,7 @@ async fn two_clients_share_a_circuit_at_a_relay() {
     // Closing it at one end closes it for both.
     drop(opened);
     soon(arrived.closed()).await;
-    eventually("it is gone", || relay.quic_stats().relay.circuits == 0).await;
+    wait_until("it is gone", || relay.quic_stats().relay.circuits == 0).await;
 }
 
 #[tokio::test]
@@ -221,7 +221,7 @@ async fn no_circuit_opens_to_a_peer_that_has_no_reservation_or_accepts_no_circui
         RelayError::Refused(NatRefusal::Full)
     );
     drop(opened);
-    eventually("they are gone", || relay.quic_stats().relay.circuits == 0).await;
+    wait_until("they are gone", || relay.quic_stats().relay.circuits == 0).await;
     drop(
         soon(Circuit::open(
             &outsider.peers,
@@ -269,7 +269,7 @@ async fn declining_a_circuit_ends_it_for_the_initiator() {
         .await
         .unwrap();
     soon(ninth.closed()).await;
-    eventually("only accepted circuits are left", || {
+    wait_until("only accepted circuits are left", || {
         relay.quic_stats().relay.circuits == 8
     })
     .await;
@@ -288,7 +288,7 @@ async fn a_client_that_releases_its_reservation_keeps_its_circuits() {
     one.peers
         .sideband
         .send_relayed(opened.route.virtual_address(), b"\x40 still");
-    eventually("it came through", || other.quic_stats().socket.relayed == 1).await;
+    wait_until("it came through", || other.quic_stats().socket.relayed == 1).await;
     assert_eq!(relay.quic_stats().relay.circuits, 1);
     drop(opened);
     soon(arrived.closed()).await;

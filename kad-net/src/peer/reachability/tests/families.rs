@@ -38,7 +38,7 @@ async fn a_server_dials_the_claimed_address_of_a_peer_in_the_other_family() {
         let now = subject.peers.now();
         subject.state.address_book.get(now, &known.id, Family::V6) == Some(v6)
     };
-    eventually("the other address was dialled", reached).await;
+    wait_until("the other address was dialled", reached).await;
     let met = subject
         .state
         .with_other_family(&known.id, known.address.clone());
@@ -58,7 +58,7 @@ async fn a_false_claim_about_a_peer_is_not_passed_on() {
         .state
         .address_book
         .claim(now, known.id, socket(&third, Family::V6));
-    eventually("it is processed", || subject.stats().wrong_identity > 0).await;
+    wait_until("it is processed", || subject.stats().wrong_identity > 0).await;
     let reached = subject.state.address_book.get(now, &known.id, Family::V6);
     assert_eq!(reached, None);
 }

@@ -187,7 +187,7 @@ async fn a_node_behind_a_firewall_is_a_client_with_three_reservations() {
     .await;
     assert_eq!(network_report.mode, Mode::Client);
     // The firewall has dropped the probes of two checks; it is still no server.
-    eventually("probes were sent", || {
+    wait_until("probes were sent", || {
         subject.quic_stats().socket.strays >= 6
     })
     .await;
@@ -311,7 +311,7 @@ async fn a_server_behind_a_nat_keeps_its_mapping_alive() {
     assert_eq!(network_report.reachable, [outside]);
     // Every peer has exchanged HELLO by then, and is not asked again for minutes.
     let before = hellos.load(Relaxed);
-    eventually("the NAT is reminded", || hellos.load(Relaxed) >= before + 3).await;
+    wait_until("the NAT is reminded", || hellos.load(Relaxed) >= before + 3).await;
 }
 
 #[tokio::test]

@@ -240,7 +240,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
         "this address would be passed on"
     );
     let _met = soon(opened.request_round()).await;
-    eventually("the victim has received packets for the client", || {
+    wait_until("the victim has received packets for the client", || {
         // Others receive the proven address, or none while the client has to connect again.
         assert!(
             relay
@@ -262,7 +262,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
             .sideband
             .send_relayed(opened.route.virtual_address(), b"\x40 a datagram");
     }
-    eventually("it comes through", || {
+    wait_until("it comes through", || {
         client.quic_stats().socket.relayed == before + 5
     })
     .await;
@@ -342,7 +342,7 @@ async fn a_peer_that_moves_connects_again_and_keeps_its_circuits() {
         assert_eq!(topology.pooled_at_relay().address, router.address());
         // The circuit that was there before goes on.
         let relayed_before = client.quic_stats().socket.relayed;
-        eventually("it comes through", || {
+        wait_until("it comes through", || {
             let to = opened.route.virtual_address();
             other.peers.sideband.send_relayed(to, b"\x40 a datagram");
             client.quic_stats().socket.relayed > relayed_before
@@ -365,7 +365,7 @@ async fn a_circuit_end_follows_its_peer_without_a_request() {
     topology.router.rebind(236).await;
     let relayed_before = topology.client.quic_stats().socket.relayed;
     // It sends keep-alives, like every node with a reservation.
-    eventually("what is forwarded comes to the new address", || {
+    wait_until("what is forwarded comes to the new address", || {
         let virtual_address = opened.route.virtual_address();
         topology
             .other
@@ -394,8 +394,8 @@ async fn a_silent_path_triggers_an_immediate_keep_alive_to_the_relays() {
         topology.router.rebind(n).await;
         let before = asked();
         sessions.report_silence();
-        eventually("the relay gets a request", || asked() > before).await;
-        eventually("the relay has the new address", || {
+        wait_until("the relay gets a request", || asked() > before).await;
+        wait_until("the relay has the new address", || {
             let pooled_at_relay = topology.relay.state.pool.get(&topology.client.id);
             pooled_at_relay
                 .is_some_and(|pooled_at_relay| pooled_at_relay.address == topology.router.address())

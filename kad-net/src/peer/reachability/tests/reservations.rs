@@ -105,7 +105,7 @@ async fn a_temporarily_busy_relay_is_kept() {
         network_report.relays.len() == 1
     })
     .await;
-    eventually("four refreshes have arrived", || {
+    wait_until("four refreshes have arrived", || {
         refreshes.load(Relaxed) >= 4
     })
     .await;
@@ -125,7 +125,7 @@ async fn a_client_that_leaves_loses_its_reservation() {
     .await;
     assert_eq!(relay.quic_stats().relay.reservations, 1);
     soon(client.close()).await;
-    eventually("the reservation is removed", || {
+    wait_until("the reservation is removed", || {
         relay.quic_stats().relay.reservations == 0
     })
     .await;

@@ -60,7 +60,7 @@ async fn check_failover_and_recovery(
     soon(other.read_exact(&mut buffer)).await.unwrap();
     assert_eq!(&buffer, b"lost on the way");
     proxy.mute.store(false, Ordering::Relaxed);
-    eventually("the path recovers and is used again", || {
+    wait_until("the path recovers and is used again", || {
         ours.path().borrow().kind == Some(PathKind::Lan)
     })
     .await;

@@ -1,9 +1,8 @@
-//! Nodes for the tests, and plain QUIC peers that violate the protocol.
+//! QUIC transports on loopback, and plain QUIC peers that violate the protocol.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, NetworkId, Parameters};
@@ -12,19 +11,20 @@ use kad_net::{Answer, Reply, Transport};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-/// Long enough for a machine that is busy with other things, short enough to notice that something
-/// hangs.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+use crate::soon;
 
-pub(crate) fn network() -> NetworkId {
+/// The network of all transports of this module.
+pub fn network() -> NetworkId {
     NetworkId::new("test", &Parameters::default())
 }
 
-pub(crate) fn key(n: u8) -> Keypair {
+/// The key pair of node number `n`.
+pub fn key(n: u8) -> Keypair {
     Keypair::from_secret(&[n; 32])
 }
 
-pub(crate) fn config(n: u8) -> QuicConfig {
+/// The configuration of node number `n`, at a free port of 127.0.0.1.
+pub fn config(n: u8) -> QuicConfig {
     QuicConfig::new(
         key(n),
         network(),
@@ -32,22 +32,25 @@ pub(crate) fn config(n: u8) -> QuicConfig {
     )
 }
 
-pub(crate) fn bind(config: QuicConfig) -> Arc<QuicTransport> {
+/// Starts a transport.
+pub fn bind(config: QuicConfig) -> Arc<QuicTransport> {
     Arc::new(QuicTransport::bind(config).unwrap())
 }
 
-pub(crate) fn node(n: u8) -> Arc<QuicTransport> {
+/// Starts node number `n`.
+pub fn node(n: u8) -> Arc<QuicTransport> {
     bind(config(n))
 }
 
 /// A node that answers every request with the same frame.
-pub(crate) fn echo(n: u8) -> Arc<QuicTransport> {
+pub fn echo(n: u8) -> Arc<QuicTransport> {
     let node = node(n);
     serve_echo(&node);
     node
 }
 
-pub(crate) fn serve_echo(node: &Arc<QuicTransport>) {
+/// Makes a node answer every request with the frame of that request.
+pub fn serve_echo(node: &Arc<QuicTransport>) {
     let serving = node.clone();
     tokio::spawn(async move {
         while let Some(inbound) = serving.accept().await {
@@ -56,7 +59,8 @@ pub(crate) fn serve_echo(node: &Arc<QuicTransport>) {
     });
 }
 
-pub(crate) async fn ask(
+/// Sends a request, and panics if it hangs.
+pub async fn ask(
     from: &QuicTransport,
     to: &Contact<QuicAddress>,
     frame: &[u8],
@@ -64,39 +68,22 @@ pub(crate) async fn ask(
     soon(from.request(to, Bytes::copy_from_slice(frame))).await
 }
 
-pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(PATIENCE, future)
-        .await
-        .expect("it hangs")
-}
-
-/// Polls a condition until it holds.
-pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
-    let end = tokio::time::Instant::now() + PATIENCE;
-    while !is_true() {
-        assert!(tokio::time::Instant::now() < end, "never came true: {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
-}
-
 /// A plain QUIC client: with the certificate of a key or with none.
-pub(crate) struct Plain(pub(crate) quinn::Endpoint);
+pub struct Plain(pub quinn::Endpoint);
 
 /// The configuration of a plain client.
-pub(crate) fn client(key: Option<&Keypair>, alpn: &str) -> quinn::ClientConfig {
+pub fn client(key: Option<&Keypair>, alpn: &str) -> quinn::ClientConfig {
     client_with(key.map(|key| credentials(key, key)), alpn)
 }
 
 /// The certificate of `claimed`, and signatures of `signer`.
-pub(crate) fn credentials(claimed: &Keypair, signer: &Keypair) -> Arc<SingleCertAndKey> {
+pub fn credentials(claimed: &Keypair, signer: &Keypair) -> Arc<SingleCertAndKey> {
     let signer = rustls::crypto::ring::sign::any_supported_type(&certificate(signer).1).unwrap();
     Arc::new(CertifiedKey::new(vec![certificate(claimed).0], signer).into())
 }
 
-pub(crate) fn client_with(
-    credentials: Option<Arc<SingleCertAndKey>>,
-    alpn: &str,
-) -> quinn::ClientConfig {
+/// The configuration of a plain client with any credentials.
+pub fn client_with(credentials: Option<Arc<SingleCertAndKey>>, alpn: &str) -> quinn::ClientConfig {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -121,21 +108,25 @@ fn first_connection_id() -> quinn::ConnectionId {
 }
 
 impl Plain {
-    pub(crate) fn new(key: Option<&Keypair>, alpn: &str) -> Self {
+    /// A client that offers this ALPN protocol.
+    pub fn new(key: Option<&Keypair>, alpn: &str) -> Self {
         let mut endpoint = quinn::Endpoint::client(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         endpoint.set_default_client_config(client(key, alpn));
         Self(endpoint)
     }
 
-    pub(crate) fn member(n: u8) -> Self {
+    /// A client with the key of node number `n`, in the right network.
+    pub fn member(n: u8) -> Self {
         Self::new(Some(&key(n)), &format!("nkad/12/{}", network()))
     }
 
-    pub(crate) async fn connect(&self, to: &QuicTransport) -> quinn::Connection {
+    /// Completes a handshake, and panics if it fails.
+    pub async fn connect(&self, to: &QuicTransport) -> quinn::Connection {
         self.try_connect(to).await.unwrap()
     }
 
-    pub(crate) async fn try_connect(
+    /// Tries a handshake.
+    pub async fn try_connect(
         &self,
         to: &QuicTransport,
     ) -> Result<quinn::Connection, quinn::ConnectionError> {
@@ -144,7 +135,8 @@ impl Plain {
     }
 }
 
-pub(crate) fn certificate(key: &Keypair) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
+/// A self-signed certificate of a key pair, and its private key.
+pub fn certificate(key: &Keypair) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
     let mut der = vec![
         0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
     ];

@@ -1,6 +1,5 @@
 //! A database in memory with the faults of a server: it hangs, applies commits late, and loses
 //! commits.
-#![allow(dead_code, reason = "no test uses all of it")]
 
 use std::ops::Range;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -9,9 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
 
+/// A fault of the connection to the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fault {
-    /// Calls fail at once.
+pub enum Fault {
+    /// Calls fail immediately.
     Refuses,
     /// Calls wait until the fault ends.
     Hangs,
@@ -23,43 +23,49 @@ pub(crate) enum Fault {
 
 /// One node's connection to a database. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Remote(Arc<(Mutex<State>, Condvar)>);
+pub struct Remote(Arc<(Mutex<State>, Condvar)>);
 
+/// The state of one connection.
 #[derive(Default)]
-pub(crate) struct State {
-    pub(crate) database: Arc<MemoryBackend>,
-    pub(crate) is_exclusive: bool,
+pub struct State {
+    /// The database that the connection reaches.
+    pub database: Arc<MemoryBackend>,
+    /// The result of [`Backend::is_exclusive`].
+    pub is_exclusive: bool,
     /// The table of each read, and `None` for each commit.
-    pub(crate) calls: Vec<Option<Table>>,
+    pub calls: Vec<Option<Table>>,
     /// The time that the next commit with a body takes.
-    pub(crate) slow_commit: Option<Duration>,
+    pub slow_commit: Option<Duration>,
     fault: Option<Fault>,
     delayed: Vec<(u64, u64, Vec<Change>)>,
 }
 
 impl Remote {
-    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+    /// Locks the state of the connection.
+    pub fn state(&self) -> MutexGuard<'_, State> {
         self.0.0.lock().unwrap()
     }
 
     /// Another connection to the same database.
-    pub(crate) fn connect(&self) -> Self {
+    pub fn connect(&self) -> Self {
         let other = Self::default();
         other.state().database = self.state().database.clone();
         other
     }
 
-    pub(crate) fn set_fault(&self, fault: Option<Fault>) {
+    /// Starts a fault, or ends it with `None`.
+    pub fn set_fault(&self, fault: Option<Fault>) {
         self.state().fault = fault;
         self.0.1.notify_all();
     }
 
-    pub(crate) fn take_calls(&self) -> Vec<Option<Table>> {
+    /// Returns [`State::calls`], and clears it.
+    pub fn take_calls(&self) -> Vec<Option<Table>> {
         std::mem::take(&mut self.state().calls)
     }
 
     /// Passes the delayed commits to the database, and returns how many of them it has applied.
-    pub(crate) fn deliver(&self) -> usize {
+    pub fn deliver(&self) -> usize {
         let state = &mut *self.state();
         let is_applied = |&(expected, next, ref changes): &(_, _, Vec<_>)| {
             state
@@ -75,7 +81,7 @@ impl Remote {
     }
 
     /// A standby that gets no further commits. Assign it to [`State::database`] for a failover.
-    pub(crate) fn standby(&self) -> Arc<MemoryBackend> {
+    pub fn standby(&self) -> Arc<MemoryBackend> {
         let state = self.state();
         let standby = Arc::new(MemoryBackend::default());
         let next = state.database.version().unwrap();
@@ -151,7 +157,7 @@ impl Backend for Remote {
 }
 
 /// All rows of a database.
-pub(crate) fn rows(backend: &dyn Backend) -> Vec<Change> {
+pub fn rows(backend: &dyn Backend) -> Vec<Change> {
     let rows_of = |table| {
         let pairs = backend
             .range(table, &[]..&[u8::MAX; 74], usize::MAX)

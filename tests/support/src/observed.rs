@@ -1,6 +1,4 @@
-//! Backends for tests: one that fails, panics or waits where a test wants it, and records that are
-//! damaged.
-#![allow(dead_code, reason = "no test uses all of it")]
+//! A storage backend that fails, panics or waits where a test wants it to, and damage to records.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,16 +8,21 @@ use kad_core::Key;
 use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
 
 /// A call of a backend.
-pub(crate) enum Call<'a> {
+pub enum Call<'a> {
+    /// [`Backend::get`] with its table and keys.
     Get(Table, &'a [&'a [u8]]),
+    /// [`Backend::range`] with its table.
     Range(Table),
+    /// [`Backend::commit`].
     Commit(Commit<'a>),
 }
 
-/// A backend in memory with something that happens before each call, and may fail it.
-pub(crate) struct Observed<F> {
-    pub(crate) backend: Arc<MemoryBackend>,
-    pub(crate) before: F,
+/// A backend in memory with a hook that runs before each call.
+pub struct Observed<F> {
+    /// The backend that executes the calls.
+    pub backend: Arc<MemoryBackend>,
+    /// The hook. If it returns an error, the call fails and does not reach the backend.
+    pub before: F,
 }
 
 impl<F> Backend for Observed<F>
@@ -56,7 +59,7 @@ where
 }
 
 /// Damages all records under a key.
-pub(crate) fn damage(backend: &MemoryBackend, key: Key) {
+pub fn damage(backend: &MemoryBackend, key: Key) {
     let first = key.to_bytes();
     let last = [&first[..], &[u8::MAX]].concat();
     let bodies = backend.range(Table::Bodies, &first..&last, usize::MAX);
@@ -69,7 +72,7 @@ pub(crate) fn damage(backend: &MemoryBackend, key: Key) {
 }
 
 /// Changes a database and keeps its version, so that its store does not notice.
-pub(crate) fn tamper(backend: &MemoryBackend, changes: &[Change]) {
+pub fn tamper(backend: &MemoryBackend, changes: &[Change]) {
     loop {
         let version = backend.version().unwrap();
         // A conflict means that the store has committed meanwhile.
