@@ -4,55 +4,39 @@
 //! A command parses its `arguments`, chooses a node in a `session`, sends requests with the
 //! `client`, and returns an `Output` or a `Failure`.
 
+mod admin;
 mod arguments;
 mod bootstrap;
 mod client;
 mod config;
-mod connect;
-mod crawl;
 mod data_directory;
 mod external_store;
 mod failure;
+mod file;
 mod format;
-mod forward;
-mod gc;
-mod get;
 mod input;
 mod key;
 mod key_value;
-mod leave;
 mod location;
 mod log;
 mod lookup;
-mod ls;
 mod member;
-mod member_files;
-mod network;
 mod output;
 mod own_node;
 mod parse;
-mod path_log;
-mod pin;
 mod ping;
-mod pipe;
-mod problems;
 mod progress;
 mod provide;
-mod put;
 mod record;
-mod resolve;
 mod run;
 mod saved_settings;
-mod secret_file;
 mod service;
 mod session;
 mod signals;
 mod signed;
 mod status;
-mod store;
 mod system_service;
 mod testnet;
-mod token;
 mod ui;
 mod untrusted;
 mod versions;
@@ -153,33 +137,33 @@ enum Command {
     Ui(ui::Args),
     /// Create or join a network of your own machines
     #[command(subcommand)]
-    Network(network::Command),
+    Network(member::network::Command),
     /// Add, list or revoke the members of that network
     #[command(subcommand)]
     Member(member::Command),
     /// Add, list, remove or verify pins, which keep files from expiring
     #[command(subcommand)]
-    Pin(pin::Command),
+    Pin(file::pin::Command),
     /// Free space now: delete expired records and the chunks of removed pins
-    Gc(gc::Args),
+    Gc(file::gc::Args),
     /// Hand all records of a running node over to the other nodes, and stop it for good
-    Leave(leave::LeaveArgs),
+    Leave(admin::leave::LeaveArgs),
     /// Stop counting a machine that is gone for good
-    Forget(leave::ForgetArgs),
+    Forget(admin::leave::ForgetArgs),
     /// Copy a store to or from PostgreSQL, or sweep its bucket
     #[command(subcommand)]
-    Store(store::Command),
+    Store(admin::store::Command),
     /// Watch Kademlia at work among 100 nodes on this machine
     Testnet(testnet::Args),
     /// Print the token for the HTTP API on TCP
-    Token(token::Args),
+    Token(admin::token::Args),
     /// Store a file or a directory, and print its key
-    Put(put::Args),
+    Put(file::put::Args),
     /// Fetch a file or a directory by its key or name
-    Get(get::Args),
+    Get(file::get::Args),
     /// List a stored directory
-    #[command(after_help = ls::HELP)]
-    Ls(resolve::LocationArgs),
+    #[command(after_help = file::ls::HELP)]
+    Ls(file::resolve::LocationArgs),
     /// Store, read, watch or delete a value under any key (STORE, FIND_VALUE)
     #[command(subcommand, after_help = key_value::HELP)]
     Kv(key_value::Command),
@@ -198,13 +182,13 @@ enum Command {
     #[command(subcommand)]
     Service(service::Command),
     /// Wait for one peer to connect, then exchange standard input and output
-    Listen(connect::ListenArgs),
+    Listen(service::connect::ListenArgs),
     /// Connect standard input and output to a service or a listening peer
-    Connect(connect::ConnectArgs),
+    Connect(service::connect::ConnectArgs),
     /// Forward a local TCP port to a service, like `ssh -L`
-    Forward(forward::ForwardArgs),
+    Forward(service::forward::ForwardArgs),
     /// Crawl the network and report its size, latency and dead contacts
-    Crawl(crawl::Args),
+    Crawl(admin::crawl::Args),
     /// Print a completion script for a shell
     #[command(after_help = "Example:\n  kad-node completions bash > \
             /usr/share/bash-completion/completions/kad-node")]
@@ -299,21 +283,21 @@ impl Command {
         };
         let running = match self {
             Self::Key(command) => return key::execute(command),
-            Self::Token(args) => return token::execute(&args),
+            Self::Token(args) => return admin::token::execute(&args),
             Self::Completions { shell } => return Ok(completions(shell)),
             Self::Status(args) => interruptible(status::execute(args)),
             Self::Peers(args) => interruptible(status::peers(args)),
             Self::Ui(args) => interruptible(ui::execute(args)),
-            Self::Network(command) => interruptible(network::execute(command)),
+            Self::Network(command) => interruptible(member::network::execute(command)),
             Self::Member(command) => interruptible(member::execute(command)),
-            Self::Leave(args) => interruptible(leave::leave(args)),
-            Self::Forget(args) => interruptible(leave::forget(args)),
-            Self::Store(command) => interruptible(store::execute(command)),
-            Self::Put(args) => interruptible(put::execute(args)),
-            Self::Get(args) => interruptible(get::execute(args)),
-            Self::Ls(args) => interruptible(ls::execute(args)),
-            Self::Pin(command) => interruptible(pin::execute(command)),
-            Self::Gc(args) => interruptible(gc::execute(args)),
+            Self::Leave(args) => interruptible(admin::leave::leave(args)),
+            Self::Forget(args) => interruptible(admin::leave::forget(args)),
+            Self::Store(command) => interruptible(admin::store::execute(command)),
+            Self::Put(args) => interruptible(file::put::execute(args)),
+            Self::Get(args) => interruptible(file::get::execute(args)),
+            Self::Ls(args) => interruptible(file::ls::execute(args)),
+            Self::Pin(command) => interruptible(file::pin::execute(command)),
+            Self::Gc(args) => interruptible(file::gc::execute(args)),
             Self::Kv(command) => interruptible(key_value::execute(command)),
             Self::Record(command) => interruptible(record::execute(command)),
             Self::Provide(args) => interruptible(provide::provide(args)),
@@ -324,10 +308,10 @@ impl Command {
             // These commands handle signals themselves.
             Self::Run(args) => run::execute(*args).boxed_local(),
             Self::Testnet(args) => testnet::execute(args).boxed_local(),
-            Self::Listen(args) => connect::listen(args).boxed_local(),
-            Self::Connect(args) => connect::connect(args).boxed_local(),
-            Self::Forward(args) => forward::forward(args).boxed_local(),
-            Self::Crawl(args) => crawl::execute(args).boxed_local(),
+            Self::Listen(args) => service::connect::listen(args).boxed_local(),
+            Self::Connect(args) => service::connect::connect(args).boxed_local(),
+            Self::Forward(args) => service::forward::forward(args).boxed_local(),
+            Self::Crawl(args) => admin::crawl::execute(args).boxed_local(),
         };
         running.await
     }

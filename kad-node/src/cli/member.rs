@@ -1,5 +1,8 @@
 //! `member add`, `member ls`, `member revoke` and `member restore`.
 
+pub(crate) mod files;
+pub(crate) mod network;
+
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
@@ -18,12 +21,12 @@ use crate::api::types::{
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
 use crate::cli::failure::{EXIT_USAGE, Failure};
+use crate::cli::file::pin::list as pin_list;
 use crate::cli::format::{Columns, counted, date};
 use crate::cli::key::read_secret;
-use crate::cli::member_files::authority_path;
+use crate::cli::member::files::authority_path;
 use crate::cli::output::{CommandResult, Output, notice, warn};
 use crate::cli::parse::parse_time;
-use crate::cli::pin::list as pin_list;
 use crate::cli::progress::{NOTICE_INTERVAL, alongside};
 use crate::cli::session::running_node;
 use crate::members::{JoinFile, MemberName, NameOrId};

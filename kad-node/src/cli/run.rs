@@ -31,7 +31,7 @@ use crate::cli::external_store::{self, ExternalStore};
 use crate::cli::failure::{Failure, error_chain};
 use crate::cli::key::client_key;
 use crate::cli::log::Log;
-use crate::cli::member_files;
+use crate::cli::member;
 use crate::cli::output::{CommandResult, Output};
 use crate::cli::saved_settings::{self, SavedSettings};
 use crate::cli::signals::{Signals, catch_signal};
@@ -212,7 +212,7 @@ async fn spawn(args: &Args, start: &Start) -> Result<Node, Failure> {
     })?;
     if let Some(data) = data {
         if let (Some(file), Some(_)) = (&settings.membership, &settings.join) {
-            let saved = member_files::save(file, data);
+            let saved = member::files::save(file, data);
             if let Err(error) = saved {
                 // A node has to start on a full disk.
                 tracing::warn!("{error}; give --join again at the next start");

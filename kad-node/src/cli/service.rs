@@ -1,5 +1,10 @@
 //! `service`: adds, lists and removes services.
 
+pub(crate) mod connect;
+pub(crate) mod forward;
+mod path_log;
+mod pipe;
+
 use std::time::Duration;
 
 use clap::{Args, Subcommand};

@@ -18,7 +18,7 @@ use crate::cli::parse::{
     parse_duration, parse_external_address, parse_listen, parse_max_storage, parse_rate,
 };
 use crate::cli::saved_settings::{Changes, SavedSettings};
-use crate::cli::{member_files, system_service};
+use crate::cli::{member, system_service};
 use crate::{Builder, DenyList, Mdns};
 
 /// The UDP port without `--listen`.
@@ -181,12 +181,12 @@ impl Args {
                 data.refuse_foreign()
             });
         }
-        let mut membership = member_files::read(join.as_deref(), data.as_ref())?;
+        let mut membership = member::files::read(join.as_deref(), data.as_ref())?;
         let mut saved = None;
         if let Some(data) = &data {
             saved = SavedSettings::read(data)?;
             if let Some(file) = &mut membership {
-                member_files::replace_if_superseded(file, data)?;
+                member::files::replace_if_superseded(file, data)?;
             }
         }
         let inherited = match &saved {

@@ -7,10 +7,10 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 
 use crate::api::{Access, Api, GatewayContent, Hosts, serve};
+use crate::cli::admin::token::Token;
 use crate::cli::config::{ContentSetting, Settings};
 use crate::cli::data_directory::{BACKLOG, DataDirectory};
 use crate::cli::failure::Failure;
-use crate::cli::token::Token;
 
 /// Open ports. Their connections wait until the node has started.
 pub(super) struct Listeners {

@@ -21,14 +21,14 @@ use crate::api::types::{
 use crate::cli::arguments::{CopiesArgs, JoinArgs};
 use crate::cli::client::Client;
 use crate::cli::failure::{EXIT_FAILURE, Failure};
+use crate::cli::file::pin::list::{Filter, List, pins};
+use crate::cli::file::problems::Problems;
+use crate::cli::file::secret_file;
 use crate::cli::format::{self, Columns, counted, until};
 use crate::cli::input::{Input, Origin, parse_exclusion};
 use crate::cli::output::{CommandResult, Output, notice, stdout, stdout_failure, warn};
 use crate::cli::parse::{parse_duration, parse_keep};
-use crate::cli::pin::list::{Filter, List, pins};
-use crate::cli::problems::Problems;
 use crate::cli::progress::Progress;
-use crate::cli::secret_file;
 use crate::cli::session::Session;
 use crate::files::directory::{PackOptions, Totals};
 use crate::files::tree::MAX_CHUNK;

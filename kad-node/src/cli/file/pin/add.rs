@@ -10,12 +10,12 @@ use crate::api::types::{AddPinQuery, Code, FollowQuery, NameVersion, Pin, PinSta
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
 use crate::cli::failure::{EXIT_USAGE, Failure};
+use crate::cli::file::resolve::{check_not_a_record, explain, key_of};
 use crate::cli::format::counted;
 use crate::cli::location::{Location, Target};
 use crate::cli::output::{CommandResult, Output};
 use crate::cli::parse::parse_keep;
 use crate::cli::progress::{Progress, alongside};
-use crate::cli::resolve::{check_not_a_record, explain, key_of};
 use crate::cli::session::running_node;
 use crate::files::Name;
 use crate::members::NameOrId;

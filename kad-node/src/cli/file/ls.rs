@@ -7,9 +7,9 @@ use percent_encoding::percent_decode_str;
 use crate::api::types::{Entry, EntryKind, ListingQuery, Timestamp};
 use crate::cli::client::PAGE_SIZE;
 use crate::cli::client::file::RemoteFile;
+use crate::cli::file::resolve::LocationArgs;
 use crate::cli::format::date;
 use crate::cli::output::{CommandResult, Output};
-use crate::cli::resolve::LocationArgs;
 use crate::cli::untrusted::Untrusted;
 
 pub(crate) const HELP: &str =

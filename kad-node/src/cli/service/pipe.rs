@@ -19,7 +19,7 @@ use crate::cli::client::events::Events;
 use crate::cli::client::{Client, Request, disconnected, read_header};
 use crate::cli::failure::{EXIT_FAILURE, Failure};
 use crate::cli::output::{self, CommandResult, Output};
-use crate::cli::path_log::PathLog;
+use crate::cli::service::path_log::PathLog;
 
 /// The largest read in bytes. Each read and write of standard input and output goes through another
 /// thread.

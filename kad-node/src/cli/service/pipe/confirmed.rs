@@ -12,7 +12,7 @@ use tokio::sync::SetOnce;
 use tokio::time::sleep;
 
 use super::CLOSE_TIMEOUT;
-use crate::cli::path_log::PathLog;
+use crate::cli::service::path_log::PathLog;
 use crate::cli::untrusted::Untrusted;
 
 const DATA: u8 = 0;

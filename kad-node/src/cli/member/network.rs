@@ -18,7 +18,7 @@ use crate::cli::data_directory::{DataDirectory, SocketGuard};
 use crate::cli::failure::{EXIT_USAGE, Failure};
 use crate::cli::format::Columns;
 use crate::cli::key::{client_key, read_key};
-use crate::cli::member_files;
+use crate::cli::member::files;
 use crate::cli::output::{CommandResult, Output};
 use crate::cli::saved_settings::{Changes, SavedSettings};
 use crate::members::{JoinFile, MemberError, MemberName};
@@ -110,13 +110,13 @@ async fn join(path: &Path, data: &DataDirectory) -> CommandResult {
             .with_hint("give the file that 'kad-node member add NAME' prints on a member")
     })?;
     let next = if let Some(_lock) = lock(data)? {
-        if let Some(current) = member_files::read(None, Some(data))?
+        if let Some(current) = files::read(None, Some(data))?
             && !file.can_replace(&current)
         {
             return Err(Problem::from(MemberError::AlreadyAMember(current.network)).into());
         }
-        member_files::check_not_superseded(&file, data)?;
-        member_files::save(&file, data)?;
+        files::check_not_superseded(&file, data)?;
+        files::save(&file, data)?;
         format!("Start the node with '{}'.", data.run_command())
     } else {
         let client = Client::Daemon(data.clone());
@@ -198,7 +198,7 @@ async fn create(args: Args) -> CommandResult {
     let has_membership = || data.path.join(MEMBER_FILE).exists();
     if has_membership() {
         // The users of the system service cannot read its join file.
-        let failure = match member_files::read(None, Some(&data)) {
+        let failure = match files::read(None, Some(&data)) {
             Ok(Some(file)) => Failure::usage(MemberError::AlreadyAMember(file.network)),
             _ => Failure::usage("this node is already a member of a network"),
         };
@@ -209,7 +209,7 @@ async fn create(args: Args) -> CommandResult {
             .with_hint("give a name with --member")
     })?;
     let authority = client_key(None)?;
-    let path = member_files::authority_path(args.authority.as_deref(), &data);
+    let path = files::authority_path(args.authority.as_deref(), &data);
     if let (None, Some(directory)) = (&args.authority, path.parent()) {
         let created = fs::DirBuilder::new()
             .recursive(true)
@@ -274,7 +274,7 @@ impl Args {
         );
         file.parameters = settings.parameters;
         file.address = self.address.clone();
-        member_files::save(&file, data)
+        files::save(&file, data)
     }
 
     async fn create_in_daemon(

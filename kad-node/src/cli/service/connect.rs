@@ -13,9 +13,9 @@ use crate::cli::failure::Failure;
 use crate::cli::key::random_secret;
 use crate::cli::output::{self, CommandResult, Output, eprint_line, notice};
 use crate::cli::parse::parse_listen;
-use crate::cli::pipe::Pipe;
 use crate::cli::progress::Progress;
 use crate::cli::service::allow_list;
+use crate::cli::service::pipe::Pipe;
 use crate::cli::session::{Role, with_peer_node};
 use crate::services::{Allowed, Invitation, ServiceAddress};
 

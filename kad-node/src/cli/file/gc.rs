@@ -4,9 +4,9 @@ use indicatif::DecimalBytes;
 
 use crate::api::types::{CollectQuery, Collected};
 use crate::cli::arguments::NodeArgs;
+use crate::cli::file::pin::list;
 use crate::cli::format::counted;
 use crate::cli::output::{CommandResult, Output};
-use crate::cli::pin::list;
 use crate::cli::session::running_node;
 
 #[derive(Debug, clap::Args)]
