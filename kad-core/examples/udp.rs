@@ -7,8 +7,9 @@ use std::io::ErrorKind::{ConnectionReset, Interrupted, TimedOut, WouldBlock};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
+use kad_core::endpoint::{Config, Endpoint, Event, Output, PutOptions};
 use kad_core::wire::Scope;
-use kad_core::{Config, Contact, Endpoint, Event, Keypair, Kind, Now, Output, PutOptions, Record};
+use kad_core::{Contact, Keypair, Kind, Now, Record};
 use kad_store::{Limits, Store};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;

@@ -1,4 +1,52 @@
-//! A complete node for any medium that carries datagrams.
+//! A complete node for any medium that carries datagrams (feature `wire`).
+//!
+//! [`Endpoint`] is a sans-IO driver of [`Kademlia`]: it takes and returns datagrams. It signs and
+//! retransmits messages, validates addresses, and calls a [`RecordStore`]. `examples/udp.rs` runs
+//! it over UDP.
+//!
+//! # Example
+//!
+//! Two endpoints in one process. Their addresses are the numbers 0 and 1; see
+//! [`EncodeAddress`] for other kinds.
+//!
+//! ```
+//! use kad_core::endpoint::{Config, Endpoint, Event, Output, PutOptions};
+//! use kad_core::{Contact, Duration, Instant, Keypair, Now, Record, UnixTime};
+//! use kad_store::{Limits, Store};
+//!
+//! let config = Config::builder("example").max_frame(1200).build()?;
+//! let start = UnixTime::from_secs(1_800_000_000);
+//! let mut now = Now { monotonic: Instant::ZERO, unix: start };
+//! let mut nodes = [1, 2].map(|secret| {
+//!     // Both are random in a real node.
+//!     let keypair = Keypair::from_secret(&[secret; 32]);
+//!     let seed = 7;
+//!     Endpoint::new(keypair, config.clone(), Store::in_memory(Limits::default()), seed, now)
+//! });
+//! let record = Record::immutable(b"hello", start + Duration::from_secs(3600), config.rules(), start)?;
+//!
+//! let peer = Contact::new(nodes[1].id(), 1_u32);
+//! nodes[0].bootstrap(now, &[peer]);
+//! let mut node = 0;
+//! let stored = loop {
+//!     match nodes[node].poll_output() {
+//!         Output::Transmit { to, bytes } => nodes[to as usize].handle_datagram(now, node as u32, &bytes),
+//!         Output::Event(Event::Bootstrapped(_, result)) => {
+//!             result?;
+//!             nodes[node].put(now, record.clone(), PutOptions::default())?;
+//!         }
+//!         Output::Event(Event::Put(_, result)) => break result?,
+//!         Output::Event(_) => {}
+//!         Output::Timeout(at) if at <= now.monotonic => nodes[node].handle_timeout(now),
+//!         // A real driver waits for a datagram or the timeout here.
+//!         Output::Timeout(_) => (node, now.monotonic) = (1 - node, now.monotonic + Duration::from_millis(1)),
+//!     }
+//! };
+//! assert_eq!(stored.holders, [peer]);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Source files
 //!
 //! | file | content |
 //! |---|---|
@@ -40,15 +88,16 @@ pub use self::put::{PutError, PutOptions, Stored};
 use self::requester::Requester;
 use self::responder::Responder;
 use self::watch::{MAX_WATCHES, Watch};
-use crate::raw::{
-    Command, Event as RawEvent, Failure, Finished, Input, Kademlia, Outbox, Output as RawOutput,
-    Read, Slot, Source, WRITER_BURST, WriteLimits,
-};
-use crate::record::chosen_key;
+use crate::limits::source::Source;
+use crate::limits::write_limits::{WRITER_BURST, WriteLimits};
+use crate::protocol::message::Failure;
+use crate::query::outcome::{self, Finished};
+use crate::record::{Slot, chosen_key};
 use crate::wire::EncodeAddress;
 use crate::{
-    Access, BanTarget, Contact, Duration, Instant, Key, Keypair, Kind, Listing, NodeId, Now,
-    QueryError, QueryId, Record, RecordStore, Rules, TooManyBans, Verdict, outcome,
+    Access, BanTarget, Command, Contact, Duration, Event as RawEvent, Input, Instant, Kademlia,
+    Key, Keypair, Kind, Listing, NodeId, Now, Outbox, Output as RawOutput, QueryError, QueryId,
+    Read, Record, RecordStore, Rules, TooManyBans, Verdict,
 };
 
 /// A Kademlia node that exchanges datagrams with addresses of type `A`, and keeps its records in
@@ -231,7 +280,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     }
 
     /// Reads a key-value pair: [`get`](Self::get) with the [`chosen_key`] of `key`. The
-    /// [`author`](crate::raw::RawRecord::author) of the record is its writer.
+    /// [`author`](crate::record::RawRecord::author) of the record is its writer.
     pub fn get_pair(&mut self, now: Now, key: &[u8]) -> QueryId {
         self.get(now, chosen_key(key), Kind::KeyValue)
     }

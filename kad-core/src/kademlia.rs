@@ -38,8 +38,8 @@ use self::store::PendingStoreOp;
 use crate::limits::write_limits::{REWRITE_BURST, WriteLimits};
 use crate::query::Query;
 use crate::query::requests::{Requests, TimeoutEstimator};
-use crate::raw::{Command, Config, Event, Input, Outbox, Output, Prefix, Stats};
 use crate::replication::storing_nodes::StoringNodes;
+use crate::replication::summary::Prefix;
 use crate::replication::{ForwardingCredit, Replication};
 use crate::routing::density::{Density, NetworkSize, Samples};
 use crate::routing::maintenance::Maintenance;
@@ -48,7 +48,10 @@ use crate::routing::table::{ClosestScratch, RoutingTable};
 use crate::util::rng::Rng;
 use crate::util::slab::{Handle, Slab};
 use crate::util::timers::{Timer, Timers};
-use crate::{Address, Instant, Key, NodeId, Now, QueryId};
+use crate::{
+    Address, Command, Config, Event, Input, Instant, Key, NodeId, Now, Outbox, Output, QueryId,
+    Stats,
+};
 
 /// Timers that one [`Input::Timeout`] handles, to limit its output. The rest follows a microsecond
 /// later.
@@ -56,7 +59,7 @@ const MAX_TIMERS_PER_INPUT: usize = 64;
 
 /// A Kademlia node without clock, socket, disk or entropy.
 ///
-/// The [module documentation](crate::raw) has the loop that drives it, and the contract with the
+/// The [crate documentation](crate) has the loop that drives it, and the contract with the
 /// driver.
 #[derive(Debug)]
 pub struct Kademlia<A> {

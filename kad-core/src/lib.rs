@@ -1,4 +1,9 @@
-//! Kademlia as a state machine: no clock, socket, thread, disk or entropy.
+//! Kademlia as a sans-IO state machine: no clock, socket, thread, disk or entropy.
+//!
+//! [`Kademlia`] is one node of the DHT. It is a function from an [`Input`] to [`Output`]s, with one
+//! timer. The caller, the *driver*, owns the socket, the store and the clock; the same inputs give
+//! the same outputs. So the same code runs over QUIC, and with a hundred thousand nodes in one
+//! simulation. No input can fail: an invalid message of a peer increments a counter in [`Stats`].
 //!
 //! A node keeps a table of contacts that have answered it: many near its own id, few far away. A
 //! **lookup** asks the closest known contacts for closer ones until the k closest have answered.
@@ -9,80 +14,140 @@
 //! difference. It stores its own records again once a day, or after half of their lifetime if that
 //! is sooner.
 //!
-//! The caller, the *driver*, owns the socket and the clock; the same inputs give the same outputs.
-//! A [`Record`] exists only verified. There are two interfaces:
-//!
-//! - **[`Endpoint`]** takes and returns datagrams. It needs `features = ["wire"]`, also for its
-//!   documentation. Begin there; `examples/udp.rs` runs it over UDP.
-//! - [`raw`] has the state machine below it, which also runs over QUIC and with a hundred thousand
-//!   nodes in one simulation.
-//!
-//! To read the source, begin with `kademlia.rs`. `lookup.rs` explains how a lookup ends,
-//! `kademlia/admission.rs` where a STORE is refused, and `replication.rs` how records stay alive.
-//!
-//! Paths such as `docs/reference/protocol.md` name documents in the source repository of Nautilus
-//! KAD, the project of this crate.
+//! The driver encodes and retransmits messages, validates addresses, and [counts](outcome::Votes)
+//! the verdicts of a write. For a medium that carries datagrams, [`endpoint`] has a complete driver
+//! (feature `wire`).
 //!
 //! # Example
 //!
-//! Two endpoints in one process. Their addresses are the numbers 0 and 1; see
-//! [`wire::EncodeAddress`] for other kinds.
+//! Two nodes in one process, over a link with a delay of 1 ms:
 //!
 //! ```
-//! # #[cfg(feature = "wire")] {
-//! use kad_core::*;
-//! use kad_store::{Limits, Store};
+//! use std::collections::VecDeque;
+//! use std::sync::Arc;
 //!
-//! let config = Config::builder("example").max_frame(1200).build()?;
-//! let start = UnixTime::from_secs(1_800_000_000);
-//! let mut now = Now { monotonic: Instant::ZERO, unix: start };
-//! let mut nodes = [1, 2].map(|secret| {
-//!     // Both are random in a real node.
-//!     let keypair = Keypair::from_secret(&[secret; 32]);
-//!     let seed = 7;
-//!     Endpoint::new(keypair, config.clone(), Store::in_memory(Limits::default()), seed, now)
-//! });
-//! let record = Record::immutable(b"hello", start + Duration::from_secs(3600), config.rules(), start)?;
-//!
-//! let peer = Contact::new(nodes[1].id(), 1_u32);
-//! nodes[0].bootstrap(now, &[peer]);
-//! let mut node = 0;
-//! let stored = loop {
-//!     match nodes[node].poll_output() {
-//!         Output::Transmit { to, bytes } => nodes[to as usize].handle_datagram(now, node as u32, &bytes),
-//!         Output::Event(Event::Bootstrapped(_, result)) => {
-//!             result?;
-//!             nodes[node].put(now, record.clone(), PutOptions::default())?;
-//!         }
-//!         Output::Event(Event::Put(_, result)) => break result?,
-//!         Output::Event(_) => {}
-//!         Output::Timeout(at) if at <= now.monotonic => nodes[node].handle_timeout(now),
-//!         // A real driver waits for a datagram or the timeout here.
-//!         Output::Timeout(_) => (node, now.monotonic) = (1 - node, now.monotonic + Duration::from_millis(1)),
-//!     }
+//! use kad_core::{
+//!     Command, Config, Contact, Duration, Event, Input, Instant, Kademlia, Keypair, Now, Outbox,
+//!     Output, ReplyId, StoreReply, UnixTime, outcome,
 //! };
-//! assert_eq!(stored.holders, [peer]);
-//! # }
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//!
+//! let config = Arc::new(Config::default());
+//! let mut now = Now { monotonic: Instant::ZERO, unix: UnixTime::from_secs(1_800_000_000) };
+//! let ids = [1, 2].map(|secret| Keypair::from_secret(&[secret; 32]).node_id());
+//! // The address of a node is its index in this array.
+//! let mut nodes = ids.map(|id| Kademlia::<u32>::new(id, Arc::clone(&config), 7, now));
+//! let contact = |node: u32| Contact::new(ids[node as usize], node);
+//!
+//! let mut outbox = Outbox::new();
+//! let mut link = VecDeque::new();
+//! let mut requests = Vec::new(); // The sender and the id of each request; its index is the reply id.
+//! let mut node = 0;
+//! let mut deadlines = [now.monotonic; 2];
+//! nodes[0].query(now, Command::Bootstrap { contacts: vec![contact(1)] }, &mut outbox);
+//! let result = 'run: loop {
+//!     while let Some(output) = outbox.pop() {
+//!         match output {
+//!             Output::Request { id, to, request } => {
+//!                 requests.push((node, id));
+//!                 let from = contact(node);
+//!                 let reply_to = ReplyId(requests.len() as u64 - 1);
+//!                 let input = Input::Request { from, client_mode: false, reply_to, request };
+//!                 link.push_back((to.address, input));
+//!             }
+//!             Output::Response { reply_to, response } => {
+//!                 let (sender, id) = requests[reply_to.0 as usize];
+//!                 link.push_back((sender, Input::Response { id, response, rtt: None }));
+//!             }
+//!             Output::Store { id, .. } => link.push_back((node, Input::Store { id, reply: StoreReply::Failed })),
+//!             Output::Deadline(at) => deadlines[node as usize] = at,
+//!             Output::Event(Event::Bootstrapped(finished)) => break 'run finished.result,
+//!             Output::Event(_) | Output::Cancel { .. } => {}
+//!         }
+//!     }
+//!     now.monotonic = now.monotonic + Duration::from_millis(1);
+//!     let (to, input) = link.pop_front().unwrap_or_else(|| {
+//!         // No message is in transit: advance to the earlier deadline.
+//!         let node = u32::from(deadlines[1] < deadlines[0]);
+//!         now.monotonic = now.monotonic.max(deadlines[node as usize]);
+//!         (node, Input::Timeout)
+//!     });
+//!     node = to;
+//!     nodes[node as usize].handle(now, input, &mut outbox);
+//! };
+//! assert_eq!(result, Ok(outcome::Bootstrapped { contacts: 1 }));
+//! assert!(nodes[0].table().get(ids[1]).is_some());
 //! ```
+//!
+//! # The contract
+//!
+//! 1. Start queries with [`Kademlia::query`], and pass everything else that happens to
+//!    [`Kademlia::handle`]. The monotonic clock must not go back; the wall clock may jump.
+//! 2. Carry out the outputs in the [`Outbox`] in order.
+//! 3. Pass [`Input::Timeout`] at the latest [`Output::Deadline`], after the messages that have
+//!    arrived before. The first call outputs the first deadline; an early timeout is harmless.
+//!
+//! Each of these has exactly one answer:
+//!
+//! | from | answer |
+//! |---|---|
+//! | [`Output::Request`] | [`Input::Response`] or [`Input::Failure`], unless [`Output::Cancel`] comes first |
+//! | [`Output::Store`] | [`Input::Store`] |
+//! | [`Input::Request`] | [`Output::Response`], at once or after an [`Input::Store`] |
+//! | [`Kademlia::query`] | the [`Event`] that the [`Command`] names, unless [`Input::Cancel`] comes first |
+//!
+//! Late and repeated responses have no effect. The core has a timeout for each request, so a
+//! transport needs none. The transport checks that a response comes from the peer that was asked,
+//! and proves the id of the sender of each request.
+//! [`contract::Checked`](crate::driver::contract::Checked) checks a driver in tests.
+//!
+//! # Bounds
+//!
+//! Everything that grows has a limit. Fixed limits are documented at their constants. The
+//! [`Config`] sets the rest:
+//!
+//! | what | limit | when reached |
+//! |---|---|---|
+//! | contacts of a bucket, and their replacements | [`TableConfig`](crate::routing::table::TableConfig) | the new contact becomes a replacement, and the oldest is pinged; the oldest replacement is dropped |
+//! | contacts of an address group | [`GroupLimits`](crate::routing::table::GroupLimits) | [`RejectReason::Diversity`](crate::routing::table::RejectReason) |
+//! | queries of the application | [`Config::max_queries`] | [`QueryError::TooMany`] |
+//! | queries, with read repairs and writes that continue in the background | twice [`Config::max_queries`] | the repair is skipped, the write is cancelled |
+//! | requests of a lookup in flight | [`Config::alpha`] a path; k near the target and when no response brings progress | the others wait |
+//! | requests of peers that wait for the store | [`Tuning::max_pending_requests`](driver::Tuning::max_pending_requests) | [`Rejection::Busy`](protocol::Rejection::Busy) |
+//! | versions of a record stored for others | 16 and one each [`Tuning::rewrite_interval`](driver::Tuning::rewrite_interval) | [`Verdict::RateLimited`] |
+//!
+//! # Reading the source
+//!
+//! | module | content |
+//! |---|---|
+//! | `kademlia` | the state machine; begin here |
+//! | [`routing`] | ids, the XOR distance and the k-buckets |
+//! | `lookup`, `query` | the iterative lookup; the reads, writes and joins that use it |
+//! | [`record`] | the kinds of record, and their verification |
+//! | [`replication`] | the replica set of a key, republishing and repair |
+//! | [`protocol`], [`wire`] | the messages, and their encoding |
+//! | [`limits`] | bans, quotas and rate limits |
+//! | [`driver`] | inputs, outputs and settings |
+//!
+//! Paths such as `docs/reference/protocol.md` name documents in the source repository of Nautilus
+//! KAD, the project of this crate.
 //!
 //! # Terms
 //!
 //! | term | meaning |
 //! |---|---|
-//! | holder | a node that stores a replica of a record; [`raw::sort_holders`] says which nodes should |
-//! | [slot](raw::Slot) | key, kind and subkey of a record; a store keeps one version per slot |
+//! | holder | a node that stores a replica of a record; [`replication::sort_holders`] says which nodes should |
+//! | [slot](record::Slot) | key, kind and subkey of a record; a store keeps one version per slot |
 //! | [verdict](Verdict) | the result of storing one record at one node: an acknowledgement, or the reason of a refusal |
 //! | own record | a record that this node has pinned: it is republished and never expires there |
 //! | due time | when a stored record is republished if it is an own one, or else checked against its holders |
-//! | [source](raw::Source) | the address group of the peer that sent a record; quotas count by source |
-//! | [mark](raw::RawRecord::mark) | a 96-bit hash of one version of a record, by which holders compare their stores |
+//! | [source](limits::Source) | the address group of the peer that sent a record; quotas count by source |
+//! | [mark](record::RawRecord::mark) | a 96-bit hash of one version of a record, by which holders compare their stores |
 //!
 //! # Features
 //!
-//! `wire`: [`Endpoint`] and the codec. `mainline`: a client of BitTorrent's DHT around the same
+//! `wire`: [`endpoint`] and the codec. `mainline`: a client of BitTorrent's DHT around the same
 //! state machine. `std`: `Now::system`. `serde`: `Serialize` and `Deserialize` for ids, keys,
-//! contacts, unverified records and the [messages between nodes](raw#messages).
+//! contacts, unverified records and the [messages between nodes](protocol).
 #![no_std]
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
@@ -92,32 +157,32 @@ extern crate alloc;
 extern crate std;
 
 pub mod crypto;
-mod driver;
+pub mod driver;
 #[cfg(feature = "wire")]
-mod endpoint;
+pub mod endpoint;
 mod kademlia;
-mod limits;
+pub mod limits;
 mod lookup;
 #[cfg(feature = "mainline")]
 pub mod mainline;
-mod protocol;
+pub mod protocol;
 mod query;
-pub mod raw;
 pub mod record;
-mod replication;
-mod routing;
+pub mod replication;
+pub mod routing;
 mod util;
 #[cfg(feature = "wire")]
 pub mod wire;
 
 pub use self::crypto::{Keypair, PublicKey};
-pub use self::driver::contract;
-pub use self::driver::input::QueryId;
-pub use self::driver::time::{Duration, Instant, Now, UnixTime};
-#[cfg(feature = "wire")]
-pub use self::endpoint::{
-    Config, ConfigBuilder, ConfigError, Endpoint, Event, Output, PutError, PutOptions, Stored,
+pub use self::driver::config::{Config, NetworkKind};
+pub use self::driver::input::{
+    Command, Input, QueryId, Read, ReplyId, RequestId, StoreId, StoreReply,
 };
+pub use self::driver::output::{Event, Outbox, Output, StoreOp};
+pub use self::driver::stats::Stats;
+pub use self::driver::time::{Duration, Instant, Now, UnixTime};
+pub use self::kademlia::Kademlia;
 pub use self::limits::access::{
     Access, BanTarget, MAX_BANS, ParseBanTargetError, Subnet, TooManyBans,
 };
@@ -130,7 +195,11 @@ pub use self::record::{
     Announcement, Checked, KeyValueVersion, Kind, MutableVersion, Record, RecordError, RecordType,
     RecordTypeId, Rules, Verdict,
 };
-pub use self::replication::summary;
 pub use self::routing::contact::{Address, Contact};
 pub use self::routing::id::{Distance, Key, NodeId, ParseIdError, Subkey};
-pub use self::routing::table;
+
+// Former paths, until the other crates have been converted.
+#[doc(hidden)]
+pub mod raw;
+#[doc(hidden)]
+pub use self::{driver::contract, replication::summary, routing::table};

@@ -1,5 +1,7 @@
 //! Limits on peers: bans, quotas and rate limits.
 //!
+//! # Source files
+//!
 //! | file | content |
 //! |---|---|
 //! | `access.rs` | which peers a node admits, and bans of ids and subnets |
@@ -11,3 +13,9 @@ pub(crate) mod shares;
 pub(crate) mod source;
 pub(crate) mod token_bucket;
 pub(crate) mod write_limits;
+
+pub use self::access::Bans;
+pub use self::shares::{Shares, eviction_victim, is_within_share};
+pub use self::source::Source;
+pub use self::token_bucket::TokenBucket;
+pub use self::write_limits::{REWRITE_BURST, WRITER_BURST, WriteLimits};

@@ -37,8 +37,8 @@ use alloc::vec::Vec;
 use self::paths::PathCheck;
 pub(crate) use self::referrers::Referrers;
 use self::shortlist::{Candidate, Hint, Shortlist, State};
-use crate::raw::{NetworkKind, Prefix};
-use crate::{Address, Contact, Distance, Duration, Key, NodeId};
+use crate::replication::summary::Prefix;
+use crate::{Address, Contact, Distance, Duration, Key, NetworkKind, NodeId};
 
 /// The parameters of a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -652,7 +652,7 @@ const SHORTLIST_PER_RESULT: usize = 10;
 
 /// The minimum capacity of the shortlist, so that with a small k all seeds of a bootstrap fit, most
 /// of them dead.
-const MIN_SHORTLIST: usize = crate::raw::MAX_SEEDS;
+const MIN_SHORTLIST: usize = crate::driver::input::MAX_SEEDS;
 
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! A client of BitTorrent's Mainline DHT, without I/O (feature `mainline`).
 //!
 //! [`Client`] translates between KRPC datagrams and an unchanged
-//! [`Kademlia`](crate::raw::Kademlia), which has the routing table, runs the lookups and decides
+//! [`Kademlia`](crate::Kademlia), which has the routing table, runs the lookups and decides
 //! how long to wait. The 160 bits of a Mainline id are the upper bits of a
 //! [`NodeId`](crate::NodeId), and the rest is zero.
 //!

@@ -34,13 +34,15 @@ pub(crate) use self::single::SingleRequest;
 pub(crate) use self::store::{StoreReason, StoreTask};
 use self::trace::Trace;
 use self::transfer_times::TransferTimes;
+use crate::driver::config::QUERY_TIMEOUT;
 use crate::lookup::{Lookup, Referrers};
+use crate::protocol::message::{MAX_CLOSER, Response};
+use crate::query::outcome::QueryStats;
 use crate::query::requests::{OFFER_TIMEOUT, PendingRequest, RequestKind};
 use crate::query::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
-use crate::raw::{Event, MAX_CLOSER, QUERY_TIMEOUT, QueryStats, Response, StoreReply};
 use crate::replication::{AntiEntropy, Census, IncomingOffer, Publish};
 use crate::util::slab::Handle;
-use crate::{Address, Contact, Duration, Instant, NodeId, QueryError, QueryId};
+use crate::{Address, Contact, Duration, Event, Instant, NodeId, QueryError, QueryId, StoreReply};
 
 /// How often a bulk transfer checks for slow peers.
 const STRAGGLER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -140,7 +142,7 @@ impl<A: Address> Query<A> {
         self.task.as_dyn_mut().next(self.lookup.as_mut(), idle)
     }
 
-    /// The log of requests, if the query is a [`Command::Trace`](crate::raw::Command::Trace).
+    /// The log of requests, if the query is a [`Command::Trace`](crate::Command::Trace).
     pub(crate) const fn trace(&mut self) -> Option<&mut Trace<A>> {
         match &mut self.task {
             Task::FindNode(task) => task.trace.as_mut(),
@@ -282,7 +284,7 @@ impl<A: Address> Query<A> {
         self.id.is_none() && matches!(self.task, Task::AntiEntropy(_) | Task::Census(_))
     }
 
-    /// Whether it is a [`Read::Large`](crate::raw::Read::Large).
+    /// Whether it is a [`Read::Large`](crate::Read::Large).
     pub(crate) fn is_large_read(&self) -> bool {
         matches!(&self.task, Task::FindValue(task) if task.is_large())
     }

@@ -36,7 +36,9 @@ pub use self::layout::{
 };
 pub use self::precedence::{Verdict, precedence, put_status, version_order};
 pub use self::types::{Checked, RecordType, RecordTypeId, RecordTypes};
-pub use self::versions::{is_renewable, next_key_value, next_seq, next_version, renew, sign_again};
+pub use self::versions::{
+    RENEWED_LIFETIME, is_renewable, next_key_value, next_seq, next_version, renew, sign_again,
+};
 use crate::crypto::{self, Domain, Keypair};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 

@@ -11,7 +11,7 @@
 //!
 //! Each pinned record has a *due time*. It is in the store, so replication continues after a
 //! restart where it was. A *scan* reads the due records, which are then republished.
-//! [`Replication`] is the schedule of this work, and `kademlia/replication.rs` starts its queries.
+//! `Replication` is the schedule of this work, and `kademlia/replication.rs` starts its queries.
 //!
 //! `holders.rs` defines the replica set of a key, `storing_nodes.rs` lists the nodes of a cluster,
 //! and `summary.rs` has the fingerprints by which two holders compare their stores.
@@ -33,14 +33,18 @@ use alloc::collections::BTreeSet;
 pub(crate) use self::anti_entropy::AntiEntropy;
 pub(crate) use self::census::{Census, CensusGoal, CensusPolicy};
 pub(crate) use self::forwarding::ForwardingCredit;
+pub use self::holders::sort_holders;
 pub(crate) use self::offer::{IncomingOffer, OfferedValue};
 pub(crate) use self::placement::PlacementPolicy;
 pub(crate) use self::publish::{Publish, Republish};
 pub(crate) use self::repair::Planner;
+pub use self::storing_nodes::{MAX_STORING_NODES, StoringNode};
+use crate::driver::input::UnreadValue;
+use crate::protocol::message::MAX_RECORD_BYTES;
 use crate::query::task::NextRepublish;
-use crate::raw::{Config, MAX_RECORD_BYTES, NetworkKind, RENEWED_LIFETIME};
+use crate::record::RENEWED_LIFETIME;
 use crate::util::rng::Rng;
-use crate::{Duration, Instant, Now, UnixTime};
+use crate::{Config, Duration, Instant, NetworkKind, Now, UnixTime};
 
 /// Bytes of own records in flight to the nodes of a region when they are republished: one of the
 /// largest is sent while another is acknowledged.
@@ -63,6 +67,16 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// A due record with at most this lifetime does not wait for the republishing of other records.
 pub(crate) const URGENT_LIFETIME: Duration = RETRY_DELAY.saturating_mul(2);
+
+impl UnreadValue {
+    /// Whether a store may leave the value unread. A value that is hardly longer than an offer is
+    /// sent at once, and a value that lives for at most 20 minutes may be republished alone, ahead
+    /// of others.
+    #[must_use]
+    pub fn is_allowed(&self, now: UnixTime) -> bool {
+        self.length >= REPUBLISH_OFFER_THRESHOLD && self.expiry > now + URGENT_LIFETIME
+    }
+}
 
 /// The shortest time until a record is republished, however soon it expires: a lookup and its
 /// STOREs take some seconds.

@@ -1,5 +1,7 @@
 //! Routing: ids, the XOR distance, and the routing table of k-buckets.
 //!
+//! # Source files
+//!
 //! | file | content |
 //! |---|---|
 //! | `id.rs`, `contact.rs` | node ids, keys and their distance; peers with their addresses |
@@ -14,3 +16,7 @@ pub(crate) mod id;
 pub(crate) mod maintenance;
 pub(crate) mod peers;
 pub mod table;
+
+pub use self::contact::{AddressGroups, MAX_HOSTS};
+pub use self::density::NetworkSize;
+pub use self::id::{ID_BITS, ID_BYTES};

@@ -41,7 +41,7 @@ pub use self::datagrams::{DATAGRAM_OVERHEAD, Datagrams};
 pub use self::error::{DecodeError, EncodeError};
 use self::records::Context;
 pub use crate::protocol::message::parse_software_version;
-use crate::raw::{Rejection, Request, Response};
+use crate::protocol::message::{Rejection, Request, Response};
 use crate::{Rules, UnixTime};
 
 /// Largest frame in bytes, header included: a record of maximum size, a full list of contacts, and

@@ -6,12 +6,12 @@ mod driver;
 use std::mem::discriminant;
 use std::sync::Arc;
 
-use kad_core::contract::Checked;
-use kad_core::raw::{
-    Command, Config, Failure, Found, Input, Output, Read, Rejection, ReplyId, Request, RequestId,
-    Response, StoreReply,
+use kad_core::driver::contract::Checked;
+use kad_core::protocol::{Failure, Found, Rejection, Request, Response};
+use kad_core::{
+    Command, Config, Contact, Duration, Input, Instant, Key, Kind, NodeId, Now, Output, Read,
+    ReplyId, RequestId, StoreReply, UnixTime,
 };
-use kad_core::{Contact, Duration, Instant, Key, Kind, NodeId, Now, UnixTime};
 
 use self::driver::{Driven, Kinds, RECORDS, run, run_and_record};
 

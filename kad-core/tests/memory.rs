@@ -5,11 +5,12 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::sync::Arc;
 
-use kad_core::raw::{
-    Command, Config, Input, Kademlia, Outbox, Output, ReplyId, Request, RequestId, Response,
+use kad_core::protocol::{Request, Response};
+use kad_core::routing::table::ClosestScratch;
+use kad_core::{
+    Command, Config, Contact, Input, Instant, Kademlia, Key, NodeId, Now, Outbox, Output, ReplyId,
+    RequestId, UnixTime,
 };
-use kad_core::table::ClosestScratch;
-use kad_core::{Contact, Instant, Key, NodeId, Now, UnixTime};
 
 /// Counts the allocated bytes and the allocations of this thread.
 struct Counting;

@@ -1,6 +1,6 @@
 //! Whole networks of machines in one thread and in virtual time. Every machine is wrapped in a
-//! [`Checked`](kad_core::contract::Checked), so each of these tests checks the driver contract as
-//! well.
+//! [`Checked`](kad_core::driver::contract::Checked), so each of these tests checks the driver
+//! contract as well.
 
 mod address_groups;
 mod background;

@@ -4,8 +4,10 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kad_core::raw::{Content, MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE, RawRecord};
-use kad_core::record::{MAX_PROVIDER_PAYLOAD, precedence, put_status};
+use kad_core::record::{
+    Content, MAX_MUTABLE_VALUE, MAX_PROVIDER_PAYLOAD, MAX_RECORD, MAX_SALT, MAX_VALUE, RawRecord,
+    precedence, put_status,
+};
 use kad_core::{
     Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record,
     RecordError, Rules, UnixTime, Verdict,
@@ -104,7 +106,7 @@ fn the_same_bytes_with_another_content_type_have_another_key() {
     assert_eq!(keys.len(), 3);
     assert_eq!(
         [&all, &index, &chunk]
-            .map(|record| kad_core::raw::Config::default().replicas(record.replicas())),
+            .map(|record| kad_core::Config::default().replicas(record.replicas())),
         [20, 20, 5]
     );
 }

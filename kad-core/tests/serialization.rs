@@ -3,14 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kad_core::raw::{
-    Command, Config, Event, Input, Kademlia, MAX_RECORDS, Outbox, Output, RawRecord, Read, ReplyId,
-    Request, RequestId, Response, StoreEntry,
-};
-use kad_core::record::next_key_value;
+use kad_core::protocol::{MAX_RECORDS, Request, Response, StoreEntry};
+use kad_core::record::{RawRecord, next_key_value};
 use kad_core::{
-    Contact, Duration, Instant, Key, Keypair, NetworkId, NodeId, Now, Parameters, Record,
-    RecordError, RecordStore as _, Rules, UnixTime,
+    Command, Config, Contact, Duration, Event, Input, Instant, Kademlia, Key, Keypair, NetworkId,
+    NodeId, Now, Outbox, Output, Parameters, Read, Record, RecordError, RecordStore as _, ReplyId,
+    RequestId, Rules, UnixTime,
 };
 use kad_store::{Limits, Store};
 use serde_json::{from_str, json, to_string, to_value};

@@ -24,7 +24,7 @@ mod gated;
 mod known_peers;
 mod rule;
 
-use kad_core::raw::Failure;
+use kad_core::protocol::Failure;
 
 #[cfg(feature = "quic")]
 pub(crate) use self::exchange::PeerAddress;

@@ -40,7 +40,7 @@ pub mod semaphore;
 pub mod transport;
 pub mod wire;
 
-pub use kad_core::raw::Failure;
+pub use kad_core::protocol::Failure;
 
 pub use self::transport::{
     Answer, BoxFuture, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats,

@@ -41,7 +41,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::Failure;
+use kad_core::protocol::Failure;
 use kad_core::{Contact, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};

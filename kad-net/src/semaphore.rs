@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Source, is_within_share};
+use kad_core::limits::{Source, is_within_share};
 use parking_lot::Mutex;
 
 /// Permits for work that cannot be evicted: handshakes, paths, forwarded ports.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::Failure;
+use kad_core::protocol::Failure;
 use kad_core::wire::EncodeAddress;
 use kad_core::{Contact, NetworkId, NodeId};
 

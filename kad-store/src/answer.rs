@@ -7,15 +7,17 @@
 
 use std::collections::BTreeSet;
 
-use kad_core::raw::{
-    Difference, Due, DueRecord, FindValue, Fingerprint, Found, MAX_RECORD, MAX_RECORD_BYTES,
-    MAX_RECORDS, Pinned, Prefix, Segment, Slot, StoreEntry, StoreOp, StoreReply, UnreadValue, Want,
+use kad_core::driver::{Due, DueRecord, Pinned, UnreadValue};
+use kad_core::protocol::{FindValue, Found, MAX_RECORD_BYTES, MAX_RECORDS, StoreEntry, Want};
+use kad_core::record::{MAX_RECORD, Slot, renew};
+use kad_core::replication::summary::{
+    Difference, Fingerprint, LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS,
+    Prefix, Segment, find_record, listed_mark,
 };
-use kad_core::record::renew;
-use kad_core::summary::{
-    LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS, find_record, listed_mark,
+use kad_core::{
+    Keypair, Kind, Record, RecordError, RecordStore, Rules, StoreOp, StoreReply, Subkey, UnixTime,
+    Verdict,
 };
-use kad_core::{Keypair, Kind, Record, RecordError, RecordStore, Rules, Subkey, UnixTime, Verdict};
 
 use crate::{
     Entry, MAX_PAGE_BYTES, Page, Prefetch, Put, Reader, Scan, Store, StoreError, StoredRecord,

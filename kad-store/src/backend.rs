@@ -135,7 +135,7 @@ pub enum Table {
     /// The metadata of each record, 50 bytes. [`Store::open`](crate::Store::open) reads the whole
     /// table.
     Entries,
-    /// The records, up to [`MAX_RECORD`](kad_core::raw::MAX_RECORD) bytes or a megabyte each,
+    /// The records, up to [`MAX_RECORD`](kad_core::record::MAX_RECORD) bytes or a megabyte each,
     /// whichever is more. The store reads them only by key, so a backend may keep large values
     /// outside of its database.
     Bodies,

@@ -319,7 +319,7 @@ fn sizes(backend: &Tested) {
         4095,
         4096,
         65_724,
-        kad_core::raw::MAX_RECORD as u64,
+        kad_core::record::MAX_RECORD as u64,
         1_000_000,
     ] {
         let value: Vec<u8> = (0..size).map(|index| (index % 251) as u8).collect();

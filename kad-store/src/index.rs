@@ -8,8 +8,10 @@ mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kad_core::raw::{Fingerprint, Prefix, ReplicaClass, Segment, Slot};
-use kad_core::summary::{EXPIRING_LIFETIME, Position, covers, listed_mark};
+use kad_core::record::{ReplicaClass, Slot};
+use kad_core::replication::summary::{
+    EXPIRING_LIFETIME, Fingerprint, Position, Prefix, Segment, covers, listed_mark,
+};
 use kad_core::{Duration, Kind, UnixTime};
 
 use self::tree::Node;

@@ -2,7 +2,8 @@
 //! and times.
 
 use bytes::{BufMut as _, Bytes};
-use kad_core::raw::{ReplicaClass, Slot, Source};
+use kad_core::limits::Source;
+use kad_core::record::{ReplicaClass, Slot};
 use kad_core::{Duration, Key, Kind, Subkey, UnixTime};
 
 use crate::backend::SLOT_BYTES;

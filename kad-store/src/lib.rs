@@ -1,10 +1,10 @@
 //! The records that a Kademlia node holds for itself and for others.
 //!
-//! A store maps a [`Slot`](kad_core::raw::Slot) (key, kind and provider) to one [`StoredRecord`]:
-//! the bytes of the record, its expiry, when it is due for republishing, and whether this node
-//! publishes it. Of two records for a slot, [`kad_core::record::put_status`] chooses the one to
-//! keep, so all nodes agree whatever their database. [`kad_core`](kad_core#terms) defines the terms
-//! *verdict*, *own*, *due*, *source* and *mark*.
+//! A store maps a [`Slot`](kad_core::record::Slot) (key, kind and provider) to one
+//! [`StoredRecord`]: the bytes of the record, its expiry, when it is due for republishing, and
+//! whether this node publishes it. Of two records for a slot, [`kad_core::record::put_status`]
+//! chooses the one to keep, so all nodes agree whatever their database.
+//! [`kad_core`](kad_core#terms) defines the terms *verdict*, *own*, *due*, *source* and *mark*.
 //!
 //! ```text
 //! put, remove, expire ──► Store: versions, limits, expiry ────flush──► Backend::commit
@@ -25,8 +25,8 @@
 //! never deletes a record before it expires.
 //!
 //! The store does not verify signatures: a put takes a verified [`Record`](kad_core::Record), and a
-//! read returns a [`RawRecord`](kad_core::raw::RawRecord) that the caller verifies again, because
-//! disks fail.
+//! read returns a [`RawRecord`](kad_core::record::RawRecord) that the caller verifies again,
+//! because disks fail.
 //!
 //! # Example
 //! ```

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use kad_core::raw::{Fingerprint, Prefix, RawRecord, Segment, Slot};
-use kad_core::summary::{MAX_PREFIX_BITS, Position};
+use kad_core::record::{RawRecord, Slot};
+use kad_core::replication::summary::{Fingerprint, MAX_PREFIX_BITS, Position, Prefix, Segment};
 use kad_core::{Duration, Key, Kind, UnixTime};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -209,8 +209,8 @@ impl Reader {
     }
 
     /// Sets the time for the fingerprints and lists of all readers: expired records are left out,
-    /// and expiring records get their [listed mark](kad_core::summary::listed_mark). The time may
-    /// go back. `max_lifetime` is that of the network.
+    /// and expiring records get their [listed mark](kad_core::replication::summary::listed_mark).
+    /// The time may go back. `max_lifetime` is that of the network.
     pub fn set_time(&self, now: UnixTime, max_lifetime: Duration) {
         let clock = Clock::new(now, max_lifetime);
         if self.0.index().clock() != clock {
@@ -243,8 +243,8 @@ impl Reader {
         Ok(self.0.index().list(segment, pinned_only, limit))
     }
 
-    /// The marks that no record of a segment [`covers`](kad_core::summary::covers). Answered from
-    /// memory.
+    /// The marks that no record of a segment [`covers`](kad_core::replication::summary::covers).
+    /// Answered from memory.
     ///
     /// # Errors
     /// [`StoreError::Closed`].

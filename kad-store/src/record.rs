@@ -1,6 +1,8 @@
 //! Input and output of a store, and its limits.
 
-use kad_core::raw::{Origin, RawRecord, ReplicaClass, Slot, Source};
+use kad_core::driver::Origin;
+use kad_core::limits::Source;
+use kad_core::record::{RawRecord, ReplicaClass, Slot};
 use kad_core::{Duration, Kind, Record, UnixTime};
 
 /// A record to store.
@@ -120,7 +122,7 @@ pub struct Entry {
     pub is_unlisted: bool,
     /// Whether it is a deletion or a withdrawal.
     pub is_tombstone: bool,
-    /// Whether it is an [index node](kad_core::raw::Content::FileIndex) of a file.
+    /// Whether it is an [index node](kad_core::record::Content::FileIndex) of a file.
     pub is_file_index: bool,
     /// How many nodes should hold it.
     pub replicas: ReplicaClass,
@@ -187,8 +189,8 @@ pub struct Limits {
     /// Unpinned records of one kind under one key: providers, or the subkeys of an application's
     /// type. Default 256: readers need fewer, and a popular key must not fill the store.
     pub max_subkeys: u32,
-    /// Whether each address group gets only its [share](kad_core::raw::Shares) of both limits, as
-    /// an open network requires. Default false: a sender may use the whole store.
+    /// Whether each address group gets only its [share](kad_core::limits::Shares) of both limits,
+    /// as an open network requires. Default false: a sender may use the whole store.
     pub has_shares: bool,
 }
 

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 use kad_core::{Key, Kind, RecordTypeId, Subkey, UnixTime};
 
 use crate::{Entry, StoreError, StoredRecord};

@@ -17,8 +17,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kad_core::raw::{Content, Origin, RawRecord, Slot, Source};
-use kad_core::record::{put_status, version_order};
+use kad_core::driver::Origin;
+use kad_core::limits::Source;
+use kad_core::record::{Content, RawRecord, Slot, put_status, version_order};
 use kad_core::{Duration, Key, Kind, Record, RecordError, UnixTime, Verdict};
 use parking_lot::RwLock;
 
@@ -251,9 +252,9 @@ impl Store {
     ///
     /// | record | needs |
     /// |---|---|
-    /// | new, or larger than the stored version | free space outside of the [reserve](Limits::reserve), disk space, a [share](kad_core::raw::Shares::admits) |
+    /// | new, or larger than the stored version | free space outside of the [reserve](Limits::reserve), disk space, a [share](kad_core::limits::Shares::admits) |
     /// | new, signed, and at most 2 KiB | the same, but it may use the reserve |
-    /// | a later expiry, or a version that is not larger | a [share for renewals](kad_core::raw::Shares::admits_renewal) |
+    /// | a later expiry, or a version that is not larger | a [share for renewals](kad_core::limits::Shares::admits_renewal) |
     /// | a tombstone for a stored record | nothing |
     /// | an entry of the [shared set](Self::with_shared_set) | nothing |
     ///

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kad_core::UnixTime;
-use kad_core::raw::{RawRecord, Slot};
+use kad_core::record::{RawRecord, Slot};
 
 use crate::layout::{TIMED_KEY_BYTES, slot_from_bytes, slot_to_bytes, timed_from_bytes};
 use crate::{Backend, Entry, MAX_PAGE_RECORDS, Pair, Scan, StoreError, StoredRecord, Table};

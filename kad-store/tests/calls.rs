@@ -5,9 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kad_core::raw::{Due, Fingerprint, Origin, Prefix, Slot, Source, StoreOp, StoreReply};
+use kad_core::driver::{Due, Origin};
+use kad_core::limits::Source;
+use kad_core::record::Slot;
+use kad_core::replication::summary::{Fingerprint, Prefix};
 use kad_core::{
-    Duration, Keypair, MutableVersion, NetworkId, Parameters, Record, Rules, UnixTime, Verdict,
+    Duration, Keypair, MutableVersion, NetworkId, Parameters, Record, Rules, StoreOp, StoreReply,
+    UnixTime, Verdict,
 };
 use kad_store::{
     Backend, Change, Limits, MAX_PAGE_RECORDS, MemoryBackend, Put, Scan, Scrubbed, Store,

@@ -6,8 +6,11 @@ mod copy;
 use std::ops::Range;
 use std::thread;
 
-use kad_core::raw::{Prefix, Source, StoreOp, StoreReply};
-use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime, Verdict};
+use kad_core::limits::Source;
+use kad_core::replication::summary::Prefix;
+use kad_core::{
+    Duration, NetworkId, Parameters, Record, Rules, StoreOp, StoreReply, UnixTime, Verdict,
+};
 use kad_store::{
     Backend, Change, Commit, Deadlines, Limits, Put, Store, StoreError, Table, answer,
 };

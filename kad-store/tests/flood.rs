@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::raw::{Slot, Source};
+use kad_core::limits::Source;
+use kad_core::record::Slot;
 use kad_core::{
     Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, UnixTime,
 };

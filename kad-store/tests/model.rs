@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
-use kad_core::raw::{Origin, Prefix, Slot, Source};
-use kad_core::record::put_status;
-use kad_core::summary::{EXPIRING_LIFETIME, Position, listed_mark};
+use kad_core::driver::Origin;
+use kad_core::limits::Source;
+use kad_core::record::{Slot, put_status};
+use kad_core::replication::summary::{EXPIRING_LIFETIME, Position, Prefix, listed_mark};
 use kad_core::{
     Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record,
     Rules, UnixTime, Verdict,

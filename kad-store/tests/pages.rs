@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::raw::{FindValue, Found, StoreOp, StoreReply, Want};
+use kad_core::protocol::{FindValue, Found, Want};
 use kad_core::{
-    Announcement, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, Subkey, UnixTime,
+    Announcement, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, StoreOp, StoreReply,
+    Subkey, UnixTime,
 };
 use kad_store::answer::{self, Damage};
 use kad_store::{Backend as _, Change, Limits, MemoryBackend, Put, Reader, Scan, Store, Table};

@@ -4,7 +4,7 @@ mod halves;
 
 use std::path::Path;
 
-use kad_core::raw::Prefix;
+use kad_core::replication::summary::Prefix;
 use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime};
 use kad_store::{Limits, Put, Reader, RedbBackend, RedbConfig, Scan, Store, StoreError};
 use redb::{ReadableDatabase as _, TableDefinition};

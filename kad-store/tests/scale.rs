@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut as _, Bytes};
-use kad_core::raw::{Fingerprint, Prefix, StoreOp};
-use kad_core::{NetworkId, Parameters, Rules, UnixTime};
+use kad_core::replication::summary::{Fingerprint, Prefix};
+use kad_core::{NetworkId, Parameters, Rules, StoreOp, UnixTime};
 use kad_store::{Backend, Commit, Limits, Pair, Store, StoreError, Table, answer};
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);

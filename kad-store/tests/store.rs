@@ -13,7 +13,7 @@ mod timing;
 
 use std::sync::Arc;
 
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 use kad_core::{Record, UnixTime, Verdict};
 use kad_store::{Limits, MemoryBackend, Page, Put, Reader, Scan, Store, StoredRecord, Usage};
 

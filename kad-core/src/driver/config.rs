@@ -3,7 +3,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::raw::ReplicaClass;
+use crate::record::ReplicaClass;
 use crate::routing::table::TableConfig;
 use crate::{Duration, Parameters};
 
@@ -37,7 +37,7 @@ impl NetworkKind {
 #[non_exhaustive]
 pub struct Config {
     /// Replicas of a record, and results of a lookup. Default 20 (paper, section 2.2); at most
-    /// [`MAX_CLOSER`](crate::raw::MAX_CLOSER). It is a parameter of the network: see
+    /// [`MAX_CLOSER`](crate::protocol::MAX_CLOSER). It is a parameter of the network: see
     /// [`Parameters::k`].
     pub k: usize,
     /// Replicas of a chunk of a file, from 1 to k. Default: a quarter of k, rounded up. All nodes
@@ -48,7 +48,7 @@ pub struct Config {
     /// 2.3).
     pub alpha: usize,
     /// Whether this node starts in client mode, in which it does not enter routing tables and
-    /// stores nothing for others. Default false. [`Input::SetMode`](crate::raw::Input::SetMode)
+    /// stores nothing for others. Default false. [`Input::SetMode`](crate::Input::SetMode)
     /// changes it.
     pub client_mode: bool,
     /// Whether this node stores records for others. Default true. Without it, the node still
@@ -107,10 +107,10 @@ pub struct Tuning {
     /// Time for which the node ignores an unreachable contact when peers return it. Default 120 s.
     pub failed_peer_timeout: Duration,
     /// Most requests of peers that wait for the store. Further ones get
-    /// [`Rejection::Busy`](crate::raw::Rejection). Default 1024.
+    /// [`Rejection::Busy`](crate::protocol::Rejection). Default 1024.
     pub max_pending_requests: usize,
     /// Write rate limit: interval between new versions of one record that peers may store here,
-    /// after a burst of [`REWRITE_BURST`](crate::raw::REWRITE_BURST). Key-value pairs and typed
+    /// after a burst of [`REWRITE_BURST`](crate::limits::REWRITE_BURST). Key-value pairs and typed
     /// records have a limit for each address group. Further versions get
     /// [`Verdict::RateLimited`](crate::Verdict). Default 1 s; [`Duration::ZERO`] turns the limit off.
     pub rewrite_interval: Duration,
@@ -120,10 +120,6 @@ pub struct Tuning {
 /// after its start. Both return what they have. A store operation without a reply for this time
 /// counts as failed.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A signed record of this node needs no new version while it has this lifetime left (paper,
-/// section 2.5).
-pub const RENEWED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Regions of the key space in which a node republishes its own records at once.
 pub const MAX_REPUBLISHED_REGIONS: usize = 4;
@@ -138,7 +134,7 @@ impl Config {
     /// The defaults for a network with these parameters.
     #[must_use]
     pub fn for_network(parameters: &Parameters) -> Self {
-        let k = usize::from(parameters.k).clamp(1, crate::raw::MAX_CLOSER);
+        let k = usize::from(parameters.k).clamp(1, crate::protocol::message::MAX_CLOSER);
         let hour = Duration::from_secs(3600);
         Self {
             k,

@@ -1,4 +1,4 @@
-//! Checks the [contract](crate::raw#the-contract) between a driver and the core, for tests of
+//! Checks the [contract](crate#the-contract) between a driver and the core, for tests of
 //! drivers.
 //!
 //! [`Checked`] has the methods of [`Kademlia`] that a driver calls. Run the driver on it in tests:
@@ -8,11 +8,13 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use core::fmt::{self, Write as _};
 
-use crate::raw::{
-    Command, Config, Event, Finished, Input, Kademlia, MAX_CLOSER, MAX_REPUBLISHED_REGIONS, Outbox,
-    Output, QUERY_TIMEOUT, ReplyId, Request, RequestId, StoreId, StoreOp, StoreReply,
+use crate::driver::config::{MAX_REPUBLISHED_REGIONS, QUERY_TIMEOUT};
+use crate::protocol::message::{MAX_CLOSER, Request};
+use crate::query::outcome::Finished;
+use crate::{
+    Address, Command, Config, Contact, Event, Input, Instant, Kademlia, NodeId, Now, Outbox,
+    Output, QueryId, ReplyId, RequestId, StoreId, StoreOp, StoreReply,
 };
-use crate::{Address, Contact, Instant, NodeId, Now, QueryId};
 
 /// The most outputs of one input. A timeout handles at most 64 timers, and each can end one query:
 /// that cancels at most three requests to each of k contacts, starts one query, and emits one

@@ -5,9 +5,9 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::raw::{Difference, Failure, Fingerprint, Found, ReplicaClass, Request, Response};
-use crate::record::{Record, Verdict};
-use crate::replication::{REPUBLISH_OFFER_THRESHOLD, URGENT_LIFETIME};
+use crate::protocol::message::{Failure, Found, Request, Response};
+use crate::record::{Record, ReplicaClass, Verdict};
+use crate::replication::summary::{Difference, Fingerprint};
 use crate::{Contact, Duration, Key, Kind, NodeId, Subkey, UnixTime};
 
 /// Something that happened outside of the core.
@@ -19,7 +19,7 @@ pub enum Input<A> {
         query: QueryId,
     },
     /// A request of a peer. The core answers it with exactly one
-    /// [`Output::Response`](crate::raw::Output::Response).
+    /// [`Output::Response`](crate::Output::Response).
     Request {
         /// The sender. The transport must have proven its id.
         from: Contact<A>,
@@ -31,7 +31,7 @@ pub enum Input<A> {
         request: Request,
     },
     /// The proven address of the peer that received an
-    /// [`Output::Request`](crate::raw::Output::Request), if it differs from the one in the output:
+    /// [`Output::Request`](crate::Output::Request), if it differs from the one in the output:
     /// an address may name several hosts, of which one has answered. Comes before the response. The
     /// routing table keeps this address. Unknown and ended ids are ignored.
     AddressVerified {
@@ -40,7 +40,7 @@ pub enum Input<A> {
         /// The address of the peer.
         address: A,
     },
-    /// The progress of an [`Output::Request`](crate::raw::Output::Request). Optional: without it,
+    /// The progress of an [`Output::Request`](crate::Output::Request). Optional: without it,
     /// the deadlines of a request start when the core emits it, which suits requests that are sent
     /// at once.
     ///
@@ -57,7 +57,7 @@ pub enum Input<A> {
         /// Whether the peer's host has the whole request.
         sent: bool,
     },
-    /// The response to an [`Output::Request`](crate::raw::Output::Request). Unknown and ended ids
+    /// The response to an [`Output::Request`](crate::Output::Request). Unknown and ended ids
     /// are ignored and counted.
     Response {
         /// The request.
@@ -75,7 +75,7 @@ pub enum Input<A> {
         /// What the failure says about the peer.
         failure: Failure,
     },
-    /// The reply to an [`Output::Store`](crate::raw::Output::Store).
+    /// The reply to an [`Output::Store`](crate::Output::Store).
     Store {
         /// The operation.
         id: StoreId,
@@ -83,7 +83,7 @@ pub enum Input<A> {
         reply: StoreReply,
     },
     /// Switches the node to client or server mode. The mode at the start is
-    /// [`Config::client_mode`](crate::raw::Config::client_mode). The driver marks requests with the
+    /// [`Config::client_mode`](crate::Config::client_mode). The driver marks requests with the
     /// new mode from now on.
     SetMode {
         /// Whether the node is in client mode.
@@ -91,9 +91,9 @@ pub enum Input<A> {
     },
     /// Starts a repair now, or after the running one: the node fetches the records that it should
     /// hold, and sends missing replicas if that is due. Ends in
-    /// [`Event::Repaired`](crate::raw::Event::Repaired). Without this input, a node repairs when it
+    /// [`Event::Repaired`](crate::Event::Repaired). Without this input, a node repairs when it
     /// has filled its buckets and once in each
-    /// [`repair_interval`](crate::raw::Config::repair_interval).
+    /// [`repair_interval`](crate::Config::repair_interval).
     Repair,
     /// Begins or ends leaving. A leaving node takes no records and counts as no holder, but serves
     /// reads. Its [repairs](Self::Repair) send its records to the nodes that replace it.
@@ -101,7 +101,7 @@ pub enum Input<A> {
         /// Whether the node is leaving.
         is_leaving: bool,
     },
-    /// Stops counting one of the [storing nodes](crate::raw::Kademlia::storing_nodes) until it
+    /// Stops counting one of the [storing nodes](crate::Kademlia::storing_nodes) until it
     /// answers again. Unknown ids are ignored.
     Forget {
         /// The id of the node.
@@ -115,50 +115,50 @@ pub enum Input<A> {
         /// The id of the peer.
         id: NodeId,
     },
-    /// The latest [`Output::Deadline`](crate::raw::Output::Deadline) is reached.
+    /// The latest [`Output::Deadline`](crate::Output::Deadline) is reached.
     Timeout,
 }
 
-/// A query of the application, for [`Kademlia::query`](crate::raw::Kademlia::query).
+/// A query of the application, for [`Kademlia::query`](crate::Kademlia::query).
 #[derive(Debug, Clone)]
 pub enum Command<A> {
     /// Finds the k contacts closest to a key. Ends in
-    /// [`Event::Closest`](crate::raw::Event::Closest).
+    /// [`Event::Closest`](crate::Event::Closest).
     FindNode {
         /// The key.
         target: Key,
     },
-    /// Finds the first k nodes in the [order of holders](crate::raw::sort_holders) of a key, in
-    /// which the ids of one address group cannot displace the other groups. Ends in
-    /// [`Event::Closest`](crate::raw::Event::Closest).
+    /// Finds the first k nodes in the [order of holders](crate::replication::sort_holders) of a
+    /// key, in which the ids of one address group cannot displace the other groups. Ends in
+    /// [`Event::Closest`](crate::Event::Closest).
     FindHolders {
         /// The key.
         key: Key,
     },
     /// Runs the lookup of [`FindNode`](Self::FindNode), and logs each request. Ends in
-    /// [`Event::Traced`](crate::raw::Event::Traced), which has a result even if no peer answered.
+    /// [`Event::Traced`](crate::Event::Traced), which has a result even if no peer answered.
     Trace {
         /// The key.
         target: Key,
     },
     /// Finds a node: looks up its id, and collects its peer record on the way. Ends in
-    /// [`Event::Located`](crate::raw::Event::Located).
+    /// [`Event::Located`](crate::Event::Located).
     Locate {
         /// The id of the node.
         id: NodeId,
     },
     /// Runs the lookup of [`FindHolders`](Self::FindHolders) with a request of the application in
-    /// place of FIND_NODE. Each response causes an [`Event::Answered`](crate::raw::Event::Answered).
-    /// Ends in [`Event::Closest`](crate::raw::Event::Closest).
+    /// place of FIND_NODE. Each response causes an [`Event::Answered`](crate::Event::Answered).
+    /// Ends in [`Event::Closest`](crate::Event::Closest).
     Query {
         /// The key.
         key: Key,
-        /// As [`Call::protocol`](crate::raw::Call::protocol).
+        /// As [`Call::protocol`](crate::protocol::Call::protocol).
         protocol: String,
-        /// As [`Call::payload`](crate::raw::Call::payload).
+        /// As [`Call::payload`](crate::protocol::Call::payload).
         payload: Bytes,
     },
-    /// Reads the records under a key. Ends in [`Event::Found`](crate::raw::Event::Found).
+    /// Reads the records under a key. Ends in [`Event::Found`](crate::Event::Found).
     FindValue {
         /// The key.
         key: Key,
@@ -167,11 +167,11 @@ pub enum Command<A> {
         /// When the read ends.
         read: Read,
     },
-    /// Stores a record at the first k nodes of its [order](crate::raw::sort_holders) that accept
-    /// it. Ends in [`Event::Stored`](crate::raw::Event::Stored) once `quorum` of them have
+    /// Stores a record at the first k nodes of its [order](crate::replication::sort_holders) that
+    /// accept it. Ends in [`Event::Stored`](crate::Event::Stored) once `quorum` of them have
     /// acknowledged it. The other requests continue in the background, and
-    /// [`Event::Placed`](crate::raw::Event::Placed) has the final result. The outcome says whether
-    /// the write [is a success](crate::outcome::Stored::is_success).
+    /// [`Event::Placed`](crate::Event::Placed) has the final result. The outcome says whether the
+    /// write [is a success](crate::outcome::Stored::is_success).
     Store {
         /// The record.
         record: Record,
@@ -181,12 +181,12 @@ pub enum Command<A> {
         /// Whether this node keeps a copy and republishes it.
         pin: bool,
         /// Acknowledgements for the query to end; `usize::MAX` waits for all.
-        /// [`Config::write_quorum`](crate::raw::Config::write_quorum) is the usual choice.
+        /// [`Config::write_quorum`](crate::Config::write_quorum) is the usual choice.
         quorum: usize,
     },
     /// Stores many records, with one lookup for each region of the key space that has any of them.
-    /// Ends in [`Event::StoredMany`](crate::raw::Event::StoredMany) when all requests have ended.
-    /// Records with the same [`Kademlia::region_of`](crate::raw::Kademlia::region_of) share a
+    /// Ends in [`Event::StoredMany`](crate::Event::StoredMany) when all requests have ended.
+    /// Records with the same [`Kademlia::region_of`](crate::Kademlia::region_of) share a
     /// lookup.
     StoreMany {
         /// The records to store. Only the first [`MAX_BULK`] are used.
@@ -196,7 +196,7 @@ pub enum Command<A> {
     },
     /// Extends the lifetimes of immutable values that their holders have already, as
     /// [`StoreMany`](Self::StoreMany) would, but sends only keys. A node that lacks a value fetches
-    /// it from another holder. Ends in [`Event::StoredMany`](crate::raw::Event::StoredMany).
+    /// it from another holder. Ends in [`Event::StoredMany`](crate::Event::StoredMany).
     Renew {
         /// The keys of the values. Only the first [`MAX_BULK`] are used.
         keys: Vec<Key>,
@@ -206,32 +206,32 @@ pub enum Command<A> {
         expiry: UnixTime,
     },
     /// Joins the network: looks up the node's own id, then one contact for each empty bucket. Ends
-    /// in [`Event::Bootstrapped`](crate::raw::Event::Bootstrapped). The buckets are then filled in
+    /// in [`Event::Bootstrapped`](crate::Event::Bootstrapped). The buckets are then filled in
     /// the background.
     Bootstrap {
         /// Contacts to ask first, besides those of the table. At most [`MAX_SEEDS`]; the others are
         /// ignored.
         contacts: Vec<Contact<A>>,
     },
-    /// Sends one PING. Ends in [`Event::Pong`](crate::raw::Event::Pong).
+    /// Sends one PING. Ends in [`Event::Pong`](crate::Event::Pong).
     Ping {
         /// The peer.
         contact: Contact<A>,
     },
     /// Sends one FIND_NODE to one peer, for crawls. Ends in
-    /// [`Event::Contacts`](crate::raw::Event::Contacts).
+    /// [`Event::Contacts`](crate::Event::Contacts).
     QueryPeer {
         /// The peer. A node never asks itself.
         contact: Contact<A>,
         /// The key.
         target: Key,
     },
-    /// Sends one SPACE. Ends in [`Event::Space`](crate::raw::Event::Space).
+    /// Sends one SPACE. Ends in [`Event::Space`](crate::Event::Space).
     QuerySpace {
         /// The peer.
         contact: Contact<A>,
     },
-    /// Sends one FORGET. Ends in [`Event::Space`](crate::raw::Event::Space).
+    /// Sends one FORGET. Ends in [`Event::Space`](crate::Event::Space).
     Forget {
         /// The peer.
         contact: Contact<A>,
@@ -239,14 +239,14 @@ pub enum Command<A> {
         id: NodeId,
     },
     /// Counts the records of this node that lack replicas at other nodes, and transfers none. Ends
-    /// in [`Event::Counted`](crate::raw::Event::Counted).
+    /// in [`Event::Counted`](crate::Event::Counted).
     CountCopies {
         /// Whether to count only pinned records, in up to 16 random regions of the key space.
         pins_only: bool,
     },
     /// Fetches the entries of the [shared set](ReplicaClass::Shared) that a peer has and this node
     /// lacks. It does not wait for a running repair. Ends in
-    /// [`Event::Synchronized`](crate::raw::Event::Synchronized).
+    /// [`Event::Synchronized`](crate::Event::Synchronized).
     Synchronize {
         /// The peer. A node never asks itself.
         contact: Contact<A>,
@@ -302,10 +302,10 @@ pub enum Read {
     CountReplicas,
 }
 
-/// The result of a [`StoreOp`](crate::raw::StoreOp).
+/// The result of a [`StoreOp`](crate::StoreOp).
 #[derive(Debug, Clone)]
 pub enum StoreReply {
-    /// To [`StoreOp::Get`](crate::raw::StoreOp::Get).
+    /// To [`StoreOp::Get`](crate::StoreOp::Get).
     Found {
         /// Verified records; empty if there are none.
         found: Vec<Found>,
@@ -314,33 +314,33 @@ pub enum StoreReply {
         /// As in [`Response::Values`].
         is_partial: bool,
     },
-    /// To [`StoreOp::Put`](crate::raw::StoreOp::Put),
-    /// [`StoreOp::Renew`](crate::raw::StoreOp::Renew) and
-    /// [`StoreOp::Reschedule`](crate::raw::StoreOp::Reschedule): one for each entry, in order. The
+    /// To [`StoreOp::Put`](crate::StoreOp::Put),
+    /// [`StoreOp::Renew`](crate::StoreOp::Renew) and
+    /// [`StoreOp::Reschedule`](crate::StoreOp::Reschedule): one for each entry, in order. The
     /// records are durable now.
     Put(Vec<Verdict>),
-    /// To [`StoreOp::Space`](crate::raw::StoreOp::Space): bytes of new data that the store would
+    /// To [`StoreOp::Space`](crate::StoreOp::Space): bytes of new data that the store would
     /// admit; 0 while it fails.
     Space(u64),
-    /// To [`StoreOp::List`](crate::raw::StoreOp::List): ascending, with the marks as they are
+    /// To [`StoreOp::List`](crate::StoreOp::List): ascending, with the marks as they are
     /// listed to peers.
     Listed(Vec<crate::replication::summary::Position>),
-    /// To [`StoreOp::Due`](crate::raw::StoreOp::Due): records that are due, verified after reading.
+    /// To [`StoreOp::Due`](crate::StoreOp::Due): records that are due, verified after reading.
     Due(Vec<DueRecord>),
-    /// To [`StoreOp::Expire`](crate::raw::StoreOp::Expire): whether the limit was reached.
+    /// To [`StoreOp::Expire`](crate::StoreOp::Expire): whether the limit was reached.
     Expired {
         /// Whether more expired records may be left.
         more: bool,
     },
-    /// To [`StoreOp::Summarize`](crate::raw::StoreOp::Summarize): one for each segment, in order.
+    /// To [`StoreOp::Summarize`](crate::StoreOp::Summarize): one for each segment, in order.
     Summaries(Vec<Fingerprint>),
-    /// To [`StoreOp::Compare`](crate::raw::StoreOp::Compare): one for each segment, in order.
+    /// To [`StoreOp::Compare`](crate::StoreOp::Compare): one for each segment, in order.
     Compared(Vec<Difference>),
-    /// To [`StoreOp::Missing`](crate::raw::StoreOp::Missing): the marks that the store lacks.
+    /// To [`StoreOp::Missing`](crate::StoreOp::Missing): the marks that the store lacks.
     Missing(Vec<u128>),
-    /// To [`StoreOp::Fetch`](crate::raw::StoreOp::Fetch): at most
-    /// [`MAX_RECORDS`](crate::raw::MAX_RECORDS) and
-    /// [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES), verified after reading.
+    /// To [`StoreOp::Fetch`](crate::StoreOp::Fetch): at most
+    /// [`MAX_RECORDS`](crate::protocol::MAX_RECORDS) and
+    /// [`MAX_RECORD_BYTES`](crate::protocol::MAX_RECORD_BYTES), verified after reading.
     Fetched {
         /// The records.
         records: Vec<Record>,
@@ -352,7 +352,7 @@ pub enum StoreReply {
 }
 
 impl StoreReply {
-    /// The reply to a [`StoreOp::Get`](crate::raw::StoreOp::Get) of a key without records.
+    /// The reply to a [`StoreOp::Get`](crate::StoreOp::Get) of a key without records.
     pub const NOT_FOUND: Self = Self::Found {
         found: Vec::new(),
         next: None,
@@ -393,7 +393,7 @@ impl Pinned {
         }
     }
 
-    /// The time at which the republished replicas [end](crate::raw::RawRecord::end).
+    /// The time at which the republished replicas [end](crate::record::RawRecord::end).
     #[must_use]
     pub fn expiry(&self) -> UnixTime {
         match self {
@@ -404,7 +404,7 @@ impl Pinned {
 }
 
 /// The metadata of a pinned immutable value. The core offers the value to its holders by its key,
-/// and asks for its bytes with [`StoreOp::Get`](crate::raw::StoreOp::Get) only if it has to send
+/// and asks for its bytes with [`StoreOp::Get`](crate::StoreOp::Get) only if it has to send
 /// them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnreadValue {
@@ -418,16 +418,6 @@ pub struct UnreadValue {
     pub length: usize,
 }
 
-impl UnreadValue {
-    /// Whether a store may leave the value unread. A value that is hardly longer than an offer is
-    /// sent at once, and a value that lives for at most 20 minutes may be republished alone, ahead
-    /// of others.
-    #[must_use]
-    pub fn is_allowed(&self, now: UnixTime) -> bool {
-        self.length >= REPUBLISH_OFFER_THRESHOLD && self.expiry > now + URGENT_LIFETIME
-    }
-}
-
 macro_rules! id_type {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -437,7 +427,7 @@ macro_rules! id_type {
 }
 
 id_type! {
-    /// A query. The core chooses the id; it is unique in one [`Kademlia`](crate::raw::Kademlia).
+    /// A query. The core chooses the id; it is unique in one [`Kademlia`](crate::Kademlia).
     QueryId
 }
 id_type! {

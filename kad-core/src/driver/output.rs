@@ -3,20 +3,20 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use crate::outcome::{self, Finished};
-use crate::raw::{
-    CallAnswer, FindValue, Fingerprint, Prefix, ReplyId, Request, RequestId, Response, Segment,
-    Slot, Source, StoreEntry, StoreId,
-};
-use crate::record::Record;
-use crate::{Contact, Instant, Key, NodeId, QueryId, UnixTime};
+use crate::limits::source::Source;
+use crate::protocol::call::CallAnswer;
+use crate::protocol::message::{FindValue, Request, Response, StoreEntry};
+use crate::query::outcome::{self, Finished};
+use crate::record::{Record, Slot};
+use crate::replication::summary::{Fingerprint, Prefix, Segment};
+use crate::{Contact, Instant, Key, NodeId, QueryId, ReplyId, RequestId, StoreId, UnixTime};
 
 /// Something that the driver has to do, or an event for the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output<A> {
     /// Send a request to a peer. The driver passes one
-    /// [`Input::Response`](crate::raw::Input::Response) or
-    /// [`Input::Failure`](crate::raw::Input::Failure) for it, unless it is cancelled.
+    /// [`Input::Response`](crate::Input::Response) or
+    /// [`Input::Failure`](crate::Input::Failure) for it, unless it is cancelled.
     Request {
         /// Identifies the request in its response.
         id: RequestId,
@@ -38,7 +38,7 @@ pub enum Output<A> {
         response: Response<A>,
     },
     /// Execute an operation on the store. The driver passes one
-    /// [`Input::Store`](crate::raw::Input::Store) with the reply.
+    /// [`Input::Store`](crate::Input::Store) with the reply.
     Store {
         /// Identifies the operation in its reply.
         id: StoreId,
@@ -47,7 +47,7 @@ pub enum Output<A> {
     },
     /// An event for the application.
     Event(Event<A>),
-    /// Pass [`Input::Timeout`](crate::raw::Input::Timeout) at this time, which replaces the
+    /// Pass [`Input::Timeout`](crate::Input::Timeout) at this time, which replaces the
     /// previous deadline. It is the last output of each call that changes the deadline. After a
     /// timeout at t it is later than t.
     Deadline(Instant),
@@ -58,8 +58,9 @@ pub enum Output<A> {
 pub enum StoreOp {
     /// Read records.
     Get {
-        /// The records; for kinds with subkeys a page of at most [`MAX_RECORDS`](crate::raw::MAX_RECORDS)
-        /// and [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES).
+        /// The records; for kinds with subkeys a page of at most
+        /// [`MAX_RECORDS`](crate::protocol::MAX_RECORDS) and
+        /// [`MAX_RECORD_BYTES`](crate::protocol::MAX_RECORD_BYTES).
         query: FindValue,
         /// Whether the records are for a read of this node's application.
         for_application: bool,
@@ -72,7 +73,7 @@ pub enum StoreOp {
         origin: Origin,
     },
     /// Extend the lifetimes of immutable values. The reply is
-    /// [`StoreReply::Put`](crate::raw::StoreReply::Put), with
+    /// [`StoreReply::Put`](crate::StoreReply::Put), with
     /// [`Verdict::Wanted`](crate::Verdict::Wanted) for a value that is absent or expired, or
     /// [`Verdict::Full`](crate::Verdict::Full) if the store has no space for the absent value.
     Renew {
@@ -82,7 +83,7 @@ pub enum StoreOp {
         source: Source,
     },
     /// Record that pinned immutable values were republished, like a put with
-    /// [`Origin::Republished`]. The reply is [`StoreReply::Put`](crate::raw::StoreReply::Put).
+    /// [`Origin::Republished`]. The reply is [`StoreReply::Put`](crate::StoreReply::Put).
     Reschedule {
         /// The keys of the values, each with the expiry of its replicas.
         values: Vec<(Key, UnixTime)>,
@@ -97,8 +98,8 @@ pub enum StoreOp {
     /// Read the pinned records that are due, in the order of their slots, and
     /// [renew](crate::record::renew) them. A record that cannot be renewed is returned as it is,
     /// even if it has expired. An immutable value may stay
-    /// [unread](crate::raw::UnreadValue::is_allowed). The reply may end early once it has 4 MiB of
-    /// records.
+    /// [unread](crate::driver::UnreadValue::is_allowed). The reply may end early once it has 4 MiB
+    /// of records.
     Due(Due),
     /// List the first [`MAX_LISTED`](crate::replication::summary::MAX_LISTED) records of a segment.
     List {
@@ -192,11 +193,11 @@ pub struct Due {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event<A> {
-    /// A [`Command::FindNode`](crate::raw::Command::FindNode),
-    /// [`Command::FindHolders`](crate::raw::Command::FindHolders) or
-    /// [`Command::Query`](crate::raw::Command::Query) has ended.
+    /// A [`Command::FindNode`](crate::Command::FindNode),
+    /// [`Command::FindHolders`](crate::Command::FindHolders) or
+    /// [`Command::Query`](crate::Command::Query) has ended.
     Closest(Finished<outcome::Closest<A>>),
-    /// A peer has responded to a [`Command::Query`](crate::raw::Command::Query), which continues.
+    /// A peer has responded to a [`Command::Query`](crate::Command::Query), which continues.
     Answered {
         /// The query.
         query: QueryId,
@@ -205,36 +206,36 @@ pub enum Event<A> {
         /// The answer of its handler.
         answer: CallAnswer,
     },
-    /// A [`Command::Trace`](crate::raw::Command::Trace) has ended.
+    /// A [`Command::Trace`](crate::Command::Trace) has ended.
     Traced(Finished<outcome::Traced<A>>),
-    /// A [`Command::Locate`](crate::raw::Command::Locate) has ended.
+    /// A [`Command::Locate`](crate::Command::Locate) has ended.
     Located(Finished<outcome::Located<A>>),
-    /// A [`Command::FindValue`](crate::raw::Command::FindValue) has ended.
+    /// A [`Command::FindValue`](crate::Command::FindValue) has ended.
     Found(Finished<outcome::Found<A>>),
-    /// A [`Command::Store`](crate::raw::Command::Store) has ended.
+    /// A [`Command::Store`](crate::Command::Store) has ended.
     Stored(Finished<outcome::Stored<A>>),
-    /// A [`Command::StoreMany`](crate::raw::Command::StoreMany) or
-    /// [`Command::Renew`](crate::raw::Command::Renew) has ended.
+    /// A [`Command::StoreMany`](crate::Command::StoreMany) or
+    /// [`Command::Renew`](crate::Command::Renew) has ended.
     StoredMany(Finished<outcome::StoredMany<A>>),
-    /// A [`Command::Bootstrap`](crate::raw::Command::Bootstrap) has ended.
+    /// A [`Command::Bootstrap`](crate::Command::Bootstrap) has ended.
     Bootstrapped(Finished<outcome::Bootstrapped>),
-    /// A [`Command::Ping`](crate::raw::Command::Ping) has ended.
+    /// A [`Command::Ping`](crate::Command::Ping) has ended.
     Pong(Finished<outcome::Pong<A>>),
-    /// A [`Command::QueryPeer`](crate::raw::Command::QueryPeer) has ended.
+    /// A [`Command::QueryPeer`](crate::Command::QueryPeer) has ended.
     Contacts(Finished<outcome::Contacts<A>>),
-    /// A [`Command::QuerySpace`](crate::raw::Command::QuerySpace) or
-    /// [`Command::Forget`](crate::raw::Command::Forget) has ended.
-    Space(Finished<crate::raw::Space>),
-    /// A [`Command::CountCopies`](crate::raw::Command::CountCopies) has ended.
+    /// A [`Command::QuerySpace`](crate::Command::QuerySpace) or
+    /// [`Command::Forget`](crate::Command::Forget) has ended.
+    Space(Finished<crate::protocol::message::Space>),
+    /// A [`Command::CountCopies`](crate::Command::CountCopies) has ended.
     Counted(Finished<outcome::Copies>),
-    /// A [`Command::Synchronize`](crate::raw::Command::Synchronize) has ended.
+    /// A [`Command::Synchronize`](crate::Command::Synchronize) has ended.
     Synchronized(Finished<outcome::Synchronized>),
-    /// A peer has sent the fingerprint of its [shared set](crate::raw::ReplicaClass::Shared). If
+    /// A peer has sent the fingerprint of its [shared set](crate::record::ReplicaClass::Shared). If
     /// the local fingerprint differs, the driver should synchronize with the peer.
     SharedSetSeen(NodeId, Fingerprint),
     /// A repair has ended.
     Repaired(outcome::Repaired),
-    /// A node was added to the [storing nodes](crate::raw::Kademlia::storing_nodes) or removed, or
+    /// A node was added to the [storing nodes](crate::Kademlia::storing_nodes) or removed, or
     /// has a new address.
     StoringNodesChanged,
     /// Another node answers at the address of this storing node, which no longer counts. The driver
@@ -262,7 +263,7 @@ pub enum Event<A> {
     /// The wall clock of this node differs from those of most contacts, so it or its peers may
     /// refuse valid records. Emitted once until [`ClockRecovered`](Self::ClockRecovered).
     ClockSkewed {
-        /// As [`Stats::clock_offset`](crate::raw::Stats::clock_offset).
+        /// As [`Stats::clock_offset`](crate::Stats::clock_offset).
         offset: i64,
     },
     /// The wall clock agrees with those of the contacts again.
@@ -319,7 +320,7 @@ outcomes! {
     Bootstrapped: outcome::Bootstrapped,
     Pong: outcome::Pong<A>,
     Contacts: outcome::Contacts<A>,
-    Space: crate::raw::Space,
+    Space: crate::protocol::message::Space,
     Counted: outcome::Copies,
     Synchronized: outcome::Synchronized
 }

@@ -1,6 +1,6 @@
 //! Counters of a node.
 
-use crate::raw::NetworkSize;
+use crate::routing::density::NetworkSize;
 use crate::{Duration, RecordError, Verdict};
 
 /// Counters since the node was created, and current values where the text says "now".

@@ -5,10 +5,12 @@ use alloc::sync::Arc;
 use core::ops::RangeInclusive;
 
 use super::packet;
-use crate::raw::{Config as RawConfig, MAX_CLOSER};
+use crate::protocol::message::MAX_CLOSER;
 use crate::record::{MAX_RECORD_OVERHEAD, MIN_PINNED_LIFETIME, RecordTypes};
 use crate::wire::{Codec, Scope};
-use crate::{Duration, NetworkId, Parameters, RecordType, RecordTypeId, Rules};
+use crate::{
+    Config as RawConfig, Duration, NetworkId, Parameters, RecordType, RecordTypeId, Rules,
+};
 
 /// Repair cannot split a list of 64 marks, which takes 913 bytes in a FETCH. UDP carries at most
 /// 65,507 bytes.

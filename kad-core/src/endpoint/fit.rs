@@ -11,9 +11,9 @@
 use alloc::vec::Vec;
 
 use super::Config;
-use crate::raw::{Difference, Found, Rejection, Request, Response};
+use crate::protocol::message::{Found, Rejection, Request, Response};
 use crate::record::MARK_BYTES;
-use crate::replication::summary::LISTED;
+use crate::replication::summary::{Difference, LISTED};
 use crate::wire::EncodeAddress;
 use crate::{Contact, Key, Subkey, UnixTime};
 

@@ -3,9 +3,8 @@
 use alloc::vec::Vec;
 
 use super::put::{Put, PutError, PutOptions};
-use crate::raw::Command;
 use crate::record::next_key_value;
-use crate::{Duration, Keypair, Record, Rules, UnixTime};
+use crate::{Command, Duration, Keypair, Record, Rules, UnixTime};
 
 /// A write that waits for its read.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use super::Config;
 use super::fit::subkey_of;
-use crate::raw::{FindValue, Found, MAX_RECORDS, Request, Response};
+use crate::protocol::message::{FindValue, Found, MAX_RECORDS, Request, Response};
 use crate::record::MARK_BYTES;
 use crate::replication::summary::LISTED;
 use crate::wire::HEADER_BYTES;

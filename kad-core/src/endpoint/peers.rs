@@ -3,7 +3,7 @@
 use alloc::boxed::Box;
 use core::fmt;
 
-use crate::raw::Bans;
+use crate::limits::access::Bans;
 use crate::{Access, Address, Contact, Instant};
 
 /// The rule of [`Endpoint::admit_peers`](super::Endpoint::admit_peers).

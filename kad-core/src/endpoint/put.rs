@@ -8,10 +8,12 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::slice;
 
-use crate::outcome::{self, Votes};
-use crate::raw::{Command, Read, Slot};
-use crate::record::{MIN_PINNED_LIFETIME, is_renewable, precedence};
-use crate::{Contact, Keypair, Kind, QueryError, Record, RecordError, Rules, UnixTime, Verdict};
+use crate::query::outcome::{self, Votes};
+use crate::record::{MIN_PINNED_LIFETIME, Slot, is_renewable, precedence};
+use crate::{
+    Command, Contact, Keypair, Kind, QueryError, Read, Record, RecordError, Rules, UnixTime,
+    Verdict,
+};
 
 /// Options of [`Endpoint::put`](super::Endpoint::put). By default a put has no condition, and its
 /// record expires.

@@ -9,9 +9,9 @@ use super::output::Outputs;
 use super::packet::{MAX_TRANSMISSIONS, Packet, Secret, TOKEN_PERIOD, address_bytes};
 use super::pages::Pages;
 use super::recent::Recent;
-use crate::raw::{Failure, Input, Output, Request, RequestId};
+use crate::protocol::message::{Failure, Request};
 use crate::wire::{Datagrams, EncodeAddress, Unsigned};
-use crate::{Contact, Duration, Instant, Keypair, Now};
+use crate::{Contact, Duration, Input, Instant, Keypair, Now, Output, RequestId};
 
 /// Addresses whose tokens are kept: three routing tables of a large network. Any other address
 /// costs a round trip.

@@ -13,9 +13,9 @@ use super::recent::Recent;
 use super::tokens::Tokens;
 use super::{Config, fit};
 use crate::crypto::{PUBLIC_KEY_BYTES, SIGNATURE_BYTES};
-use crate::raw::{Input, Output, ReplyId, Response};
+use crate::protocol::message::Response;
 use crate::wire::{Datagrams, EncodeAddress};
-use crate::{Access, Key, Keypair, Now};
+use crate::{Access, Input, Key, Keypair, Now, Output, ReplyId};
 
 /// Requests whose responses are kept: 300 kB by default. The duplicate of an older request is
 /// dropped.

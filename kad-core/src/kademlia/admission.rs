@@ -26,15 +26,17 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::store::{Deferred, PendingStore, Purpose};
-use crate::query::Task;
-use crate::raw::{
-    Fingerprint, MAX_OFFER_HOLDERS, MAX_RECORDS, NetworkKind, NetworkSize, Offered, Rejection,
-    ReplicaClass, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreOp,
-    StoreReply, is_within_share,
+use crate::limits::shares::is_within_share;
+use crate::limits::source::Source;
+use crate::protocol::message::{
+    MAX_OFFER_HOLDERS, MAX_RECORDS, Offered, Rejection, Request, Response, StoreEntry,
 };
-use crate::replication::summary::{MAX_COMPARED, is_shared_set};
+use crate::query::Task;
+use crate::record::{ReplicaClass, Slot};
+use crate::replication::summary::{Fingerprint, MAX_COMPARED, Segment, is_shared_set};
 use crate::replication::{IncomingOffer, OfferedValue, holders};
-use crate::{Address, Contact, Key, Kind, Verdict};
+use crate::routing::density::NetworkSize;
+use crate::{Address, Contact, Key, Kind, NetworkKind, ReplyId, StoreOp, StoreReply, Verdict};
 
 /// A node is not near a key if 8 times k nodes are expected to be closer.
 const NOT_NEAR_FACTOR: u64 = 8;

@@ -16,8 +16,7 @@
 
 use alloc::vec::Vec;
 
-use crate::raw::{Event, NetworkKind};
-use crate::{Duration, Instant, NodeId, Now, UnixTime};
+use crate::{Duration, Event, Instant, NetworkKind, NodeId, Now, UnixTime};
 
 /// Contacts whose clocks are stored; beyond, the oldest is dropped. Their median is as precise as
 /// that of the samples of the network size.

@@ -8,13 +8,13 @@
 
 use super::Kademlia;
 use crate::lookup::Referrers;
+use crate::protocol::message::Request;
 use crate::query::requests::{PendingRequest, RequestEnd};
-use crate::raw::{Event, Request};
 use crate::replication::holders;
 use crate::routing::maintenance::is_questionable;
 use crate::routing::peers::Liveness;
 use crate::routing::table::{InsertResult, RemoveResult, ReplaceReason};
-use crate::{Address, Contact, Duration, Instant, NodeId};
+use crate::{Address, Contact, Duration, Event, Instant, NodeId};
 
 /// Failures of contacts without any response in between, which indicate an outage of this node. A
 /// contact fails twice before it leaves the table, so dead peers cause this only if 8 of them are

@@ -15,7 +15,7 @@ use core::num::NonZeroU64;
 
 use super::Kademlia;
 use crate::lookup::Referrers;
-use crate::raw::AddressGroups;
+use crate::routing::contact::AddressGroups;
 use crate::{Address, Contact};
 
 /// Contacts of one host that are dialled at a time for one referrer: people run a few nodes on one
@@ -24,8 +24,8 @@ const MAX_DIALS_PER_HOST: usize = 4;
 /// Contacts of one address group (IPv4 /24, IPv6 /48) that are dialled at a time.
 const MAX_DIALS_PER_SUBNET: usize = 16;
 /// Failed contacts of one host, within
-/// [`Tuning::failed_peer_timeout`](crate::raw::Tuning::failed_peer_timeout), after which it is not
-/// dialled for one referrer.
+/// [`Tuning::failed_peer_timeout`](crate::driver::Tuning::failed_peer_timeout), after which it is
+/// not dialled for one referrer.
 const MAX_FAILURES_PER_HOST: usize = 5;
 /// Failed contacts of one address group, within the same time, after which the group is not dialled
 /// for one referrer.
@@ -115,10 +115,12 @@ mod tests {
     use core::net::SocketAddr;
 
     use super::*;
-    use crate::raw::{
-        Command, Config, Event, Finished, Input, Outbox, Output, Request, RequestId, Response,
+    use crate::protocol::message::{Request, Response};
+    use crate::query::outcome::Finished;
+    use crate::{
+        Command, Config, Duration, Event, Input, Instant, Key, NodeId, Now, Outbox, Output,
+        QueryId, RequestId,
     };
-    use crate::{Duration, Instant, Key, NodeId, Now, QueryId};
 
     const VICTIM: [u8; 4] = [198, 18, 0, 1];
 
@@ -196,7 +198,7 @@ mod tests {
                     now(round),
                     Input::Failure {
                         id,
-                        failure: crate::raw::Failure::Unreachable,
+                        failure: crate::protocol::message::Failure::Unreachable,
                     },
                     &mut out,
                 );
@@ -246,7 +248,7 @@ mod tests {
             self.0.groups()
         }
 
-        fn all_groups(&self) -> [Option<AddressGroups>; crate::raw::MAX_HOSTS] {
+        fn all_groups(&self) -> [Option<AddressGroups>; crate::routing::contact::MAX_HOSTS] {
             [self.0.groups(), self.1.groups(), None, None]
         }
     }
@@ -282,7 +284,7 @@ mod tests {
             assert!(dials.len() <= MAX_DIALS_PER_HOST);
             all += dials.len();
             for id in dials {
-                let failure = crate::raw::Failure::Unreachable;
+                let failure = crate::protocol::message::Failure::Unreachable;
                 machine.handle(now(round), Input::Failure { id, failure }, &mut out);
             }
         }

@@ -4,11 +4,11 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::{Lookup, LookupConfig, Seed};
-use crate::raw::{NetworkKind, Prefix};
 use crate::replication::holders;
+use crate::replication::summary::Prefix;
 use crate::routing::density::Samples;
 use crate::routing::maintenance::first_sparse_bucket;
-use crate::{Address, Contact, Key};
+use crate::{Address, Contact, Key, NetworkKind};
 
 /// Contacts of the table that a lookup starts with for each result, and for each of k if there are
 /// fewer. If many nodes have just died, peers still name the same dead contacts, and the lookup

@@ -11,16 +11,18 @@ use super::Kademlia;
 use super::dial_limits::Dial;
 use super::repair::REPAIR_TIMEOUT;
 use super::store::Purpose;
+use crate::driver::config::QUERY_TIMEOUT;
+use crate::driver::input::{MAX_BULK, MAX_SEEDS};
+use crate::driver::output::Origin;
 use crate::lookup::Lookup;
+use crate::protocol::call::Call;
+use crate::protocol::message::{Request, Want};
+use crate::query::outcome::{Finished, QueryStats};
 use crate::query::requests::{OFFER_TIMEOUT, RequestState};
 use crate::query::task::{QueryAction, record_query};
 use crate::query::{
     Bootstrap, CallTask, FindNode, FindValueTask, Query, ReadPolicy, SingleRequest, StoreReason,
     StoreTask, Task,
-};
-use crate::raw::{
-    Call, Command, Event, Finished, MAX_BULK, MAX_SEEDS, NetworkKind, Origin, QUERY_TIMEOUT,
-    QueryStats, Read, Request, StoreOp, Want,
 };
 use crate::replication::replicas::Payload;
 use crate::replication::{
@@ -30,7 +32,10 @@ use crate::routing::density::SybilDefence;
 use crate::routing::maintenance::first_sparse_bucket;
 use crate::util::slab::Handle;
 use crate::util::timers::Timer;
-use crate::{Address, Contact, Duration, Key, Kind, QueryError, QueryId, Subkey};
+use crate::{
+    Address, Command, Contact, Duration, Event, Key, Kind, NetworkKind, QueryError, QueryId, Read,
+    StoreOp, Subkey,
+};
 
 /// How long a query waits before it retries contacts that may not be dialled yet.
 const DIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -499,8 +504,7 @@ mod tests {
     use core::net::SocketAddr;
 
     use super::*;
-    use crate::raw::{Config, Outbox, Output};
-    use crate::{NodeId, Now};
+    use crate::{Config, NodeId, Now, Outbox, Output};
 
     #[test]
     fn a_ping_blocked_by_dial_limits_fails_as_not_asked() {

@@ -9,11 +9,10 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::outcome::{Copies, Repaired};
+use crate::query::outcome::{Copies, Repaired};
 use crate::query::{Query, Task};
-use crate::raw::{Event, Stats};
 use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner, holders};
-use crate::{Address, Duration};
+use crate::{Address, Duration, Event, Stats};
 
 /// In an open network, each half of a repair ends after this time, and a fetch continues with other
 /// peers. Peers that send one useless record every few seconds could otherwise keep this node from

@@ -5,19 +5,22 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::store::Purpose;
+use crate::driver::config::MAX_REPUBLISHED_REGIONS;
+use crate::driver::input::{DueRecord, Pinned};
+use crate::driver::output::Due;
+use crate::limits::source::Source;
 use crate::lookup::Lookup;
+use crate::protocol::message::{MAX_RECORDS, StoreEntry};
 use crate::query::task::{NextRepublish, record_query};
 use crate::query::{FindValueTask, StoreReason, StoreTask, Task};
-use crate::raw::{
-    Due, DueRecord, Event, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Pinned, Prefix, Read, Slot,
-    Source, StoreEntry, StoreOp,
-};
+use crate::record::Slot;
+use crate::replication::summary::Prefix;
 use crate::replication::{
     MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish,
     URGENT_LIFETIME, holders, max_due_time,
 };
 use crate::routing::density::SybilDefence;
-use crate::{Address, Duration, Key, Record, UnixTime};
+use crate::{Address, Duration, Event, Key, Read, Record, StoreOp, UnixTime};
 
 /// Expired records removed at once; if there are more, the next batch follows at once.
 const EXPIRE_BATCH: usize = 256;

@@ -4,18 +4,17 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::{Lookup, Referrers};
-use crate::outcome::RequestOutcome;
+use crate::protocol::message::{Failure, Found, Rejection, Request, Response};
 use crate::query::Query;
+use crate::query::outcome::RequestOutcome;
 use crate::query::requests::{
     Direction, PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator,
 };
 use crate::query::task::InvalidResponse;
-use crate::raw::{
-    Difference, Event, Failure, Found, Output, Rejection, Request, RequestId, Response,
-};
+use crate::replication::summary::Difference;
 use crate::util::slab::Handle;
 use crate::util::timers::Timer;
-use crate::{Address, Contact, Duration, QueryError, Verdict};
+use crate::{Address, Contact, Duration, Event, Output, QueryError, RequestId, Verdict};
 
 /// The size of the first record in a response to FIND_VALUE.
 fn value_bytes<A>(response: &Response<A>) -> usize {

@@ -5,13 +5,16 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::store::{Deferred, Purpose};
-use crate::query::task::record_query;
-use crate::raw::{
-    CallAnswer, Event, Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Output, Rejection,
-    ReplyId, Request, Response, Segment, Source, Space, StoreOp, StoreReply, Want,
+use crate::limits::source::Source;
+use crate::protocol::call::CallAnswer;
+use crate::protocol::message::{
+    Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Rejection, Request, Response, Space,
+    Want,
 };
+use crate::query::task::record_query;
+use crate::replication::summary::Segment;
 use crate::routing::table::Entry;
-use crate::{Address, Contact, Duration, Key, Kind};
+use crate::{Address, Contact, Duration, Event, Key, Kind, Output, ReplyId, StoreOp, StoreReply};
 
 /// Contacts that are looked up beyond those of a response, to replace the requester and failed
 /// ones.

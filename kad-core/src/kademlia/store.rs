@@ -3,12 +3,15 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::raw::{
-    FindValue, Origin, Output, QUERY_TIMEOUT, ReplyId, Slot, Source, StoreEntry, StoreId, StoreOp,
-    StoreReply,
-};
+use crate::driver::config::QUERY_TIMEOUT;
+use crate::driver::output::Origin;
+use crate::limits::source::Source;
+use crate::protocol::message::{FindValue, StoreEntry};
+use crate::record::Slot;
 use crate::util::slab::Handle;
-use crate::{Address, Contact, Instant, Key, Verdict};
+use crate::{
+    Address, Contact, Instant, Key, Output, ReplyId, StoreId, StoreOp, StoreReply, Verdict,
+};
 
 /// Operations that fail at once for lack of a reply; further ones fail a minute later.
 const MAX_LOST_OPERATIONS: usize = 256;
@@ -104,7 +107,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Fails the operations that the store has not answered within [`QUERY_TIMEOUT`]. A lost reply
     /// must neither stop republishing nor use up
-    /// [`Tuning::max_pending_requests`](crate::raw::Tuning).
+    /// [`Tuning::max_pending_requests`](crate::driver::Tuning).
     pub(super) fn fail_lost_operations(&mut self) {
         let is_lost = |op: &PendingStoreOp<A>| op.started + QUERY_TIMEOUT <= self.now.monotonic;
         let lost: Vec<Handle> = self

@@ -5,9 +5,9 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::Seed;
-use crate::raw::{Event, NetworkKind, Rejection, Request, Response, StoringNode};
-use crate::replication::storing_nodes::StoringNodes;
-use crate::{Address, Contact, Duration, NodeId, Verdict};
+use crate::protocol::message::{Rejection, Request, Response};
+use crate::replication::storing_nodes::{StoringNode, StoringNodes};
+use crate::{Address, Contact, Duration, Event, NetworkKind, NodeId, Verdict};
 
 /// Writes still ask a storing node for this time after its last response, although it has missed
 /// its PINGs: a busy machine misses two of them within a second.

@@ -4,7 +4,7 @@
 use alloc::collections::BTreeMap;
 use core::array;
 
-use crate::raw::Source;
+use crate::limits::source::Source;
 
 /// What each address group (IPv4 /24, IPv6 /48) holds of a resource that is never taken back, and
 /// how much more it may get.

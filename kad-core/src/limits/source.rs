@@ -2,7 +2,7 @@
 
 use core::net::IpAddr;
 
-use crate::raw::AddressGroups;
+use crate::routing::contact::AddressGroups;
 use crate::{Address, Contact, NodeId};
 
 /// Marks a sender without wider groups: that of a node id or of a private address.
@@ -33,8 +33,8 @@ impl Source {
     }
 
     /// A peer as a sender: the /24 or /48 of its address
-    /// ([`AddressGroups::narrow`](crate::raw::AddressGroups)), as ids cost nothing. Where addresses
-    /// have no groups, as on loopback and in private networks, each peer has its own.
+    /// ([`AddressGroups::narrow`](crate::routing::AddressGroups)), as ids cost nothing. Where
+    /// addresses have no groups, as on loopback and in private networks, each peer has its own.
     #[must_use]
     pub fn of<A: Address>(peer: &Contact<A>) -> Self {
         match peer.address.groups() {

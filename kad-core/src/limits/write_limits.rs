@@ -10,7 +10,9 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::raw::{Slot, Source, TokenBucket};
+use crate::limits::source::Source;
+use crate::limits::token_bucket::TokenBucket;
+use crate::record::Slot;
 use crate::{Duration, Instant};
 
 /// New versions of one record that peers may store at a holder in a burst: enough for a few

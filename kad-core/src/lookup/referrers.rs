@@ -4,9 +4,9 @@ use core::num::NonZeroU64;
 
 use crate::Address;
 
-/// The address groups ([`narrow`](crate::raw::AddressGroups::narrow)) of the first three peers that
-/// returned an address. Empty if the address comes from the routing table, or from a peer whose own
-/// address has no groups.
+/// The address groups ([`narrow`](crate::routing::AddressGroups::narrow)) of the first three peers
+/// that returned an address. Empty if the address comes from the routing table, or from a peer
+/// whose own address has no groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Referrers([Option<NonZeroU64>; 3]);
 

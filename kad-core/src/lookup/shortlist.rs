@@ -3,9 +3,8 @@
 use alloc::vec::Vec;
 
 use super::Referrers;
-use crate::raw::NetworkKind;
 use crate::replication::holders;
-use crate::{Address, Contact, Distance, Key, NodeId};
+use crate::{Address, Contact, Distance, Key, NetworkKind, NodeId};
 
 /// Addresses tried for one id: peers may return a wrong or an old address, and three of them rarely
 /// all do. More would let malicious peers direct a lookup at as many addresses as they can make up.

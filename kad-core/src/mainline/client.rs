@@ -8,11 +8,13 @@ use core::net::SocketAddr;
 use super::id::Id;
 use super::item::Item;
 use super::krpc::{Query, Response, TransactionId};
-use crate::raw::{
-    Command, Config, Failure, Input, Kademlia, Outbox, Request, RequestId, StoreReply, TokenBucket,
-};
+use crate::limits::token_bucket::TokenBucket;
+use crate::protocol::message::{Failure, Request};
 use crate::wire::Scope;
-use crate::{Address as _, Contact, Duration, Instant, Key, Now, Parameters, QueryId};
+use crate::{
+    Address as _, Command, Config, Contact, Duration, Input, Instant, Kademlia, Key, Now, Outbox,
+    Parameters, QueryId, RequestId, StoreReply,
+};
 
 /// Nodes that store an announcement or an item (K of BEP 5).
 const REPLICAS: usize = 8;
@@ -318,26 +320,26 @@ impl Client {
     fn advance(&mut self, now: Now) {
         while let Some(output) = self.outbox.pop() {
             match output {
-                crate::raw::Output::Request { id, to, request } => {
+                crate::Output::Request { id, to, request } => {
                     self.on_request(now, id, to, &request);
                 }
-                crate::raw::Output::Cancel { id } => {
+                crate::Output::Cancel { id } => {
                     let is_cancelled =
                         |timer| matches!(timer, Timer::Core(request, _) if request == id);
                     self.transactions
                         .retain(|_, transaction| !is_cancelled(transaction.timer));
                 }
-                crate::raw::Output::Store { id, .. } => {
+                crate::Output::Store { id, .. } => {
                     let reply = StoreReply::Failed;
                     self.handle(now, Input::Store { id, reply });
                 }
-                crate::raw::Output::Event(event) => {
+                crate::Output::Event(event) => {
                     let ended = event.ended().map(|ended| ended.query);
                     for operation in self.operations.values_mut() {
                         operation.queries.retain(|running| Some(*running) != ended);
                     }
                 }
-                crate::raw::Output::Deadline(_) | crate::raw::Output::Response { .. } => {}
+                crate::Output::Deadline(_) | crate::Output::Response { .. } => {}
             }
         }
         let has_contacts = self.contacts().nth(BOOTSTRAP_CONTACTS - 1).is_some();
@@ -557,12 +559,12 @@ impl Transaction {
             (None, _) => return failed(Failure::Busy),
             (Some(other), _) if other != expected => return failed(Failure::WrongIdentity),
             // KRPC has no clocks, and the state machine only passes the address on.
-            (Some(_), Query::Ping) => crate::raw::Response::Pong {
+            (Some(_), Query::Ping) => crate::protocol::message::Response::Pong {
                 unix: now.unix,
                 observed: self.to,
                 version: None,
             },
-            (Some(_), _) => crate::raw::Response::Nodes {
+            (Some(_), _) => crate::protocol::message::Response::Nodes {
                 closer,
                 peer_record: None,
             },

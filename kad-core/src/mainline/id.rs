@@ -3,7 +3,8 @@
 use core::fmt;
 use core::net::IpAddr;
 
-use crate::raw::{AddressGroups, ID_BYTES};
+use crate::routing::contact::AddressGroups;
+use crate::routing::id::ID_BYTES;
 use crate::{Key, NodeId};
 
 /// The id of a node, an info hash, or the target of an item.

@@ -18,7 +18,7 @@ pub const MAX_PROTOCOL: usize = 64;
 pub struct Call {
     /// The name of the protocol, which selects the handler; at most [`MAX_PROTOCOL`] bytes.
     pub protocol: String,
-    /// The key of a [query](crate::raw::Command::Query), to which the response names close contacts.
+    /// The key of a [query](crate::Command::Query), to which the response names close contacts.
     pub key: Option<Key>,
     /// The request for the handler; at most [`MAX_CALL_BYTES`].
     #[cfg_attr(feature = "serde", serde(with = "crate::protocol::serde_bytes::bytes"))]

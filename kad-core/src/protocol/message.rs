@@ -3,8 +3,9 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::raw::{Call, CallAnswer, Difference, Fingerprint, Segment};
+use crate::protocol::call::{Call, CallAnswer};
 use crate::record::{Kind, RawRecord, Record, RecordError, Rules, Verdict};
+use crate::replication::summary::{Difference, Fingerprint, Segment};
 use crate::{Contact, Key, NodeId, Subkey, UnixTime};
 
 /// Most contacts in a response. k is at most this.
@@ -14,7 +15,7 @@ pub const MAX_CLOSER: usize = 32;
 pub const MAX_RECORDS: usize = 64;
 
 /// Most bytes of records in a STORE or a response: one record of the largest size always fits.
-pub const MAX_RECORD_BYTES: usize = crate::raw::MAX_RECORD;
+pub const MAX_RECORD_BYTES: usize = crate::record::MAX_RECORD;
 
 /// Most bytes of a peer record in a response to FIND_NODE, signature included. A peer record is the
 /// mutable record of a node under its own id, and has its addresses. The largest that a node
@@ -60,7 +61,7 @@ pub enum Request<R = Record> {
     Store {
         /// The records: at least one, at most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`].
         entries: Vec<StoreEntry<R>>,
-        /// Whether the sender [passes on](crate::raw::Source::passed_on_by) the records of other
+        /// Whether the sender [passes on](crate::limits::Source::passed_on_by) the records of other
         /// nodes in a repair.
         is_passed_on: bool,
     },
@@ -326,7 +327,7 @@ pub enum Found<R = Record> {
     Digest {
         /// The version.
         seq: u64,
-        /// See [`Record::digest`](crate::raw::RawRecord::digest).
+        /// See [`Record::digest`](crate::record::RawRecord::digest).
         #[cfg_attr(feature = "serde", serde(with = "crate::protocol::serde_bytes::array"))]
         digest: [u8; 32],
     },
@@ -364,7 +365,7 @@ pub enum Failure {
     /// The peer does not admit this node. It leaves the routing table.
     Refused,
     /// This node does not fully admit the peer. It has the effect of
-    /// [`Input::Exclude`](crate::raw::Input::Exclude).
+    /// [`Input::Exclude`](crate::Input::Exclude).
     Excluded,
     /// The transport of this node failed or is closed. It says nothing about the peer.
     Local,

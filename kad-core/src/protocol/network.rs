@@ -13,7 +13,7 @@ pub struct Parameters {
     /// The longest lifetime of a record, `expiry - issued`. Default 7 days.
     pub max_lifetime: Duration,
     /// The largest value in bytes. Default 256 KiB; never more than
-    /// [`MAX_VALUE`](crate::raw::MAX_VALUE).
+    /// [`MAX_VALUE`](crate::record::MAX_VALUE).
     pub max_value: u32,
 }
 
@@ -22,7 +22,7 @@ impl Default for Parameters {
         Self {
             k: 20,
             max_lifetime: Duration::from_secs(7 * 24 * 3600),
-            max_value: crate::raw::MAX_VALUE as u32,
+            max_value: crate::record::MAX_VALUE as u32,
         }
     }
 }

@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 pub use self::verify::InvalidMessage;
 use crate::protocol::serde_bytes::{Hex, HexBuf, array};
-use crate::raw::{Prefix, RawRecord};
+use crate::record::RawRecord;
+use crate::replication::summary::Prefix;
 use crate::{Key, NodeId, PublicKey, Record, RecordTypeId, Subkey, UnixTime};
 
 macro_rules! as_array {

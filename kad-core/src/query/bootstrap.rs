@@ -5,10 +5,10 @@
 //! background (`routing/maintenance/filling.rs`).
 
 use crate::lookup::{Lookup, Step};
+use crate::query::outcome;
 use crate::query::task::{QueryAction, QueryEnd, QueryTask};
-use crate::raw::Event;
 use crate::routing::table::RoutingTable;
-use crate::{Address, outcome};
+use crate::{Address, Event};
 
 #[derive(Debug, Default)]
 pub(crate) struct Bootstrap {

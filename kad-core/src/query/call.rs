@@ -1,9 +1,11 @@
 //! A lookup that sends a request of the application to each node on its way.
 
 use crate::lookup::{Lookup, Step};
+use crate::protocol::call::{Call, CallAnswer};
+use crate::protocol::message::{Request, Response};
+use crate::query::outcome;
 use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
-use crate::raw::{Call, CallAnswer, Event, Request, Response};
-use crate::{Address, Contact, outcome};
+use crate::{Address, Contact, Event};
 
 #[derive(Debug)]
 pub(crate) struct CallTask<A> {

@@ -6,17 +6,18 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use self::versions::{HolderSet, Versions};
+use crate::limits::source::Source;
 use crate::lookup::{Lookup, Step};
+use crate::protocol::message::{FindValue, Found, MAX_RECORDS, Request, Response, Want};
+use crate::query::outcome::{self, Holder};
 use crate::query::task::{
     InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask,
 };
-use crate::raw::{
-    Event, FindValue, Found, Holder, MAX_RECORDS, NetworkKind, Read, Request, Response, Source,
-    StoreOp, StoreReply, Want,
-};
 use crate::replication::holders;
 use crate::routing::density::SybilDefence;
-use crate::{Address, Contact, Kind, NodeId, Record, Subkey, outcome};
+use crate::{
+    Address, Contact, Event, Kind, NetworkKind, NodeId, Read, Record, StoreOp, StoreReply, Subkey,
+};
 
 /// The most holders that a read reports; enough for the k closest and those that were asked on the
 /// way.

@@ -1,5 +1,5 @@
-//! The results of queries: one type for each [`Command`](crate::raw::Command). The
-//! [`Event`](crate::raw::Event) of the same name carries it in a [`Finished`].
+//! The results of queries: one type for each [`Command`](crate::Command). The
+//! [`Event`](crate::Event) of the same name carries it in a [`Finished`].
 
 mod votes;
 
@@ -7,14 +7,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 pub use self::votes::Votes;
-use crate::raw::Failure;
+use crate::protocol::message::Failure;
 use crate::record::{Record, Verdict};
 use crate::{Contact, Duration, NodeId, QueryId, UnixTime};
 
 /// A query that has ended. Each query ends exactly once, unless it is cancelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finished<T> {
-    /// The id that [`Kademlia::query`](crate::raw::Kademlia::query) has returned.
+    /// The id that [`Kademlia::query`](crate::Kademlia::query) has returned.
     pub query: QueryId,
     /// The result.
     pub result: Result<T, QueryError>,
@@ -100,7 +100,7 @@ pub struct Located<A> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found<A> {
     /// The records found: the newest version of each subkey; none for
-    /// [`Read::CountReplicas`](crate::raw::Read::CountReplicas).
+    /// [`Read::CountReplicas`](crate::Read::CountReplicas).
     pub records: Vec<Record>,
     /// The withdrawals of providers, which are not among `records`.
     pub withdrawals: Vec<Record>,
@@ -108,7 +108,7 @@ pub struct Found<A> {
     pub holders: Vec<Holder<A>>,
     /// Whether `records` has every subkey of a successful write. False if the read has ended with
     /// enough providers, at a limit or at its timeout, or if a response [was
-    /// partial](crate::raw::Response::Values).
+    /// partial](crate::protocol::Response::Values).
     pub is_complete: bool,
 }
 
@@ -187,7 +187,8 @@ pub struct Pong<A> {
 /// The response of one peer to FIND_NODE.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contacts<A> {
-    /// The contacts in the response, unchecked; at most [`MAX_CLOSER`](crate::raw::MAX_CLOSER).
+    /// The contacts in the response, unchecked; at most
+    /// [`MAX_CLOSER`](crate::protocol::MAX_CLOSER).
     pub closer: Vec<Contact<A>>,
     /// The round-trip time from the driver, which excludes that to connect; without one, the time
     /// since the request.
@@ -218,7 +219,7 @@ pub struct Copies {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Repaired {
-    /// The value of [`Stats::repairs`](crate::raw::Stats::repairs) once this repair had begun.
+    /// The value of [`Stats::repairs`](crate::Stats::repairs) once this repair had begun.
     pub number: u64,
     /// False if a peer or the local store failed, so that records may be left to fetch or to count.
     pub is_complete: bool,
@@ -240,7 +241,7 @@ pub struct Synchronized {
 pub struct Placement<A> {
     /// The verdicts.
     pub stored: Stored<A>,
-    /// Whether the record was not sent, and needs a [`Command::Store`](crate::raw::Command::Store)
+    /// Whether the record was not sent, and needs a [`Command::Store`](crate::Command::Store)
     /// of its own: its closest nodes look like a Sybil cluster, or the query ran out of time.
     pub needs_lookup: bool,
 }
@@ -262,7 +263,7 @@ pub struct Holder<A> {
 pub enum QueryError {
     /// The routing table is empty.
     NoContacts,
-    /// [`Config::max_queries`](crate::raw::Config::max_queries) queries are running.
+    /// [`Config::max_queries`](crate::Config::max_queries) queries are running.
     TooMany,
     /// No peer answered.
     Unanswered,
@@ -312,9 +313,9 @@ pub struct QueryStats {
     /// Hops to the closest node that answered, or to the holder that ended a read: 1 for a contact
     /// of this node's table, 0 without a response.
     pub hops: u8,
-    /// Whether it ended early, after [`QUERY_TIMEOUT`](crate::raw::QUERY_TIMEOUT).
+    /// Whether it ended early, after [`QUERY_TIMEOUT`](crate::driver::QUERY_TIMEOUT).
     pub timed_out: bool,
     /// Whether the closest nodes looked like a Sybil cluster, so that the query asked further nodes
-    /// ([`Tuning::sybil_defence`](crate::raw::Tuning::sybil_defence)).
+    /// ([`Tuning::sybil_defence`](crate::driver::Tuning::sybil_defence)).
     pub met_sybil_cluster: bool,
 }

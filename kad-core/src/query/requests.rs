@@ -7,8 +7,10 @@ mod timeouts;
 use alloc::vec::Vec;
 
 pub(crate) use self::timeouts::{Deadlines, TimeoutEstimator};
+use crate::limits::shares::is_within_share;
+use crate::limits::source::Source;
 use crate::lookup::Referrers;
-use crate::raw::{Failure, Request, Response, Source, is_within_share};
+use crate::protocol::message::{Failure, Request, Response};
 use crate::replication::summary::is_shared_set;
 use crate::util::slab::{Handle, Slab};
 use crate::{Address, Contact, Duration, Instant, NodeId, QueryError};
@@ -134,7 +136,7 @@ pub(crate) struct PendingRequest<A> {
     pub(crate) deadlines: Deadlines,
     /// The peer was unresponsive already when this was sent.
     pub(crate) was_unresponsive: bool,
-    /// Whether it belongs to a [`Read::Large`](crate::raw::Read::Large).
+    /// Whether it belongs to a [`Read::Large`](crate::Read::Large).
     pub(crate) is_large_read: bool,
     pub(crate) state: RequestState,
     /// The peer switched to client mode after this was sent: its response counts, but does not add

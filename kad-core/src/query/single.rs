@@ -3,9 +3,10 @@
 use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
+use crate::protocol::message::{MAX_CLOSER, Request, Response};
+use crate::query::outcome;
 use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
-use crate::raw::{Event, MAX_CLOSER, Request, Response};
-use crate::{Address, Contact, NodeId, outcome};
+use crate::{Address, Contact, Event, NodeId};
 
 /// A request that no other peer can answer.
 #[derive(Debug)]

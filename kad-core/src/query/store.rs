@@ -12,16 +12,18 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use crate::limits::source::Source;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, Step};
+use crate::protocol::message::{Request, Response, StoreEntry};
+use crate::query::outcome;
 use crate::query::task::{
     InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask,
 };
-use crate::raw::{Event, Request, Response, Source, StoreEntry, StoreReply};
 use crate::record::{Kind, Record};
 use crate::replication::PlacementPolicy;
 use crate::replication::replicas::{Next, Payload, Replicas};
 use crate::routing::density::SybilDefence;
-use crate::{Address, Contact, Key, NodeId, outcome};
+use crate::{Address, Contact, Event, Key, NodeId, StoreReply};
 
 #[derive(Debug)]
 pub(crate) struct StoreTask<A> {

@@ -6,14 +6,17 @@
 
 use alloc::vec::Vec;
 
+use crate::driver::input::DueRecord;
+use crate::limits::source::Source;
 use crate::lookup::Lookup;
-use crate::raw::{
-    CallAnswer, DueRecord, Event, FindValue, Finished, Found, Prefix, QueryStats, Request,
-    Response, Source, StoreEntry, StoreOp, StoreReply, Want,
-};
+use crate::protocol::call::CallAnswer;
+use crate::protocol::message::{FindValue, Found, Request, Response, StoreEntry, Want};
+use crate::query::outcome::{Finished, QueryStats};
+use crate::replication::summary::Prefix;
 use crate::routing::density::SybilDefence;
 use crate::{
-    Address, Contact, Duration, Key, Kind, NodeId, QueryError, QueryId, Record, UnixTime, Verdict,
+    Address, Contact, Duration, Event, Key, Kind, NodeId, QueryError, QueryId, Record, StoreOp,
+    StoreReply, UnixTime, Verdict,
 };
 
 /// What one kind of query does. The defaults are those of a plain lookup.

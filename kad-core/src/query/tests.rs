@@ -7,13 +7,16 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::driver::output::Outcome;
 use crate::lookup::{LookupConfig, Seed};
-use crate::outcome;
-use crate::raw::{FindValue, Found, NetworkSize, Outcome, Read, Request, StoreOp, Want};
+use crate::protocol::message::{FindValue, Found, Request, Want};
+use crate::query::outcome;
 use crate::replication::PlacementPolicy;
-use crate::routing::density::SybilDefence;
+use crate::routing::density::{NetworkSize, SybilDefence};
 use crate::util::rng::Rng;
-use crate::{Distance, Key, Kind, NetworkId, Parameters, Record, Rules, UnixTime, Verdict};
+use crate::{
+    Distance, Key, Kind, NetworkId, Parameters, Read, Record, Rules, StoreOp, UnixTime, Verdict,
+};
 
 const K: usize = 20;
 const NODES: u64 = 1_000;
@@ -216,7 +219,7 @@ impl World {
         let reason = StoreReason::Publish { pin: false };
         let policy = PlacementPolicy {
             chunk_replicas: 5,
-            kind: crate::raw::NetworkKind::Open,
+            kind: crate::NetworkKind::Open,
             k: K,
             holder_id: None,
             network_size,

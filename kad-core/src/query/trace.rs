@@ -1,12 +1,12 @@
-//! The log of the requests of one lookup, for [`Command::Trace`](crate::raw::Command::Trace).
+//! The log of the requests of one lookup, for [`Command::Trace`](crate::Command::Trace).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
-use crate::outcome::{MAX_TRACED_REQUESTS, RequestOutcome, TracedRequest};
+use crate::protocol::message::MAX_CLOSER;
+use crate::query::outcome::{MAX_TRACED_REQUESTS, RequestOutcome, TracedRequest};
 use crate::query::requests::PendingRequest;
-use crate::raw::MAX_CLOSER;
 use crate::{Address, Contact, Instant, NodeId};
 
 #[derive(Debug)]

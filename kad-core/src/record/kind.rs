@@ -91,12 +91,12 @@ pub enum ReplicaClass {
     /// k nodes.
     #[default]
     All,
-    /// [`Config::chunk_replicas`](crate::raw::Config::chunk_replicas) nodes, for the chunks of
+    /// [`Config::chunk_replicas`](crate::Config::chunk_replicas) nodes, for the chunks of
     /// files.
     Chunk,
     /// All nodes of a network of members, also those that store nothing else. These values form the
     /// *shared set*: they never expire, and
-    /// [`Command::Synchronize`](crate::raw::Command::Synchronize) spreads them. A write goes to k
+    /// [`Command::Synchronize`](crate::Command::Synchronize) spreads them. A write goes to k
     /// nodes.
     Shared,
     /// k of the nodes that hold [key-value pairs](Kind::KeyValue).

@@ -1,9 +1,9 @@
 //! The interface between an endpoint and its records.
 
-use crate::raw::{Slot, StoreOp, StoreReply};
-use crate::{Keypair, Rules, UnixTime};
+use crate::record::Slot;
+use crate::{Keypair, Rules, StoreOp, StoreReply, UnixTime};
 
-/// The records of an [`Endpoint`](crate::Endpoint).
+/// The records of an [`Endpoint`](crate::endpoint::Endpoint).
 ///
 /// `kad_store::Store` implements this trait, in memory and on any database. Implement it yourself
 /// only without `std`, or to wrap another store.

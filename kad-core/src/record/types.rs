@@ -203,7 +203,7 @@ impl RecordTypes {
     }
 
     /// The replica classes of the optional kinds, ascending, for
-    /// [`Config::optional_classes`](crate::raw::Config::optional_classes).
+    /// [`Config::optional_classes`](crate::Config::optional_classes).
     #[must_use]
     pub fn classes(&self) -> Vec<ReplicaClass> {
         let key_value = self.has_key_value.then_some(ReplicaClass::KeyValue);

@@ -5,8 +5,11 @@ use super::{
     KeyValueVersion, Kind, MAX_CLOCK_SKEW, MIN_PINNED_LIFETIME, MutableVersion, RawRecord, Record,
     RecordError, Rules, precedence,
 };
-use crate::raw::RENEWED_LIFETIME;
 use crate::{Duration, Keypair, UnixTime};
+
+/// A signed record of this node needs no new version while it has this lifetime left (paper,
+/// section 2.5).
+pub const RENEWED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// The version that follows `previous`, which is 0 if no version is known: one more, or the `clock`
 /// in microseconds if that is greater. `clock` is the time since the Unix epoch.

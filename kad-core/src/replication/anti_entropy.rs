@@ -18,16 +18,19 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::mem;
 
+use crate::limits::source::Source;
 use crate::lookup::Lookup;
-use crate::outcome::Synchronized;
-use crate::protocol::message::{MAX_RECORD_BYTES, MAX_RECORDS};
+use crate::protocol::message::{MAX_RECORD_BYTES, MAX_RECORDS, Request, Response, StoreEntry};
+use crate::query::outcome::Synchronized;
 use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
-use crate::raw::{
-    Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Prefix, Request, Response, Segment,
-    Source, StoreEntry, StoreOp, StoreReply,
+use crate::record::MAX_RECORD;
+use crate::replication::summary::{
+    Difference, Fingerprint, MAX_COMPARED, PARTS, Prefix, Segment, find_record,
 };
-use crate::replication::summary::{MAX_COMPARED, PARTS, find_record};
-use crate::{Address, Contact, Duration, Instant, NodeId, Record, Verdict};
+use crate::{
+    Address, Contact, Duration, Event, Instant, NetworkKind, NodeId, Record, StoreOp, StoreReply,
+    Verdict,
+};
 
 /// Parts that wait to be compared: the 1,024 of one response for each of the 16 lengths of a
 /// prefix. Parts are compared depth first, so no store needs more.

@@ -24,16 +24,14 @@ use core::mem;
 
 use self::part::{Listing, Peer, Tally};
 use crate::lookup::{Lookup, Step};
-use crate::outcome::Copies;
+use crate::protocol::message::{Request, Response};
+use crate::query::outcome::Copies;
 use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
-use crate::raw::{
-    Difference, Event, Fingerprint, MAX_RECORD, NetworkKind, Prefix, ReplicaClass, Request,
-    Response, Segment, StoreOp, StoreReply,
-};
+use crate::record::{MAX_RECORD, ReplicaClass};
 use crate::replication::holders;
-use crate::replication::summary::LISTED;
+use crate::replication::summary::{Difference, Fingerprint, LISTED, Prefix, Segment};
 use crate::util::rng::Rng;
-use crate::{Address, Contact, NodeId, QueryError};
+use crate::{Address, Contact, Event, NetworkKind, NodeId, QueryError, StoreOp, StoreReply};
 
 /// Segments in one COMPARE: the lists of 32 fit into its response.
 const MAX_BATCH: usize = crate::replication::summary::MAX_MARKS / LISTED;

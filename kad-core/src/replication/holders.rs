@@ -17,8 +17,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::raw::NetworkKind;
-use crate::{Address, Contact, Distance, Key};
+use crate::{Address, Contact, Distance, Key, NetworkKind};
 
 /// Sorts nodes into the order in which they hold the records under a key: by distance among one's
 /// own machines, and in an open network with address groups (IPv4 /24, IPv6 /48) taking turns. A

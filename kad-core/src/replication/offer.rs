@@ -9,13 +9,13 @@
 
 use alloc::vec::Vec;
 
+use crate::limits::source::Source;
 use crate::lookup::Lookup;
-use crate::protocol::message::MAX_RECORD_BYTES;
+use crate::protocol::message::{Found, MAX_RECORD_BYTES, Request, Response, StoreEntry, Want};
 use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryTask, record_query};
-use crate::raw::{
-    Found, ReplyId, Request, Response, Source, StoreEntry, StoreOp, StoreReply, Want,
+use crate::{
+    Address, Contact, Key, Kind, NodeId, Record, ReplyId, StoreOp, StoreReply, UnixTime, Verdict,
 };
-use crate::{Address, Contact, Key, Kind, NodeId, Record, UnixTime, Verdict};
 
 /// Values that are fetched at a time.
 const PARALLEL_FETCHES: usize = 3;

@@ -8,12 +8,14 @@
 use alloc::vec::Vec;
 
 use super::replicas::{Next, Payload, Replicas};
+use crate::driver::input::UnreadValue;
 use crate::lookup::{Lookup, MIN_LATE_PEERS};
-use crate::protocol::message::{MAX_RECORD_BYTES, MAX_RECORDS};
-use crate::raw::{NetworkKind, NetworkSize, Prefix, ReplicaClass, Request, UnreadValue};
+use crate::protocol::message::{MAX_RECORD_BYTES, MAX_RECORDS, Request};
+use crate::record::ReplicaClass;
 use crate::replication::holders;
-use crate::routing::density::SybilDefence;
-use crate::{Address, Contact, Key, NodeId, Verdict};
+use crate::replication::summary::Prefix;
+use crate::routing::density::{NetworkSize, SybilDefence};
+use crate::{Address, Contact, Key, NetworkKind, NodeId, Verdict};
 
 /// Bytes of values that a node is offered at a time: two seconds over an uplink of 1 Mbit/s.
 const MAX_OFFERED_BYTES: usize = MAX_RECORD_BYTES;

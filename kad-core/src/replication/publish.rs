@@ -23,16 +23,20 @@ use alloc::vec::Vec;
 
 use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
 use super::replicas::Payload;
+use crate::driver::input::{DueRecord, Pinned, UnreadValue};
+use crate::driver::output::Due;
+use crate::limits::source::Source;
 use crate::lookup::{Lookup, Step};
-use crate::protocol::message::MAX_RECORDS;
+use crate::protocol::message::{MAX_RECORDS, Response};
+use crate::query::outcome::{self, Placement};
 use crate::query::task::{
     InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
 };
-use crate::raw::{
-    Due, DueRecord, Event, Pinned, Placement, Prefix, Response, Slot, Source, StoreOp, StoreReply,
-    UnreadValue,
+use crate::record::Slot;
+use crate::replication::summary::Prefix;
+use crate::{
+    Address, Contact, Duration, Event, Key, Kind, NodeId, Record, StoreOp, StoreReply, UnixTime,
 };
-use crate::{Address, Contact, Duration, Key, Kind, NodeId, Record, UnixTime, outcome};
 
 /// Signed records of one region that are reported to the application as expiring; further ones are
 /// reported next time.
@@ -123,7 +127,7 @@ impl Republish {
     fn is_expiring(&self, record: &Record) -> bool {
         record.issued().is_some_and(|issued| {
             let lifetime = Duration::from_secs(record.end().secs_since(issued));
-            record.end() < self.started + lifetime.min(crate::raw::RENEWED_LIFETIME)
+            record.end() < self.started + lifetime.min(crate::record::RENEWED_LIFETIME)
         })
     }
 }

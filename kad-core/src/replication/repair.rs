@@ -17,11 +17,12 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::anti_entropy::{AntiEntropy, Assignment};
-use crate::raw::{NetworkKind, Prefix, ReplicaClass, Segment, sort_holders};
-use crate::replication::holders;
+use crate::record::ReplicaClass;
+use crate::replication::holders::{self, sort_holders};
+use crate::replication::summary::{Prefix, Segment};
 use crate::routing::table::{ClosestScratch, RoutingTable};
 use crate::util::rng::Rng;
-use crate::{Address, Contact, Key, NodeId};
+use crate::{Address, Contact, Key, NetworkKind, NodeId};
 
 /// Holders with which a repair compares each segment: one may have no records, and one may lie.
 const REPAIR_PEERS: usize = 3;

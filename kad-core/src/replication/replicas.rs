@@ -14,11 +14,15 @@
 use alloc::vec::Vec;
 
 use super::PlacementPolicy;
+use crate::driver::input::{Pinned, UnreadValue};
 use crate::protocol::message::{MAX_OFFER_HOLDERS, Offered};
+use crate::query::outcome;
 use crate::query::task::NextRepublish;
-use crate::raw::{MAX_RECORD, NetworkKind, Pinned, ReplicaClass, Slot, UnreadValue};
+use crate::record::{MAX_RECORD, ReplicaClass, Slot};
 use crate::replication::holders;
-use crate::{Address, Contact, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict, outcome};
+use crate::{
+    Address, Contact, Key, Kind, NetworkKind, NodeId, Record, RecordError, UnixTime, Verdict,
+};
 
 /// Nodes that fetch a value from one source at a time: the other holders of a chunk, by default.
 const FETCHES_PER_SOURCE: usize = 4;

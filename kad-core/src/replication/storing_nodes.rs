@@ -10,7 +10,7 @@ use crate::{Address, Contact, Duration, Instant, NodeId, Now, UnixTime};
 
 /// Most storing nodes that are remembered; the one that answered longest ago is dropped first.
 /// Beyond k, their number has no effect.
-pub const MAX_STORING_NODES: usize = 2 * crate::raw::MAX_CLOSER;
+pub const MAX_STORING_NODES: usize = 2 * crate::protocol::message::MAX_CLOSER;
 
 /// For this time after a removal, a peer may not have learnt of it yet.
 const REMOVAL_DELAY: Duration = Duration::from_secs(60);

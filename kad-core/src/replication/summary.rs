@@ -7,7 +7,7 @@
 //! prefixes with so few records that their marks are listed.
 //!
 //! A *mark* names one version of one record: the first 96 bits of the hash of its bytes
-//! ([`RawRecord::mark`](crate::raw::RawRecord::mark)). Immutable records that differ in their
+//! ([`RawRecord::mark`](crate::record::RawRecord::mark)). Immutable records that differ in their
 //! expiry alone have the same mark.
 //!
 //! In an index and in a list, the last of the 96 bits is replaced by the *expiring* bit

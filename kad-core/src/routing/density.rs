@@ -15,10 +15,9 @@ mod sybil_defence;
 pub use self::network_size::NetworkSize;
 pub(crate) use self::network_size::Samples;
 pub(crate) use self::sybil_defence::SybilDefence;
-use crate::raw::{Config, Prefix};
-use crate::replication::summary::MAX_PREFIX_BITS;
+use crate::replication::summary::{MAX_PREFIX_BITS, Prefix};
 use crate::routing::table::{ClosestScratch, RoutingTable};
-use crate::{Address, Distance, Key};
+use crate::{Address, Config, Distance, Key};
 
 /// Samples from which the check of results takes the estimate for exact. If the check allows for
 /// the error of all estimates, 50 % of malicious peers hide 5.7 % of the targets instead of 4.4 %

@@ -10,10 +10,10 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use self::filling::Filling;
-use crate::raw::{Config, ID_BITS};
+use crate::routing::id::ID_BITS;
 use crate::routing::table::{Entry, RoutingTable};
 use crate::util::rng::Rng;
-use crate::{Address, Contact, Duration, Instant, NodeId};
+use crate::{Address, Config, Contact, Duration, Instant, NodeId};
 
 /// Time from the start to a second lookup of this node's id, because nodes that join at the same
 /// moment may miss each other. After that, the node refreshes buckets that are not full, at

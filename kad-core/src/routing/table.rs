@@ -27,7 +27,8 @@ pub use self::closest::ClosestScratch;
 pub use self::config::{GroupLimits, TableConfig};
 pub use self::entry::Entry;
 use self::entry::{FAILURES_MASK, TableEntry};
-use crate::raw::{AddressGroups, ID_BITS};
+use crate::routing::contact::AddressGroups;
+use crate::routing::id::ID_BITS;
 use crate::{Address, Contact, Distance, Duration, Instant, NodeId};
 
 /// The contacts of a node.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::body::{BodyReader, BodyWriter};
 use super::{DecodeError, EncodeError};
 use crate::Key;
-use crate::raw::{Call, CallAnswer, MAX_CALL_BYTES, MAX_PROTOCOL};
+use crate::protocol::call::{Call, CallAnswer, MAX_CALL_BYTES, MAX_PROTOCOL};
 
 const PAYLOAD: u8 = 0;
 const NOTHING: u8 = 1;

@@ -12,7 +12,8 @@
 //!
 //! Datagrams are not encrypted. Their source address is not proven before a response comes from
 //! there: an attacker can have a response sent to a victim. An eavesdropper can also replay a
-//! request. On the public internet, use QUIC or [`Endpoint`](crate::Endpoint), which prevent both.
+//! request. On the public internet, use QUIC or [`Endpoint`](crate::endpoint::Endpoint), which
+//! prevent both.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -21,8 +22,8 @@ use bytes::Bytes;
 
 use super::{Codec, EncodeAddress};
 use crate::crypto::{Domain, PUBLIC_KEY_BYTES, SIGNATURE_BYTES, hash};
-use crate::raw::{Failure, Input, Output, ReplyId, Request, RequestId, Response};
-use crate::{Contact, Instant, Keypair, NodeId, Now, PublicKey};
+use crate::protocol::message::{Failure, Request, Response};
+use crate::{Contact, Input, Instant, Keypair, NodeId, Now, Output, PublicKey, ReplyId, RequestId};
 
 /// Bytes of a datagram before its frame.
 pub const DATAGRAM_OVERHEAD: usize = PUBLIC_KEY_BYTES + SIGNATURE_BYTES + 16;
@@ -221,7 +222,7 @@ mod tests {
     use alloc::vec;
 
     use super::*;
-    use crate::raw::Rejection;
+    use crate::protocol::message::Rejection;
     use crate::wire::Scope;
     use crate::{Key, NetworkId, Parameters, Rules, UnixTime};
 

@@ -1,7 +1,7 @@
 //! Errors of the codec, one for each reason.
 
 use crate::RecordError;
-use crate::raw::Rejection;
+use crate::protocol::message::Rejection;
 
 /// Why a message cannot be encoded. Nothing was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -13,7 +13,7 @@ pub enum EncodeError {
     /// A list with too many elements; the field names it.
     #[error("too many {0}")]
     TooManyElements(&'static str),
-    /// Records of more than [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES) bytes together.
+    /// Records of more than [`MAX_RECORD_BYTES`](crate::protocol::MAX_RECORD_BYTES) bytes together.
     #[error("too many bytes of records")]
     TooManyRecordBytes,
     /// An address of more than [`MAX_ADDRESS_BYTES`](crate::wire::MAX_ADDRESS_BYTES).
@@ -49,7 +49,7 @@ pub enum DecodeError {
     /// A list with too many elements; the field names it.
     #[error("too many {0}")]
     TooManyElements(&'static str),
-    /// Records of more than [`MAX_RECORD_BYTES`](crate::raw::MAX_RECORD_BYTES) bytes together.
+    /// Records of more than [`MAX_RECORD_BYTES`](crate::protocol::MAX_RECORD_BYTES) bytes together.
     #[error("too many bytes of records")]
     TooManyRecordBytes,
     /// Extensions of more than [`MAX_EXTENSION_BYTES`](crate::wire::MAX_EXTENSION_BYTES) bytes

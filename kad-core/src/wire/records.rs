@@ -9,7 +9,8 @@ use bytes::Bytes;
 
 use super::body::{BodyReader, BodyWriter};
 use super::{Codec, DecodeError, EncodeError};
-use crate::raw::{MAX_RECORD_BYTES, RawRecord};
+use crate::protocol::message::MAX_RECORD_BYTES;
+use crate::record::RawRecord;
 use crate::{Duration, Kind, Record, RecordError, UnixTime};
 
 /// Smallest size of an encoded record: two empty fields.

@@ -15,9 +15,11 @@ use alloc::vec::Vec;
 
 use super::body::{BodyReader, BodyWriter};
 use super::{DecodeError, EncodeError};
-use crate::raw::{Difference, Fingerprint, Prefix, ReplicaClass, Segment};
-use crate::record::MARK_BYTES;
-use crate::replication::summary::{MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS};
+use crate::record::{MARK_BYTES, ReplicaClass};
+use crate::replication::summary::{
+    Difference, Fingerprint, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS, Prefix,
+    Segment,
+};
 
 const SAME: u8 = 0;
 const IN_PARTS: u8 = 1;

@@ -1,7 +1,8 @@
 //! An unproven address gets at most three times the bytes that it sent. All datagrams to it count,
 //! from every node.
 
-use kad_core::{Duration, PutOptions};
+use kad_core::Duration;
+use kad_core::endpoint::PutOptions;
 
 use super::medium::{Datagram, MINUTE, Medium, config, contact};
 

@@ -1,7 +1,8 @@
 //! All messages fit into datagrams of the smallest size. The medium checks the size of each
 //! datagram.
 
-use kad_core::{ConfigError, Duration, Event, Key, PutError, PutOptions, RecordError};
+use kad_core::endpoint::{ConfigError, Event, PutError, PutOptions};
+use kad_core::{Duration, Key, RecordError};
 
 use super::medium::{MINUTE, Medium, config, contact};
 

@@ -1,10 +1,10 @@
 //! Key-value pairs, record types and watches of endpoints.
 
 use bytes::Bytes;
+use kad_core::endpoint::{Event, PutError, PutOptions};
 use kad_core::record::chosen_key;
 use kad_core::{
-    Checked, Duration, Event, Kind, PutError, PutOptions, Record, RecordError, RecordType,
-    RecordTypeId, Subkey, UnixTime,
+    Checked, Duration, Kind, Record, RecordError, RecordType, RecordTypeId, Subkey, UnixTime,
 };
 
 use super::medium::{DAY, MINUTE, Medium, config, keypair};

@@ -1,6 +1,6 @@
 //! Repair, renewal and expiry need nothing but a driven endpoint.
 
-use kad_core::PutOptions;
+use kad_core::endpoint::PutOptions;
 
 use super::medium::{MINUTE, Medium, config};
 

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, SocketAddr};
 
 use bytes::Bytes;
+use kad_core::endpoint::{
+    Config, ConfigBuilder, Endpoint, Event, Output, PutError, PutOptions, Stored,
+};
 use kad_core::wire::Scope;
 use kad_core::{
-    Announcement, Config, ConfigBuilder, Contact, Duration, Endpoint, Event, Instant, Key, Keypair,
-    MutableVersion, Now, Output, PutError, PutOptions, Record, Stored, UnixTime,
+    Announcement, Contact, Duration, Instant, Key, Keypair, MutableVersion, Now, Record, UnixTime,
 };
 use kad_store::{Limits, Store};
 use rand::rngs::StdRng;

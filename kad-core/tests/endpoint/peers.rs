@@ -3,7 +3,8 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use bytes::Bytes;
-use kad_core::{Access, Duration, PutOptions};
+use kad_core::endpoint::PutOptions;
+use kad_core::{Access, Duration};
 
 use super::medium::{Datagram, MINUTE, Medium, config, contact};
 

@@ -1,6 +1,7 @@
 //! A put is `Ok` only if it was stored.
 
-use kad_core::{Duration, Event, PutError, PutOptions, Verdict};
+use kad_core::endpoint::{Event, PutError, PutOptions};
+use kad_core::{Duration, Verdict};
 
 use super::medium::{DAY, MINUTE, Medium, config};
 

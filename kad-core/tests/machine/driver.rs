@@ -6,15 +6,18 @@ use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
 use std::sync::{Arc, LazyLock};
 
-use kad_core::contract::Checked;
-use kad_core::raw::{
-    Call, CallAnswer, Command, Config, Difference, DueRecord, Failure, FindValue, Fingerprint,
-    Found, Input, Offered, Outbox, Output, Prefix, Read, Rejection, ReplicaClass, ReplyId, Request,
-    RequestId, Response, Segment, StoreEntry, StoreId, StoreReply, Want,
+use kad_core::driver::DueRecord;
+use kad_core::driver::contract::Checked;
+use kad_core::protocol::{
+    Call, CallAnswer, Failure, FindValue, Found, Offered, Rejection, Request, Response, StoreEntry,
+    Want,
 };
+use kad_core::record::ReplicaClass;
+use kad_core::replication::summary::{Difference, Fingerprint, Prefix, Segment};
 use kad_core::{
-    Announcement, Contact, Duration, Instant, Key, Keypair, Kind, MutableVersion, NetworkId,
-    NodeId, Now, Parameters, QueryId, Record, RecordError, RecordTypeId, Rules, Subkey, UnixTime,
+    Announcement, Command, Config, Contact, Duration, Input, Instant, Key, Keypair, Kind,
+    MutableVersion, NetworkId, NodeId, Now, Outbox, Output, Parameters, QueryId, Read, Record,
+    RecordError, RecordTypeId, ReplyId, RequestId, Rules, StoreId, StoreReply, Subkey, UnixTime,
     Verdict,
 };
 
@@ -414,7 +417,7 @@ impl Choices<'_> {
     }
 
     fn space(&mut self) -> Response<u32> {
-        Response::Space(kad_core::raw::Space {
+        Response::Space(kad_core::protocol::Space {
             free: [0, 1 << 20, u64::MAX][self.below(3)],
             storing_nodes: [0, 3, u8::MAX][self.below(3)],
         })
@@ -422,7 +425,7 @@ impl Choices<'_> {
 
     fn due_record(&mut self) -> DueRecord {
         let record = self.record();
-        let value = kad_core::raw::UnreadValue {
+        let value = kad_core::driver::UnreadValue {
             key: record.key(),
             replicas: record.replicas(),
             expiry: record.expiry(),
@@ -430,8 +433,8 @@ impl Choices<'_> {
         };
         DueRecord {
             record: match self.below(2) {
-                0 => kad_core::raw::Pinned::Unread(value),
-                _ => kad_core::raw::Pinned::Record(record),
+                0 => kad_core::driver::Pinned::Unread(value),
+                _ => kad_core::driver::Pinned::Record(record),
             },
             due: UnixTime::from_secs(self.below(9) as u64),
         }
@@ -447,7 +450,7 @@ impl Choices<'_> {
             StoreReply::Due(_) => StoreReply::Due((0..self.below(6)).map(|_| self.due_record()).collect()),
             StoreReply::Space(_) => StoreReply::Space(self.below(3) as u64 * 100_000),
             StoreReply::Listed(_) => {
-                let position = |n| kad_core::summary::Position::new(n << 56, u128::from(n) << 32);
+                let position = |n| kad_core::replication::summary::Position::new(n << 56, u128::from(n) << 32);
                 StoreReply::Listed((0..self.below(100) as u64).map(position).collect())
             },
             StoreReply::Expired { .. } => StoreReply::Expired { more: self.below(2) == 0 },
@@ -484,10 +487,8 @@ impl Choices<'_> {
             ..Parameters::default()
         });
         config.tuning.max_paths = 1 + self.below(3);
-        config.network_kind = [
-            kad_core::raw::NetworkKind::Own,
-            kad_core::raw::NetworkKind::Open,
-        ][self.below(2)];
+        config.network_kind =
+            [kad_core::NetworkKind::Own, kad_core::NetworkKind::Open][self.below(2)];
         config.client_mode = self.below(4) == 0;
         config.max_queries = [1, 4, 256][self.below(3)];
         config.tuning.max_pending_requests = [0, 2, 1024][self.below(3)];

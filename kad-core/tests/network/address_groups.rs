@@ -2,12 +2,11 @@
 
 use std::net::SocketAddr;
 
-use kad_core::raw::{
-    Command, Config, Difference, Failure, Fingerprint, Input, Kademlia, Offered, Outbox, Output,
-    ReplyId, Request, RequestId, Response, StoreOp, StoreReply,
-};
+use kad_core::protocol::{Failure, Offered, Request, Response};
+use kad_core::replication::summary::{Difference, Fingerprint};
 use kad_core::{
-    Contact, Duration, Instant, Key, NetworkId, NodeId, Now, Parameters, Record, Rules, UnixTime,
+    Command, Config, Contact, Duration, Input, Instant, Kademlia, Key, NetworkId, NodeId, Now,
+    Outbox, Output, Parameters, Record, ReplyId, RequestId, Rules, StoreOp, StoreReply, UnixTime,
     Verdict,
 };
 

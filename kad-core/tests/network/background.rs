@@ -1,11 +1,13 @@
 //! Background work ends on slow links and with failing stores, and starts no more queries than
 //! needed.
 
-use kad_core::raw::{
-    Command, Config, Event, FindValue, Origin, Rejection, Request, Response, Source, StoreOp,
-    StoreReply, Want,
+use kad_core::driver::Origin;
+use kad_core::limits::Source;
+use kad_core::protocol::{FindValue, Rejection, Request, Response, Want};
+use kad_core::{
+    Announcement, Command, Config, Duration, Event, Keypair, Kind, Record, StoreOp, StoreReply,
+    outcome,
 };
-use kad_core::{Announcement, Duration, Keypair, Kind, Record, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put, rules, version};
 use crate::network::simulation::Simulation;

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config};
-use kad_core::{Duration, Parameters};
+use kad_core::{Command, Config, Duration, Parameters};
 
 use crate::network::simulation::Simulation;
 

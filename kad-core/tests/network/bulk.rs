@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::raw::{
-    Command, Config, MAX_BULK, MAX_REPUBLISHED_REGIONS, Origin, Placement, Prefix, QueryStats,
-    Source, StoreOp,
-};
-use kad_core::{Duration, Key, Record, Verdict, outcome};
+use kad_core::driver::{MAX_BULK, MAX_REPUBLISHED_REGIONS, Origin};
+use kad_core::limits::Source;
+use kad_core::outcome::{self, Placement, QueryStats};
+use kad_core::replication::summary::Prefix;
+use kad_core::{Command, Config, Duration, Key, Record, StoreOp, Verdict};
 
 use crate::network::records::{DAY, holds, immutable, put, version};
 use crate::network::simulation::{Node, Simulation};
@@ -416,7 +416,7 @@ fn a_cancelled_bulk_write_stores_no_further_records() {
     while copies(&world) == 0 {
         world.run_for(Duration::from_millis(1));
     }
-    world.feed(7, kad_core::raw::Input::Cancel { query });
+    world.feed(7, kad_core::Input::Cancel { query });
     assert!(world.nodes[7].machine.running_queries().is_empty());
     world.run_for(Duration::from_secs(10));
     assert!(copies(&world) < 200 * 20, "all were stored all the same");
@@ -488,7 +488,7 @@ fn pinned_records_without_holders_are_republished_soon_after_any_bulk_write() {
         world.run_for(Duration::from_millis(1));
         assert!(!world.nodes[7].machine.running_queries().is_empty());
     }
-    world.feed(7, kad_core::raw::Input::Cancel { query });
+    world.feed(7, kad_core::Input::Cancel { query });
     assert_eq!(soon_due(&world, 7, &records), 200);
     world.run_for(Duration::from_secs(1200));
     assert_eq!(soon_due(&world, 7, &records), 0);

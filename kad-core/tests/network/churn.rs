@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config, Event};
-use kad_core::{Duration, outcome};
+use kad_core::{Command, Config, Duration, Event, outcome};
 
 use crate::network::simulation::Simulation;
 

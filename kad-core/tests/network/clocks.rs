@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config, Event, Origin, Read, Source, StoreOp};
-use kad_core::{Duration, Kind, Record, RecordError, outcome};
+use kad_core::driver::Origin;
+use kad_core::limits::Source;
+use kad_core::{
+    Command, Config, Duration, Event, Kind, Read, Record, RecordError, StoreOp, outcome,
+};
 
 use crate::network::records::{DAY, holds, immutable, put, rules, version};
 use crate::network::simulation::Simulation;

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kad_core::raw::{
-    AddressGroups, Command, Event, Failure, Found, Input, Kademlia, MAX_HOSTS, Outbox, Output,
-    Read, Request, Response, StoreReply,
+use kad_core::protocol::{Failure, Found, Request, Response};
+use kad_core::routing::{AddressGroups, MAX_HOSTS};
+use kad_core::{
+    Address, Command, Contact, Duration, Event, Input, Instant, Kademlia, Key, Kind, NodeId, Now,
+    Outbox, Output, Read, Record, StoreReply, UnixTime,
 };
-use kad_core::{Address, Contact, Duration, Instant, Key, Kind, NodeId, Now, Record, UnixTime};
 
 use crate::network::records::{DAY, immutable};
 use crate::network::refusals::{K, few_holders};
@@ -86,7 +87,7 @@ impl World {
         request: Request,
         record: &Record,
     ) -> Input<Sockets> {
-        let id = kad_core::raw::RequestId(0);
+        let id = kad_core::RequestId(0);
         let is_there =
             |node: &Contact<Sockets>| node.id == to.id && to.address.0.contains(&node.address.0[0]);
         let is_liar = is_there(&self.liar);

@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use kad_core::Duration;
-use kad_core::raw::{Command, Config, Input};
+use kad_core::{Command, Config, Duration, Input};
 
 use crate::network::simulation::Simulation;
 

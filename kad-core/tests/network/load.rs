@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config, Event, NetworkKind, Stats};
-use kad_core::{Duration, outcome};
+use kad_core::{Command, Config, Duration, Event, NetworkKind, Stats, outcome};
 
 use crate::network::lookups::a_lookup_is_exact;
 use crate::network::processor::Processor;

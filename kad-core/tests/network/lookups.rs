@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use kad_core::outcome::RequestOutcome;
-use kad_core::raw::{Command, Config, Event, Failure, Input};
-use kad_core::{Duration, Key, NodeId, Parameters, QueryError, outcome};
+use kad_core::protocol::Failure;
+use kad_core::{
+    Command, Config, Duration, Event, Input, Key, NodeId, Parameters, QueryError, outcome,
+};
 
 use crate::network::simulation::Simulation;
 

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{
-    Command, Config, Fingerprint, Input, Kademlia, Outbox, Output, Prefix, Rejection, ReplyId,
-    Request, RequestId, Response,
-};
+use kad_core::protocol::{Rejection, Request, Response};
+use kad_core::replication::summary::{Fingerprint, Prefix};
 use kad_core::{
-    Contact, Duration, Instant, Key, NodeId, Now, QueryError, Record, UnixTime, outcome,
+    Command, Config, Contact, Duration, Input, Instant, Kademlia, Key, NodeId, Now, Outbox, Output,
+    QueryError, Record, ReplyId, RequestId, UnixTime, outcome,
 };
 
 use crate::network::records::{DAY, holds, immutable, put};
@@ -109,12 +108,12 @@ fn a_client_rejects_every_request_and_names_its_mode() {
     let now = world.unix();
     let requests = || {
         let record = immutable(b"a value", now, DAY);
-        let ask = kad_core::raw::FindValue {
+        let ask = kad_core::protocol::FindValue {
             key: record.key(),
             kind: record.kind(),
             min_seq: 0,
             after: None,
-            want: kad_core::raw::Want::Record,
+            want: kad_core::protocol::Want::Record,
         };
         let target = record.key();
         let segment = Prefix::ALL.into();
@@ -424,7 +423,9 @@ fn a_client_can_list_and_fetch_records_without_knowing_their_keys() {
     let marks = vec![record.as_raw().mark()];
     assert_eq!(
         differences,
-        [kad_core::raw::Difference::Listed(marks.clone())]
+        [kad_core::replication::summary::Difference::Listed(
+            marks.clone()
+        )]
     );
     let fetch = Request::Fetch {
         segment: Prefix::ALL.into(),

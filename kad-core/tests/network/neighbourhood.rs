@@ -1,7 +1,6 @@
 //! Whether nodes know the k closest to themselves.
 
-use kad_core::raw::{Command, Config};
-use kad_core::{Duration, Parameters, outcome};
+use kad_core::{Command, Config, Duration, Parameters, outcome};
 
 use crate::network::simulation::Simulation;
 

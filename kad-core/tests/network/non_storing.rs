@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Request, Response};
-use kad_core::{Duration, Key, Record, Verdict, outcome};
+use kad_core::protocol::{Request, Response};
+use kad_core::{Command, Duration, Key, Record, Verdict, outcome};
 
 use crate::network::records::holds;
 use crate::network::refusals::{K, any_record, few_holders};
@@ -149,15 +149,15 @@ fn republishing_replaces_nodes_that_store_nothing_by_the_next_closest() {
 fn a_non_storing_node_rejects_compare_and_fetch_requests() {
     let (mut world, _) = with_non_storing(610, 2);
     let parts = vec![(
-        kad_core::raw::Prefix::ALL.into(),
-        kad_core::raw::Fingerprint::default(),
+        kad_core::replication::summary::Prefix::ALL.into(),
+        kad_core::replication::summary::Fingerprint::default(),
     )];
     let fetch = Request::Fetch {
-        segment: kad_core::raw::Prefix::ALL.into(),
+        segment: kad_core::replication::summary::Prefix::ALL.into(),
         marks: vec![1],
     };
     for request in [Request::Compare { parts }, fetch] {
-        let rejected = Response::Rejected(kad_core::raw::Rejection::StoresNothing);
+        let rejected = Response::Rejected(kad_core::protocol::Rejection::StoresNothing);
         assert_eq!(world.serve(1, request), rejected);
     }
 }

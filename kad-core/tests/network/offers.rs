@@ -1,7 +1,7 @@
 //! The bytes of a large value leave its publisher about once, however many replicas there are.
 
-use kad_core::raw::{Command, Config, MAX_OFFER_HOLDERS, Offered, Rejection, Request, Response};
-use kad_core::{Duration, Key, NodeId, Record, Verdict, outcome};
+use kad_core::protocol::{MAX_OFFER_HOLDERS, Offered, Rejection, Request, Response};
+use kad_core::{Command, Config, Duration, Key, NodeId, Record, Verdict, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put};
 use crate::network::simulation::Simulation;
@@ -190,7 +190,7 @@ fn offers_cannot_make_a_holder_send_more_than_its_forwarding_credit() {
 fn a_first_holder_with_a_slow_uplink_does_not_send_all_replicas() {
     let mut world = Simulation::joined(922, 30, &Config::default());
     world.run_for(Duration::from_secs(60));
-    let record = immutable(&vec![1; kad_core::raw::MAX_VALUE], world.unix(), DAY);
+    let record = immutable(&vec![1; kad_core::record::MAX_VALUE], world.unix(), DAY);
     let order = world.closest(record.key());
     world.nodes[order[0] as usize].uplink.rate = Some(125_000);
     let command = Command::Store {

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use kad_core::outcome::{Copies, Stored};
-use kad_core::raw::{
-    Command, Config, Content, Event, Input, NetworkKind, Read, ReplicaClass, Space,
+use kad_core::protocol::Space;
+use kad_core::record::{Content, ReplicaClass};
+use kad_core::{
+    Command, Config, Duration, Event, Input, Kind, NetworkKind, Parameters, Read, Record, outcome,
 };
-use kad_core::{Duration, Kind, Parameters, Record, outcome};
 
 use crate::network::records::{DAY, holds, rules, version};
 use crate::network::repair::insert_directly;

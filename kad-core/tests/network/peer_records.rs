@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{
-    Command, Config, MAX_PEER_RECORD_BYTES, Origin, Read, Request, Response, Source, StoreEntry,
-    StoreOp,
+use kad_core::driver::Origin;
+use kad_core::limits::Source;
+use kad_core::protocol::{MAX_PEER_RECORD_BYTES, Request, Response, StoreEntry};
+use kad_core::{
+    Command, Config, Contact, Keypair, Kind, MutableVersion, Read, Record, StoreOp, outcome,
 };
-use kad_core::{Contact, Keypair, Kind, MutableVersion, Record, outcome};
 
 use crate::network::records::{DAY, holds, put, rules};
 use crate::network::simulation::Simulation;

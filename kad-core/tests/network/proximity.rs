@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config};
-use kad_core::{Duration, Parameters, outcome};
+use kad_core::{Command, Config, Duration, Parameters, outcome};
 
 use crate::network::simulation::Simulation;
 

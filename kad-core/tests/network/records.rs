@@ -2,10 +2,11 @@
 
 use std::slice::from_ref;
 
-use kad_core::raw::{Command, Config, Origin, Read, Source, StoreOp};
+use kad_core::driver::Origin;
+use kad_core::limits::Source;
 use kad_core::{
-    Announcement, Duration, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record, Rules,
-    UnixTime, Verdict, outcome,
+    Announcement, Command, Config, Duration, Keypair, Kind, MutableVersion, NetworkId, Parameters,
+    Read, Record, Rules, StoreOp, UnixTime, Verdict, outcome,
 };
 
 use crate::network::simulation::Simulation;
@@ -267,12 +268,12 @@ fn a_read_repairs_holders_of_an_older_version() {
     let key = first.key();
     let near: Vec<u32> = world.closest(key).into_iter().take(20).collect();
     // Only the closest has the second version.
-    let entry = kad_core::raw::StoreEntry {
+    let entry = kad_core::protocol::StoreEntry {
         refused_key: None,
         record: Ok(second.clone()),
         expected: None,
     };
-    let op = kad_core::raw::StoreOp::Put {
+    let op = kad_core::StoreOp::Put {
         entries: vec![entry],
         origin: Origin::Peer(Source::UNKNOWN),
     };
@@ -391,9 +392,7 @@ fn the_owner_of_a_signed_record_is_notified_before_it_expires() {
     let notifications = |world: &Simulation| {
         let events = world.nodes[5].events.iter();
         events
-            .filter(
-                |event| matches!(event, kad_core::raw::Event::RepublishDue(due) if *due == record),
-            )
+            .filter(|event| matches!(event, kad_core::Event::RepublishDue(due) if *due == record))
             .count()
     };
     // After half of its lifetime, or somewhat sooner.

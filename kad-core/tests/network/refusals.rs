@@ -3,8 +3,10 @@
 use std::slice::from_ref;
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config, Origin, Request, Response, Source, StoreEntry, StoreOp};
-use kad_core::{Duration, NodeId, Parameters, Record, Verdict, outcome};
+use kad_core::driver::Origin;
+use kad_core::limits::Source;
+use kad_core::protocol::{Request, Response, StoreEntry};
+use kad_core::{Command, Config, Duration, NodeId, Parameters, Record, StoreOp, Verdict, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put, version};
 use crate::network::simulation::Simulation;

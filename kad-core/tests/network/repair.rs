@@ -3,8 +3,10 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config, Origin, Source, Stats, StoreEntry, StoreOp};
-use kad_core::{Duration, Record, outcome};
+use kad_core::driver::Origin;
+use kad_core::limits::Source;
+use kad_core::protocol::StoreEntry;
+use kad_core::{Command, Config, Duration, Record, Stats, StoreOp, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put, version};
 use crate::network::simulation::Simulation;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config, Content, Read, ReplicaClass};
-use kad_core::{Duration, Kind, Record, outcome};
+use kad_core::record::{Content, ReplicaClass};
+use kad_core::{Command, Config, Duration, Kind, Read, Record, outcome};
 
 use crate::network::records::{DAY, holds, put, rules};
 use crate::network::simulation::Simulation;

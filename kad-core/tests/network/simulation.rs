@@ -5,13 +5,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
-use kad_core::contract::Checked;
-use kad_core::raw::{
-    Command, Config, Event, Failure, Found, Input, Outbox, Outcome, Output, QueryStats, ReplyId,
-    Request, RequestId, Response, StoreId, StoreReply,
-};
+use kad_core::driver::Outcome;
+use kad_core::driver::contract::Checked;
+use kad_core::outcome::{self, QueryStats};
+use kad_core::protocol::{Failure, Found, Request, Response};
 use kad_core::{
-    Contact, Duration, Instant, Key, NodeId, Now, QueryError, QueryId, Record, UnixTime, outcome,
+    Command, Config, Contact, Duration, Event, Input, Instant, Key, NodeId, Now, Outbox, Output,
+    QueryError, QueryId, Record, ReplyId, RequestId, StoreId, StoreReply, UnixTime,
 };
 
 use crate::network::processor::Processor;

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kad_core::raw::{
-    Command, Config, Event, Failure, Input, Kademlia, Outbox, Output, Rejection, RequestId,
-    Response,
+use kad_core::protocol::{Failure, Rejection, Response};
+use kad_core::routing::table::ClosestScratch;
+use kad_core::{
+    Command, Config, Contact, Duration, Event, Input, Kademlia, Key, NodeId, Now, Outbox, Output,
+    QueryError, RequestId, outcome,
 };
-use kad_core::table::ClosestScratch;
-use kad_core::{Contact, Duration, Key, NodeId, Now, QueryError, outcome};
 
 use crate::network::simulation::Simulation;
 

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use kad_core::raw::{Difference, Origin, Segment, Slot, StoreOp, StoreReply};
-use kad_core::{Keypair, RecordError, RecordStore as _, UnixTime, Verdict};
+use kad_core::driver::Origin;
+use kad_core::record::Slot;
+use kad_core::replication::summary::{Difference, Segment};
+use kad_core::{Keypair, RecordError, RecordStore as _, StoreOp, StoreReply, UnixTime, Verdict};
 use kad_store::{DiskBudget, Limits, MAX_PAGE_RECORDS, Scan, Store, StoredRecord, answer};
 
 use crate::network::records::rules;

@@ -1,7 +1,6 @@
 //! Tests of when the nodes closest to a key are classed as a Sybil cluster.
 
-use kad_core::raw::{Command, Config, Read};
-use kad_core::{Duration, Kind, outcome};
+use kad_core::{Command, Config, Duration, Kind, Read, outcome};
 
 use crate::network::simulation::Simulation;
 

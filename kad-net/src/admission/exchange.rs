@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use kad_core::raw::Rejection;
+use kad_core::protocol::Rejection;
 use kad_core::{Access, Contact, NodeId};
 
 use super::{AdmissionError, Applicant, Gate};

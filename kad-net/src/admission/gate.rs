@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
-use kad_core::raw::Bans;
+use kad_core::limits::Bans;
 use kad_core::{Access, Address, BanTarget, Contact, Instant, NodeId, TooManyBans};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, watch};

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use kad_core::raw::{Failure, Source};
+use kad_core::limits::Source;
+use kad_core::protocol::Failure;
 use kad_core::{Access, Contact, NetworkId, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;

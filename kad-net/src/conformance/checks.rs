@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use kad_core::Contact;
-use kad_core::raw::Failure;
+use kad_core::protocol::Failure;
 use tokio::time::{Instant, sleep};
 
 use super::Factory;

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use kad_core::raw::Failure;
+use kad_core::protocol::Failure;
 use kad_core::{Contact, Keypair};
 
 use super::Factory;

@@ -1,7 +1,7 @@
 //! Exact rate limits: a log of the grants within a sliding window.
 //!
-//! A [`TokenBucket`](kad_core::raw::TokenBucket) cannot replace it. A bucket that allows a burst of
-//! 12 and 12 per minute grants up to 23 in one minute, and these limits hold in every window.
+//! A [`TokenBucket`](kad_core::limits::TokenBucket) cannot replace it. A bucket that allows a burst
+//! of 12 and 12 per minute grants up to 23 in one minute, and these limits hold in every window.
 //! Callers also read which keys had grants.
 
 use std::collections::VecDeque;

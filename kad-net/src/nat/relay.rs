@@ -18,7 +18,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use kad_core::raw::{Source, TokenBucket, eviction_victim, is_within_share};
+use kad_core::limits::{Source, TokenBucket, eviction_victim, is_within_share};
 use kad_core::{Duration, Instant, NodeId};
 
 pub use self::config::RelayConfig;

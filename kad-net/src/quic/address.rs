@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use kad_core::Address;
-use kad_core::raw::{AddressGroups, MAX_HOSTS};
+use kad_core::routing::{AddressGroups, MAX_HOSTS};
 
 use crate::nat::prefix::Family;
 pub(crate) use crate::nat::prefix::canonical;

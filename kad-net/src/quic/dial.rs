@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kad_core::raw::Source;
+use kad_core::limits::Source;
 use kad_core::{Contact, NodeId};
 use quinn::{ClientConfig, Endpoint};
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::{fmt, io};
 
 use kad_core::NodeId;
-use kad_core::raw::Failure;
+use kad_core::protocol::Failure;
 use quinn::ConnectionError::{self, ApplicationClosed, ConnectionClosed};
 use quinn::{TransportErrorCode, VarInt};
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kad_core::raw::{Source, eviction_victim};
+use kad_core::limits::{Source, eviction_victim};
 use kad_core::{Contact, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::{SetOnce, watch};

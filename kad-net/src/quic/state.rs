@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 
 use futures::FutureExt as _;
 use kad_core::NodeId;
-use kad_core::raw::Source;
+use kad_core::limits::Source;
 use parking_lot::Mutex;
 use quinn::Endpoint;
 use tokio::sync::mpsc;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::raw::{Source, eviction_victim};
+use kad_core::limits::{Source, eviction_victim};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

@@ -11,7 +11,7 @@
 
 use std::net::SocketAddr;
 
-use kad_core::raw::MAX_PEER_RECORD_BYTES;
+use kad_core::protocol::MAX_PEER_RECORD_BYTES;
 use kad_core::{Contact, Record};
 
 use super::body::{BodyReader, BodyWriter};

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::MAX_RECORDS;
+use kad_core::protocol::MAX_RECORDS;
 use kad_core::{Key, Kind};
 
 use super::body::{self, BodyReader, BodyWriter};

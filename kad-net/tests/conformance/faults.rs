@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::Contact;
-use kad_core::raw::Failure;
+use kad_core::protocol::Failure;
 use kad_net::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats};
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kad_core::raw::Failure;
+use kad_core::protocol::Failure;
 use kad_core::{Contact, NetworkId, Parameters};
 use kad_net::quic::{BindError, KeyConflict, QuicConfig, QuicError, QuicTransport};
 use kad_net::{Reply, Transport, TransportError, WireAddress};

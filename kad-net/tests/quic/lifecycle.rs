@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::Failure;
+use kad_core::protocol::Failure;
 use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
 use kad_net::{Reply, Transport, TransportError, WireAddress};
 use kad_test_support::quic::*;

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::mem::discriminant;
 
 use bytes::Bytes;
-use kad_core::raw::Response;
+use kad_core::protocol::Response;
 use kad_net::MAX_FRAME;
 
 use super::messages::{Family, NOW, codec, exchange, request};

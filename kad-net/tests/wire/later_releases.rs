@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use kad_core::raw::{FindValue, Request, Response, Want};
+use kad_core::protocol::{FindValue, Request, Response, Want};
 use kad_core::{Contact, Key, Kind, NodeId};
 use kad_net::wire::Scope;
 use kad_net::wire::announcement::split_address;

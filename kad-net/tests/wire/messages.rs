@@ -2,13 +2,14 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use kad_core::raw::{
-    Call, CallAnswer, Difference, FindValue, Fingerprint, Found, MAX_CLOSER, MAX_OFFER_HOLDERS,
-    MAX_PEER_RECORD_BYTES, MAX_RECORDS, Offered, Prefix, Rejection, ReplicaClass, Request,
-    Response, Segment, StoreEntry, Want,
+use kad_core::protocol::{
+    Call, CallAnswer, FindValue, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES,
+    MAX_RECORDS, Offered, Rejection, Request, Response, StoreEntry, Want,
 };
-use kad_core::record::MARK_MASK;
-use kad_core::summary::{MAX_COMPARED, MAX_MARKS};
+use kad_core::record::{MARK_MASK, ReplicaClass};
+use kad_core::replication::summary::{
+    Difference, Fingerprint, MAX_COMPARED, MAX_MARKS, Prefix, Segment,
+};
 use kad_core::{
     Announcement, Contact, Duration, Key, KeyValueVersion, Keypair, Kind, MutableVersion, NodeId,
     Record, RecordError, RecordType as _, Subkey, UnixTime, Verdict,
@@ -480,7 +481,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
             let asked = id.map_or(Request::Space, |id| Request::Forget { id });
             (
                 asked,
-                Response::Space(kad_core::raw::Space {
+                Response::Space(kad_core::protocol::Space {
                     free,
                     storing_nodes,
                 }),

@@ -5,10 +5,8 @@
 //! `docs/reference/protocol.md` and not from the codec's own types.
 
 use bytes::Bytes;
-use kad_core::raw::{
-    CallAnswer, Difference, FindValue, Fingerprint, Found, Rejection, Request, Response, Segment,
-    Want,
-};
+use kad_core::protocol::{CallAnswer, FindValue, Found, Rejection, Request, Response, Want};
+use kad_core::replication::summary::{Difference, Fingerprint, Segment};
 use kad_core::{Contact, Kind, Record, RecordError, Verdict};
 use proptest::prelude::*;
 use wincode::config::Configuration;

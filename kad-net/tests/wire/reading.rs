@@ -2,9 +2,8 @@
 //! file.
 
 use bytes::Bytes;
-use kad_core::raw::{
-    Call, Difference, FindValue, Fingerprint, Found, Prefix, Request, Response, StoreEntry, Want,
-};
+use kad_core::protocol::{Call, FindValue, Found, Request, Response, StoreEntry, Want};
+use kad_core::replication::summary::{Difference, Fingerprint, Prefix};
 use kad_core::{Contact, Key, Kind, Record, Verdict};
 use kad_net::wire::Scope;
 use kad_net::wire::nat::{NatRequest, NatResponse};

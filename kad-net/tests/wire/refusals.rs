@@ -7,7 +7,7 @@ mod summaries;
 mod values;
 
 use bytes::Bytes;
-use kad_core::raw::{FindValue, Found, Request, Response, Want};
+use kad_core::protocol::{FindValue, Found, Request, Response, Want};
 use kad_core::{Announcement, Key, MutableVersion, Record, Rules, UnixTime};
 use kad_net::wire::{Codec, DecodeError};
 

@@ -1,9 +1,8 @@
 //! What is encoded is decoded again, and stays within a frame.
 
 use kad_core::Subkey;
-use kad_core::raw::{
-    Found, MAX_CLOSER, MAX_RECORD, MAX_RECORDS, MAX_VALUE, Request, Response, StoreEntry,
-};
+use kad_core::protocol::{Found, MAX_CLOSER, MAX_RECORDS, Request, Response, StoreEntry};
+use kad_core::record::{MAX_RECORD, MAX_VALUE};
 use kad_core::{Contact, Kind, NodeId, Record, Verdict};
 use kad_net::MAX_FRAME;
 use kad_net::wire::{Codec, EncodeError, IncomingRequest, Scope};
@@ -46,12 +45,12 @@ fn widest_contacts(count: usize) -> Vec<Contact<Sockets>> {
 fn the_largest_messages_fit_into_a_frame() {
     let record = largest_record();
     assert_eq!(record.as_bytes().len(), MAX_RECORD);
-    let asked = Request::FindValue(kad_core::raw::FindValue {
+    let asked = Request::FindValue(kad_core::protocol::FindValue {
         key: record.key(),
         kind: Kind::Immutable,
         min_seq: 0,
         after: None,
-        want: kad_core::raw::Want::Record,
+        want: kad_core::protocol::Want::Record,
     });
     let values = Response::Values {
         is_partial: false,
@@ -179,12 +178,12 @@ fn an_immutable_record_is_sent_with_its_remaining_lifetime() {
 #[test]
 fn a_record_that_has_just_expired_is_left_out_of_a_response() {
     let record = Record::immutable(b"value", NOW + LONGEST, &rules(), NOW).unwrap();
-    let asked = Request::FindValue(kad_core::raw::FindValue {
+    let asked = Request::FindValue(kad_core::protocol::FindValue {
         key: record.key(),
         kind: Kind::Immutable,
         min_seq: 0,
         after: None,
-        want: kad_core::raw::Want::Record,
+        want: kad_core::protocol::Want::Record,
     });
     let values = Response::<Sockets>::Values {
         is_partial: false,

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use kad_core::raw::{
-    Call, CallAnswer, Difference, FindValue, Fingerprint, Found, Offered, Prefix, Rejection,
-    Request, Response, Segment, Space, StoreEntry, Want,
+use kad_core::protocol::{
+    Call, CallAnswer, FindValue, Found, Offered, Rejection, Request, Response, Space, StoreEntry,
+    Want,
 };
 use kad_core::record::{Content, immutable_key, mutable_key};
+use kad_core::replication::summary::{Difference, Fingerprint, Prefix, Segment};
 use kad_core::{
     Announcement, Contact, Duration, Key, KeyValueVersion, Kind, MutableVersion, NetworkId, NodeId,
     Parameters, Record, RecordError, RecordType as _, Subkey, UnixTime, Verdict,
@@ -657,7 +658,7 @@ fn the_documented_limits_match_the_code() {
         ("frame", format!("{} bytes", kad_net::MAX_FRAME)),
         (
             "contacts in a message",
-            kad_core::raw::MAX_CLOSER.to_string(),
+            kad_core::protocol::MAX_CLOSER.to_string(),
         ),
         (
             "sockets in an address",
@@ -665,20 +666,20 @@ fn the_documented_limits_match_the_code() {
         ),
         (
             "records or verdicts in a message",
-            kad_core::raw::MAX_RECORDS.to_string(),
+            kad_core::protocol::MAX_RECORDS.to_string(),
         ),
         (
             "bytes of records in a message",
-            kad_core::raw::MAX_RECORD_BYTES.to_string(),
+            kad_core::protocol::MAX_RECORD_BYTES.to_string(),
         ),
         (
             "immutable value; mutable value; provider's payload; salt",
             format!(
                 "{}; {}; {}; {} bytes",
-                kad_core::raw::MAX_VALUE,
-                kad_core::raw::MAX_MUTABLE_VALUE,
+                kad_core::record::MAX_VALUE,
+                kad_core::record::MAX_MUTABLE_VALUE,
                 kad_core::record::MAX_PROVIDER_PAYLOAD,
-                kad_core::raw::MAX_SALT
+                kad_core::record::MAX_SALT
             ),
         ),
         (

@@ -1,16 +1,15 @@
 //! A set of the positions of records. It returns the [`Fingerprint`] of any prefix, in logarithmic
 //! time.
 //!
-//! The set is the Merkle tree that [`kad_core::summary`] defines: a binary tree over the positions
-//! of the records, in which each inner node has more than 32 records and two children that are not
-//! empty. A change to a record discards the hashes from its leaf up to the root. The next request
-//! for a fingerprint computes them again, so opening a store or writing a batch hashes nothing.
-//! Each record takes about 40 bytes.
+//! The set is the Merkle tree that [`kad_core::replication::summary`] defines: a binary tree over
+//! the positions of the records, in which each inner node has more than 32 records and two children
+//! that are not empty. A change to a record discards the hashes from its leaf up to the root. The
+//! next request for a fingerprint computes them again, so opening a store or writing a batch hashes
+//! nothing. Each record takes about 40 bytes.
 
 use std::sync::OnceLock;
 
-use kad_core::raw::{Fingerprint, Prefix};
-use kad_core::summary::{LEAF, Position};
+use kad_core::replication::summary::{Fingerprint, LEAF, Position, Prefix};
 
 /// Records by which a full leaf grows. Doubling its capacity would waste a third of the memory.
 const LEAF_GROWTH: usize = 8;

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use ::redb::StorageBackend;
 use ::redb::backends::InMemoryBackend;
-use kad_core::raw::Prefix;
+use kad_core::replication::summary::Prefix;
 use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime, Verdict};
 use tempfile::TempDir;
 

@@ -1,6 +1,7 @@
 //! Decides whether a store has space for a record. An admitted record stays until it expires.
 
-use kad_core::raw::{MAX_RECORD, ReplicaClass, Shares, Slot, Source};
+use kad_core::limits::{Shares, Source};
+use kad_core::record::{MAX_RECORD, ReplicaClass, Slot};
 use kad_core::{Kind, Subkey, Verdict};
 
 use super::Store;

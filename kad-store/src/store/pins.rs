@@ -1,7 +1,7 @@
 //! The end of a pin, and the rows in which a node lists its pins.
 
 use kad_core::UnixTime;
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 
 use super::{MAX_BATCH_SLOTS, Store};
 use crate::meta::MetaChanges;

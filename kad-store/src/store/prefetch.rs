@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kad_core::raw::{Origin, RawRecord, Slot, StoreEntry};
+use kad_core::driver::Origin;
+use kad_core::protocol::StoreEntry;
+use kad_core::record::{RawRecord, Slot};
 use kad_core::{Key, Kind};
 
 use super::{MAX_BATCH_BYTES, MAX_BATCH_SLOTS, Store};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kad_core::Duration;
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 
 use super::Store;
 use super::totals::Totals;

@@ -1,7 +1,7 @@
 //! Values that a node keeps without renewals: the shared set, the chunks of the pins of a network of
 //! members, and the chunks of removed pins.
 
-use kad_core::raw::{ReplicaClass, Slot};
+use kad_core::record::{ReplicaClass, Slot};
 use kad_core::{Key, Kind, UnixTime};
 
 use super::Store;

@@ -5,7 +5,7 @@
 //! more than a few minutes of the work.
 
 use bytes::{Buf as _, Bytes};
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 use kad_core::{Duration, UnixTime};
 
 use super::Store;

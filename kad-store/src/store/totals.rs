@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::raw::{ReplicaClass, Shares};
+use kad_core::limits::Shares;
+use kad_core::record::ReplicaClass;
 use kad_core::{Duration, UnixTime};
 
 use crate::{Entry, Usage};

@@ -1,10 +1,10 @@
 //! An expired record is absent for every decision, before its bytes are deleted.
 
-use kad_core::raw::{
-    Due, FindValue, Fingerprint, Found, Prefix, Source, StoreOp, StoreReply, Want,
-};
-use kad_core::summary::listed_mark;
-use kad_core::{Keypair, Record, UnixTime, Verdict};
+use kad_core::driver::Due;
+use kad_core::limits::Source;
+use kad_core::protocol::{FindValue, Found, Want};
+use kad_core::replication::summary::{Fingerprint, Prefix, listed_mark};
+use kad_core::{Keypair, Record, StoreOp, StoreReply, UnixTime, Verdict};
 use kad_store::answer;
 
 use super::samples::{DAY, END, NOW, Samples, at};

@@ -1,7 +1,6 @@
 //! The fingerprints and marks of segments, compared with scans of the segments.
 
-use kad_core::raw::{Fingerprint, Prefix};
-use kad_core::summary::listed_mark;
+use kad_core::replication::summary::{Fingerprint, Prefix, listed_mark};
 
 use super::samples::{END, Samples, at, key};
 use super::{Open, Scan, Tested, rule, same, unlimited};

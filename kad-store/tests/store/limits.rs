@@ -2,7 +2,7 @@
 //! larger.
 
 use kad_core::Verdict;
-use kad_core::raw::Source;
+use kad_core::limits::Source;
 use kad_store::DiskBudget;
 
 use super::samples::{DAY, END, NOW, Samples, key};

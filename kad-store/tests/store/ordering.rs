@@ -1,6 +1,7 @@
 //! Which record stays in a slot, and what else the slot remembers.
 
-use kad_core::raw::{MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE, Origin};
+use kad_core::driver::Origin;
+use kad_core::record::{MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE};
 use kad_core::{Record, RecordError, Verdict};
 
 use super::samples::{DAY, END, NOW, Samples, at, key};

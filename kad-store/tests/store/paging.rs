@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kad_core::raw::{MAX_VALUE, Slot};
+use kad_core::record::{MAX_VALUE, Slot};
 use kad_core::{Key, Kind, NodeId, Subkey};
 use kad_store::MAX_PAGE_BYTES;
 

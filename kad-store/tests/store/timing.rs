@@ -1,7 +1,8 @@
 //! The two times of a record: when it expires, and when it is due.
 
-use kad_core::raw::{Due, Prefix, StoreOp, StoreReply};
-use kad_core::{Duration, Verdict};
+use kad_core::driver::Due;
+use kad_core::replication::summary::Prefix;
+use kad_core::{Duration, StoreOp, StoreReply, Verdict};
 use kad_store::answer;
 
 use super::samples::{DAY, NOW, Samples, at};

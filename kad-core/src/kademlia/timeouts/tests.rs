@@ -5,13 +5,13 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::*;
-use crate::raw::{
-    Command, Config, Event, Found, Input, Outbox, Outcome, Output, QueryStats, Read, Request,
-    Response, StoreReply,
-};
+use crate::driver::output::Outcome;
+use crate::protocol::message::{Found, Request, Response};
+use crate::query::outcome::{self, QueryStats};
 use crate::{
-    Duration, Instant, Key, Keypair, Kind, MutableVersion, NetworkId, NodeId, Now, Parameters,
-    QueryError, QueryId, Record, Rules, UnixTime, Verdict, outcome,
+    Command, Config, Duration, Event, Input, Instant, Key, Keypair, Kind, MutableVersion,
+    NetworkId, NodeId, Now, Outbox, Output, Parameters, QueryError, QueryId, Read, Record, Rules,
+    StoreReply, UnixTime, Verdict,
 };
 
 const CONTACTS: u64 = 40;
@@ -396,7 +396,7 @@ fn requests_queued_on_the_local_uplink_are_not_hedged_or_timed_out() {
     let mut harness = Harness::new();
     let before = harness.machine.stats();
     // Ten times as long as a query may take without progress.
-    let takes = 10 * crate::raw::QUERY_TIMEOUT / K as u32;
+    let takes = 10 * crate::driver::config::QUERY_TIMEOUT / K as u32;
     harness.uplink = Some(takes.min(Duration::from_secs(29)));
     for _ in 0..3 {
         let (mut holders, _) = harness.put(b"one");

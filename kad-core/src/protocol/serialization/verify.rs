@@ -3,18 +3,18 @@
 use alloc::vec::Vec;
 use core::fmt;
 
-use crate::protocol::message::parse_software_version;
-use crate::raw::{
-    CallAnswer, Difference, Found, MAX_CALL_BYTES, MAX_CLOSER, MAX_OFFER_HOLDERS,
-    MAX_PEER_RECORD_BYTES, MAX_PROTOCOL, MAX_RECORD_BYTES, MAX_RECORDS, RawRecord, Request,
-    Response, StoreEntry,
+use crate::protocol::call::{CallAnswer, MAX_CALL_BYTES, MAX_PROTOCOL};
+use crate::protocol::message::{
+    Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES, MAX_RECORD_BYTES, MAX_RECORDS,
+    Request, Response, StoreEntry, parse_software_version,
 };
-use crate::replication::summary::{MAX_COMPARED, MAX_LISTED, MAX_MARKS};
+use crate::record::RawRecord;
+use crate::replication::summary::{Difference, MAX_COMPARED, MAX_LISTED, MAX_MARKS};
 use crate::{Record, Rules, UnixTime};
 
 /// A deserialized message exceeds a limit of the protocol. Answer such a request with
-/// [`Rejection::Malformed`](crate::raw::Rejection::Malformed), and pass
-/// [`Failure::Malformed`](crate::raw::Failure::Malformed) for such a response.
+/// [`Rejection::Malformed`](crate::protocol::Rejection::Malformed), and pass
+/// [`Failure::Malformed`](crate::protocol::Failure::Malformed) for such a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InvalidMessage {
     what: &'static str,

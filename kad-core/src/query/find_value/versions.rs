@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
 
 use crate::Subkey;
-use crate::raw::MAX_RECORDS;
+use crate::protocol::message::MAX_RECORDS;
 use crate::record::{Record, precedence};
 
 /// The most subkeys after which a read asks for further pages.

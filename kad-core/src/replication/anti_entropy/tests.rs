@@ -3,7 +3,7 @@
 use alloc::vec;
 
 use super::*;
-use crate::raw::Prefix;
+use crate::replication::summary::Prefix;
 use crate::{NetworkId, Parameters, Rules, UnixTime};
 
 const LEFT: Contact<u32> = Contact::new(NodeId::from_limbs([1, 0, 0, 0]), 1);

@@ -4,12 +4,13 @@
 use alloc::vec::Vec;
 
 use super::{CensusGoal, CensusPolicy};
-use crate::outcome::{Copies, is_majority};
+use crate::protocol::message::{Request, StoreEntry};
+use crate::query::outcome::{Copies, is_majority};
 use crate::query::task::QueryAction;
-use crate::raw::{Difference, NetworkKind, ReplicaClass, Request, Segment, StoreEntry, StoreOp};
+use crate::record::ReplicaClass;
 use crate::replication::holders;
-use crate::replication::summary::{Position, covers, is_same_record};
-use crate::{Address, Contact, Key, Kind, Record, Verdict};
+use crate::replication::summary::{Difference, Position, Segment, covers, is_same_record};
+use crate::{Address, Contact, Key, Kind, NetworkKind, Record, StoreOp, Verdict};
 
 /// A storing node of a region.
 #[derive(Debug)]
@@ -42,7 +43,7 @@ impl<A> Peer<A> {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct PeerSet(u64);
 
-const _: () = assert!(holders::reach(crate::raw::MAX_CLOSER) <= u64::BITS as usize);
+const _: () = assert!(holders::reach(crate::protocol::message::MAX_CLOSER) <= u64::BITS as usize);
 
 impl PeerSet {
     const fn insert(&mut self, peer: usize) {

@@ -4,7 +4,7 @@ use alloc::vec;
 
 use super::*;
 use crate::lookup::LookupConfig;
-use crate::raw::Request;
+use crate::protocol::message::Request;
 use crate::{NetworkId, Parameters, Rules, Verdict};
 
 const K: usize = 4;
@@ -29,7 +29,7 @@ fn task(records: Vec<Record>, pin: bool) -> Publish<u32> {
     let policy = PlacementPolicy {
         chunk_replicas: 5,
         k: K,
-        kind: crate::raw::NetworkKind::Open,
+        kind: crate::NetworkKind::Open,
         holder_id: None,
         network_size: None,
         bytes_in_flight: usize::MAX,
@@ -81,7 +81,7 @@ fn stored(task: &mut Publish<u32>, n: u32) {
 fn placements(task: &Publish<u32>) -> Vec<Placement<u32>> {
     let end = QueryEnd {
         query: crate::QueryId(0),
-        stats: crate::raw::QueryStats::default(),
+        stats: crate::outcome::QueryStats::default(),
         contacts: 0,
         storing_nodes: 0,
         rtt: Duration::ZERO,

@@ -54,7 +54,7 @@ const GROWTH: usize = 4;
 const MIN_SAMPLES: usize = 12;
 
 /// An estimate of the number of nodes, including this one. See
-/// [`Stats::network_size`](crate::raw::Stats::network_size).
+/// [`Stats::network_size`](crate::Stats::network_size).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NetworkSize {

@@ -20,7 +20,7 @@
 //! that fills the whole radius takes several times the nodes that the network has there.
 
 use crate::lookup::Lookup;
-use crate::raw::NetworkSize;
+use crate::routing::density::NetworkSize;
 use crate::util::rng::Rng;
 use crate::{Address, Distance, Key, NodeId};
 

@@ -14,9 +14,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::RoutingTable;
-use crate::Address;
-use crate::raw::{NetworkKind, Prefix};
-use crate::replication::summary::MAX_PREFIX_BITS;
+use crate::replication::summary::{MAX_PREFIX_BITS, Prefix};
+use crate::{Address, NetworkKind};
 
 /// The most prefixes that describe the responsibility of a node. Among a million nodes there are
 /// about five, rarely twenty. Beyond, the smallest are included whole, although this node is

@@ -9,9 +9,12 @@ use core::alloc::{GlobalAlloc, Layout};
 use core::panic::PanicInfo;
 use core::sync::atomic::{AtomicUsize, Ordering};
 
-use kad_core::raw::{Command, Config, Input, Kademlia, Outbox, Output, ReplyId, Request};
+use kad_core::protocol::Request;
 use kad_core::wire::{Codec, Scope};
-use kad_core::{Contact, Instant, Keypair, NetworkId, Now, Parameters, Rules, UnixTime};
+use kad_core::{
+    Command, Config, Contact, Input, Instant, Kademlia, Keypair, NetworkId, Now, Outbox, Output,
+    Parameters, ReplyId, Rules, UnixTime,
+};
 
 // The start-up code and memcpy; nothing else of it is used.
 #[link(name = "c")]

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kad_core::NodeId;
-use kad_core::raw::Source;
+use kad_core::limits::Source;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 
 use super::admission::Admission;

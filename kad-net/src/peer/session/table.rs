@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use kad_core::NodeId;
-use kad_core::raw::{Source, eviction_victim};
+use kad_core::limits::{Source, eviction_victim};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -68,7 +68,7 @@ impl NatRefusal {
     #[must_use]
     pub const fn of_error(error: &DecodeError) -> Self {
         match error.rejection() {
-            kad_core::raw::Rejection::Unsupported => Self::Unsupported,
+            kad_core::protocol::Rejection::Unsupported => Self::Unsupported,
             _ => Self::Malformed,
         }
     }

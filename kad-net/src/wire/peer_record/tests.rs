@@ -1,5 +1,5 @@
 use kad_core::NodeId;
-use kad_core::raw::ID_BYTES;
+use kad_core::routing::ID_BYTES;
 use proptest::prelude::*;
 
 use super::CandidateKind::{Lan, Mapped, Observed, Relayed, Verified};

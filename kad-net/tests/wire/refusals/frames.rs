@@ -1,6 +1,7 @@
 //! Frames of any kind: their bytes, lengths, flags and extensions.
 
-use kad_core::raw::{MAX_RECORD, Rejection, Request, Response, StoreEntry};
+use kad_core::protocol::{Rejection, Request, Response, StoreEntry};
+use kad_core::record::MAX_RECORD;
 use kad_core::{Key, Verdict};
 use kad_net::MAX_FRAME;
 use kad_net::wire::DecodeError;

@@ -1,6 +1,6 @@
 //! Answers to PING and FIND_NODE: where a node is, and its peer record.
 
-use kad_core::raw::{MAX_PEER_RECORD_BYTES, Request, Response};
+use kad_core::protocol::{MAX_PEER_RECORD_BYTES, Request, Response};
 use kad_core::{MutableVersion, Record, RecordError};
 use kad_net::wire::{DecodeError, EncodeError};
 

@@ -1,6 +1,6 @@
 //! STORE and its answer, and what later versions may say.
 
-use kad_core::raw::{Rejection, Request, Response, StoreEntry};
+use kad_core::protocol::{Rejection, Request, Response, StoreEntry};
 use kad_core::{RecordError, Verdict};
 
 use super::super::messages::{LONGEST, NOW, codec, rules};

@@ -1,7 +1,8 @@
 //! COMPARE and FETCH, and their answers.
 
 use kad_core::Record;
-use kad_core::raw::{Fingerprint, Prefix, Request, Response};
+use kad_core::protocol::{Request, Response};
+use kad_core::replication::summary::{Fingerprint, Prefix};
 use kad_net::wire::{DecodeError, EncodeError};
 
 use super::super::messages::{LONGEST, NOW, Sockets, codec, rules};

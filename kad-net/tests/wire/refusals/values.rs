@@ -1,6 +1,6 @@
 //! Answers to FIND_VALUE: records that are not what was asked for, or that are not good.
 
-use kad_core::raw::{FindValue, Found, Request, Response, Want};
+use kad_core::protocol::{FindValue, Found, Request, Response, Want};
 use kad_core::{
     Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, RecordError, Rules,
     UnixTime,

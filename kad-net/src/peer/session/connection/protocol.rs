@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-pub use kad_core::raw::MAX_PROTOCOL;
+pub use kad_core::protocol::MAX_PROTOCOL;
 
 /// The name of an application protocol, such as `example.org/chat/1`: 1 to [`MAX_PROTOCOL`] bytes
 /// of UTF-8.
