@@ -34,9 +34,9 @@
 //! # Design
 //!
 //! Drivers pass events and the time to [`Agent`](agent::Agent) and [`HolePunch`](punch::HolePunch),
-//! carry out their actions, and pass `Timeout` when `poll_timeout` says so. The drivers are `peer/`
-//! over QUIC, and the simulator in `tests/sim` over the NATs of `model` (feature `nat-model`). The
-//! same seed and events give the same actions.
+//! carry out their actions, and pass `Timeout` when `poll_timeout` says so. The driver is `peer/`, over
+//! QUIC. The same seed and events give the same actions, so tests run the state machines behind
+//! simulated NATs.
 //!
 //! No state machine trusts a single peer. Probes are no larger than the requests that cause them,
 //! and punches are rate-limited for each host.
@@ -48,8 +48,8 @@ pub mod contacted;
 pub mod coordinator;
 pub mod dial_back;
 mod keyed_rng;
-#[cfg(any(test, feature = "nat-model"))]
-pub mod model;
+#[cfg(test)]
+mod model;
 pub mod observation;
 pub(crate) mod prefix;
 pub mod punch;

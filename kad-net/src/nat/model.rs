@@ -1,8 +1,7 @@
 //! Simulated NATs: mapping, filtering, expiry and poisoning (RFC 4787).
 //!
-//! Only tests and simulators use them, so that both mean the same by a type of NAT. A [`Nat`]
-//! stands in front of one host with one socket and translates or drops each packet in either
-//! direction. The rules were measured on Linux routers in network namespaces:
+//! A [`Nat`] stands in front of one host with one socket, and translates or drops each packet in
+//! either direction. The rules were measured on Linux routers in network namespaces:
 //!
 //! - [`Mapping`]: the external port of a flow;
 //! - [`Filtering`]: which remote addresses may send to it;
@@ -22,7 +21,7 @@ use super::observation::NatMapping;
 
 /// Types of NAT and firewall, named as in the tests that run on Linux routers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub(super) enum Kind {
     /// Endpoint-independent mapping and filtering ("full cone").
     Full,
     /// Endpoint-independent mapping, address-dependent filtering ("restricted cone").
@@ -43,7 +42,7 @@ pub enum Kind {
 }
 
 /// All types.
-pub const KINDS: [Kind; 8] = [
+pub(super) const KINDS: [Kind; 8] = [
     Kind::Full,
     Kind::Addr,
     Kind::Cone,
@@ -55,12 +54,12 @@ pub const KINDS: [Kind; 8] = [
 ];
 
 /// The local port of each simulated node, which a NAT preserves if it can.
-pub const PORT: u16 = 4001;
+pub(super) const PORT: u16 = 4001;
 
 impl Kind {
     /// Mapping behaviour (RFC 4787, section 4.1).
     #[must_use]
-    pub const fn mapping(self) -> Mapping {
+    pub(super) const fn mapping(self) -> Mapping {
         match self {
             Self::Fw | Self::Open | Self::Block => Mapping::None,
             Self::Full | Self::Addr | Self::Cone | Self::Leaky => Mapping::EndpointIndependent,
@@ -70,7 +69,7 @@ impl Kind {
 
     /// Filtering behaviour (RFC 4787, section 5).
     #[must_use]
-    pub const fn filtering(self) -> Filtering {
+    pub(super) const fn filtering(self) -> Filtering {
         match self {
             Self::Open => Filtering::None,
             Self::Full => Filtering::EndpointIndependent,
@@ -82,7 +81,7 @@ impl Kind {
 
     /// Whether any remote address may send to [`PORT`] while the host keeps a flow open.
     #[must_use]
-    pub const fn admits_unsolicited(self, is_forwarded: bool) -> bool {
+    pub(super) const fn admits_unsolicited(self, is_forwarded: bool) -> bool {
         match self.filtering() {
             Filtering::None | Filtering::EndpointIndependent => true,
             Filtering::AddressDependent | Filtering::AddressAndPortDependent => is_forwarded,
@@ -92,7 +91,7 @@ impl Kind {
 
     /// The mapping behaviour that observations yield.
     #[must_use]
-    pub const fn nat_mapping(self) -> NatMapping {
+    pub(super) const fn nat_mapping(self) -> NatMapping {
         match self.mapping() {
             Mapping::EndpointDependent => NatMapping::EndpointDependent,
             _ if matches!(self, Self::Block) => NatMapping::Unknown,
@@ -103,7 +102,7 @@ impl Kind {
 
 /// Mapping behaviour (RFC 4787, section 4.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mapping {
+pub(super) enum Mapping {
     /// No translation.
     None,
     /// One port for all destinations: the host's own if it is free.
@@ -139,7 +138,7 @@ impl Mapping {
 
 /// Filtering behaviour (RFC 4787, section 5).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Filtering {
+pub(super) enum Filtering {
     /// All remote addresses, always.
     None,
     /// All remote addresses, while this port has a flow to any destination.
@@ -168,7 +167,7 @@ impl Filtering {
 
 /// The router between one host and the internet.
 #[derive(Debug)]
-pub struct Nat {
+pub(super) struct Nat {
     kind: Kind,
     ip: Ipv4Addr,
     /// Whether [`PORT`] is forwarded, by configuration or a port mapping protocol.
@@ -182,7 +181,7 @@ pub struct Nat {
 impl Nat {
     /// A NAT without flows, with this external address.
     #[must_use]
-    pub fn new(kind: Kind, ip: Ipv4Addr) -> Self {
+    pub(super) fn new(kind: Kind, ip: Ipv4Addr) -> Self {
         Self {
             kind,
             ip,
@@ -195,18 +194,18 @@ impl Nat {
 
     /// Its external address.
     #[must_use]
-    pub const fn ip(&self) -> Ipv4Addr {
+    pub(super) const fn ip(&self) -> Ipv4Addr {
         self.ip
     }
 
     /// Starts or stops forwarding [`PORT`] to the host. A router that blocks UDP drops these
     /// packets as well.
-    pub const fn forward(&mut self, is_forwarded: bool) {
+    pub(super) const fn forward(&mut self, is_forwarded: bool) {
         self.forwarded = is_forwarded;
     }
 
     /// The translated source address of a packet to `remote`; `None` if the packet is dropped.
-    pub fn send(&mut self, now: Instant, remote: SocketAddr) -> Option<SocketAddr> {
+    pub(super) fn send(&mut self, now: Instant, remote: SocketAddr) -> Option<SocketAddr> {
         if self.kind.filtering() == Filtering::All {
             return None;
         }
@@ -222,7 +221,7 @@ impl Nat {
     }
 
     /// Whether a packet from `from` to this external port reaches the host.
-    pub fn receive(&mut self, now: Instant, from: SocketAddr, port: u16) -> bool {
+    pub(super) fn receive(&mut self, now: Instant, from: SocketAddr, port: u16) -> bool {
         let forwarded = self.forwarded && port == PORT && self.kind.filtering() != Filtering::All;
         let passes = forwarded || self.kind.filtering().admits(&self.flows, now, from, port);
         if forwarded && self.flows.port(now, from).is_none() {
@@ -238,7 +237,7 @@ impl Nat {
 
     /// The external port of the flow to an address, if there is one.
     #[must_use]
-    pub fn port_towards(&self, now: Instant, remote: SocketAddr) -> Option<u16> {
+    pub(super) fn port_towards(&self, now: Instant, remote: SocketAddr) -> Option<u16> {
         self.flows.port(now, remote)
     }
 }

@@ -12,32 +12,6 @@ use std::{fmt, io, thread};
 use crate::experiments::{Experiment, Progress, Setup};
 use crate::{AccessLinks, Report};
 
-/// An experiment or scenario that runs with a seed and a number of nodes.
-pub trait Subject: Sync {
-    /// The display name.
-    fn name(&self) -> &str;
-
-    /// Upper estimate of the peak memory of one run, in bytes.
-    fn memory(&self, nodes: usize) -> u64;
-
-    /// Runs it once.
-    fn run(&self, setup: &Setup<'_>) -> Report;
-}
-
-impl Subject for Experiment {
-    fn name(&self) -> &str {
-        self.name
-    }
-
-    fn memory(&self, nodes: usize) -> u64 {
-        (self.memory)(nodes)
-    }
-
-    fn run(&self, setup: &Setup<'_>) -> Report {
-        (self.run)(setup)
-    }
-}
-
 /// The parameters of a batch of runs.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Plan {
@@ -47,7 +21,7 @@ pub struct Plan {
     pub seed: u64,
     /// The number of consecutive seeds.
     pub seeds: usize,
-    /// The access links of the nodes; [`AccessLinks::Ideal`] leaves the choice to the subject.
+    /// The access links of the nodes; [`AccessLinks::Ideal`] leaves the choice to the experiment.
     pub access: AccessLinks,
     /// The maximum number of parallel runs; results do not depend on it.
     pub threads: usize,
@@ -113,7 +87,7 @@ impl Plan {
     /// [`BatchError`] if a run panics or cannot be started.
     pub fn run(
         &self,
-        subject: &dyn Subject,
+        experiment: &Experiment,
         watch: &(dyn Fn(u64) -> Box<dyn Progress + Sync> + Sync),
     ) -> Result<Vec<Run>, BatchError> {
         let seeds: Vec<_> = self.seeds().collect();
@@ -127,7 +101,7 @@ impl Plan {
                 let Some(&seed) = seeds.get(index) else {
                     return done;
                 };
-                let result = self.one(subject, seed, watch);
+                let result = self.one(experiment, seed, watch);
                 if result.is_err() {
                     stop();
                 }
@@ -158,14 +132,14 @@ impl Plan {
 
     fn one(
         &self,
-        subject: &dyn Subject,
+        experiment: &Experiment,
         seed: u64,
         watch: &(dyn Fn(u64) -> Box<dyn Progress + Sync> + Sync),
     ) -> Result<Run, BatchError> {
         let began = Instant::now();
         let run = || {
             let progress = watch(seed);
-            let mut report = subject.run(&Setup {
+            let mut report = (experiment.run)(&Setup {
                 nodes: self.nodes,
                 seed,
                 access: self.access,
@@ -212,25 +186,22 @@ mod tests {
     use crate::report::Row;
 
     /// Reports its seed, and panics at 13.
-    struct Echo;
-
-    impl Subject for Echo {
-        fn name(&self) -> &str {
-            "echo"
-        }
-
-        fn memory(&self, nodes: usize) -> u64 {
-            nodes as u64
-        }
-
-        fn run(&self, setup: &Setup<'_>) -> Report {
+    const ECHO: Experiment = Experiment {
+        name: "echo",
+        number: 0,
+        question: "",
+        source: "",
+        nodes: 1,
+        small: 1,
+        memory: |_| 0,
+        run: |setup| {
             assert_ne!(setup.seed, 13, "an unlucky number");
             let mut report = Report::default();
             report.push(Row::new("seed", "", setup.seed as f64));
             report.trace = setup.seed;
             report
-        }
-    }
+        },
+    };
 
     fn plan(seed: u64, seeds: usize, threads: usize) -> Plan {
         Plan {
@@ -243,7 +214,7 @@ mod tests {
     }
 
     fn traces(plan: Plan) -> Result<Vec<u64>, BatchError> {
-        let runs = plan.run(&Echo, &|_| Box::new(NoProgress))?;
+        let runs = plan.run(&ECHO, &|_| Box::new(NoProgress))?;
         Ok(runs.iter().map(|run| run.report.trace).collect())
     }
 
@@ -276,7 +247,7 @@ mod tests {
     #[test]
     fn no_run_starts_after_a_panic() {
         let begun = AtomicUsize::new(0);
-        let error = plan(13, 1000, 1).run(&Echo, &|_| {
+        let error = plan(13, 1000, 1).run(&ECHO, &|_| {
             begun.fetch_add(1, Ordering::Relaxed);
             Box::new(NoProgress)
         });

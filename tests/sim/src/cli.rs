@@ -38,7 +38,7 @@ const EXAMPLES: &str = "\
 Examples:
   kad-sim list
   kad-sim run hop-law --nodes 10000 --plot hops.svg
-  kad-sim run tests/sim/scenarios/evening.toml --seeds 4
+  kad-sim run exactness --small --seeds 4
 
 Exit status:
   0    done
@@ -49,7 +49,7 @@ Exit status:
 enum Command {
     /// List the experiments
     List(list::Args),
-    /// Run an experiment or a scenario file
+    /// Run an experiment
     Run(run::Args),
     /// Write the saved results into docs/reference/performance.md
     Docs(docs::Args),

@@ -11,7 +11,6 @@ mod exactness;
 mod files;
 mod hop_law;
 mod keeping;
-mod nat;
 mod publish;
 mod scale;
 mod sub_second;
@@ -100,7 +99,6 @@ pub const ALL: &[Experiment] = &[
     sweep::EXPERIMENT,
     censorship::EXPERIMENT,
     scale::EXPERIMENT,
-    nat::EXPERIMENT,
     files::EXPERIMENT,
     keeping::EXPERIMENT,
 ];

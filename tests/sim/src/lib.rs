@@ -55,8 +55,7 @@
 //! check(1..=3, |seed| assert_eq!(found_after(0.3, seed), 20));
 //! ```
 //!
-//! A [`Scenario`] describes a network without Rust code. An [`Experiment`](experiments::Experiment)
-//! compares a measurement with published results.
+//! An [`Experiment`](experiments::Experiment) compares a measurement with published results.
 //!
 //! # Modules
 //!
@@ -65,8 +64,7 @@
 //! | [`World`] | the nodes, the event queue, and notifications for the experiment: [`Notification`] |
 //! | [`Links`], [`Delay`] | delay, jitter, loss, connection setup |
 //! | [`AccessLinks`] | access links with a rate and a queue in each direction (optional) |
-//! | [`nat`] | NAT types, and outcomes of connection attempts |
-//! | [`Sessions`], [`SessionTrace`] | churn models |
+//! | [`Sessions`] | churn models |
 //! | [`adversary`] | nodes that violate the protocol |
 //! | [`SimAddress`], [`Site`] | addresses and address groups |
 //! | [`NodeSet`] | the ground truth for lookups |
@@ -74,7 +72,6 @@
 //! | [`traffic`] | message counts and encoded sizes |
 //! | [`report`] | results, published references and charts |
 //! | [`experiments`] | published results, reproduced |
-//! | [`scenario`] | networks from TOML files |
 //! | [`batch`], [`Summary`] | several seeds in parallel, and their combined results |
 //! | [`check`](check()) | runs a test with several seeds and prints how to reproduce a failure |
 #![forbid(unsafe_code)]
@@ -88,12 +85,10 @@ pub mod experiments;
 mod links;
 pub mod load;
 mod memory;
-pub mod nat;
 mod node_set;
 mod queue;
 pub mod report;
 mod rng;
-pub mod scenario;
 mod sessions;
 mod store;
 mod summary;
@@ -102,15 +97,14 @@ pub mod traffic;
 mod world;
 
 pub use self::address::{SimAddress, Site, WIDE_GROUPS};
-pub use self::batch::{Plan, Subject};
+pub use self::batch::Plan;
 pub use self::check::{SEED_VARIABLE, check};
 pub use self::links::{AccessLinks, Delay, Links, MIX};
 pub use self::node_set::NodeSet;
 pub use self::report::Report;
 pub use self::rng::SimRng;
-pub use self::scenario::Scenario;
-pub use self::sessions::{DurationModel, MAX_TRACE, Returns, SessionTrace, Sessions, TraceError};
+pub use self::sessions::{DurationModel, Returns, Sessions};
 pub use self::summary::{Figure, Summary};
 pub use self::trace::Trace;
 pub use self::traffic::Traffic;
-pub use self::world::{Growth, Notification, START_TIME, Served, World};
+pub use self::world::{Growth, Notification, START_TIME, World};

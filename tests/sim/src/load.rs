@@ -197,7 +197,7 @@ pub fn drive<T>(
                         }
                     }
                 }
-                Notification::Up { .. } | Notification::Wakeup { .. } => {}
+                Notification::Up { .. } => {}
             }
             if begun == count && pending.is_empty() {
                 break;

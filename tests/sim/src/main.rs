@@ -1,4 +1,4 @@
-//! The `kad-sim` command: runs experiments and scenarios, and saves their results.
+//! The `kad-sim` command: runs experiments, and saves their results.
 
 mod cli;
 

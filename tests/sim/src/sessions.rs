@@ -1,9 +1,6 @@
 //! Churn models: when nodes are up and down.
 
-use std::fmt;
-use std::str::FromStr;
-
-use kad_core::{Duration, Instant};
+use kad_core::Duration;
 use rand_distr::{Exp, Weibull};
 
 use crate::SimRng;
@@ -119,110 +116,6 @@ impl DurationModel {
 /// Sessions from which one is chosen, weighted by length; more change little.
 const RESIDUAL_SAMPLES: usize = 64;
 
-/// Measured sessions: the times at which each node is up.
-///
-/// The text has a line `NODE UP DOWN` for each session: the node's number and two times in seconds
-/// from the start of the experiment. Empty lines and those that begin with `#` are ignored.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SessionTrace {
-    /// Node, up, down; in the order of the times at which they come up.
-    pub(crate) sessions: Vec<(u32, Instant, Instant)>,
-}
-
-/// The most sessions of a trace: 16 bytes each.
-pub const MAX_TRACE: usize = 10_000_000;
-
-/// A trace that cannot be read: which line, and what is wrong with it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TraceError {
-    /// The line, from 1.
-    pub line: usize,
-    what: &'static str,
-}
-
-impl fmt::Display for TraceError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "line {}: {}; a line is NODE UP DOWN, the times in seconds",
-            self.line, self.what
-        )
-    }
-}
-
-impl std::error::Error for TraceError {}
-
-impl SessionTrace {
-    /// The number of nodes: the highest node number plus one.
-    #[must_use]
-    pub fn nodes(&self) -> usize {
-        self.sessions
-            .iter()
-            .map(|&(node, ..)| node as usize + 1)
-            .max()
-            .unwrap_or(0)
-    }
-
-    /// Sessions in it.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.sessions.len()
-    }
-
-    /// Whether there is none.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.sessions.is_empty()
-    }
-}
-
-impl FromStr for SessionTrace {
-    type Err = TraceError;
-
-    fn from_str(text: &str) -> Result<Self, TraceError> {
-        let mut sessions = Vec::new();
-        for (index, line) in text.lines().enumerate() {
-            let wrong = |what| TraceError {
-                line: index + 1,
-                what,
-            };
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let mut words = line.split_whitespace();
-            let node = words
-                .next()
-                .and_then(|word| word.parse::<u32>().ok())
-                .ok_or_else(|| wrong("no node number"))?;
-            let mut time = |what| {
-                let seconds = words.next().and_then(|word| word.parse::<f64>().ok());
-                let seconds = seconds
-                    .filter(|seconds| (0.0..1e10).contains(seconds))
-                    .ok_or_else(|| wrong(what))?;
-                Ok(Instant::from_micros((seconds * 1e6) as u64))
-            };
-            let up = time("no time to come up")?;
-            let down = time("no time to go down")?;
-            if down <= up {
-                return Err(wrong("the session ends before it begins"));
-            }
-            if words.next().is_some() {
-                return Err(wrong("more than three words"));
-            }
-            if node > crate::SimAddress::MAX_NUMBER {
-                return Err(wrong("the node number is too large"));
-            }
-            if sessions.len() == MAX_TRACE {
-                return Err(wrong("more than ten million sessions"));
-            }
-            sessions.push((node, up, down));
-        }
-        sessions.sort_unstable_by_key(|&(node, up, _)| (up, node));
-        Ok(Self { sessions })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -256,23 +149,5 @@ mod tests {
         // For this shape, mean of the square over twice the mean is 2.07 times the mean; the
         // sampling cuts the tail.
         assert!(left > 1.4 * whole, "{left} of {whole}");
-    }
-
-    #[test]
-    fn trace_errors_name_the_line() {
-        let trace: SessionTrace = "# node up down\n3 10 20.5\n\n0 0 7200\n"
-            .parse()
-            .expect("a good one");
-        assert_eq!((trace.len(), trace.nodes()), (2, 4));
-        for (text, line) in [
-            ("1 2", 1),
-            ("x 1 2", 1),
-            ("0 1 2\n1 5 5", 2),
-            ("0 1 2 3", 1),
-            ("0 -1 2", 1),
-            ("0 1 NaN", 1),
-        ] {
-            assert_eq!(text.parse::<SessionTrace>().expect_err(text).line, line);
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! A network in virtual time: nodes, links and one event queue.
 //!
 //! ```text
-//!            ┌──────── Queue: timers, messages, sessions, wake-ups ◄──────────┐
+//!            ┌──────── Queue: timers, messages, sessions ◄────────────────────┐
 //!            ▼                                                                │
 //!   World::next ─► Kademlia::handle ─► Outbox ─► Links (delay, loss, dials) ──┤
 //!            │             └─► TestStore (memory store) ──────────────────────┘
@@ -17,7 +17,6 @@ mod calls;
 mod churn;
 mod delivery;
 mod driver;
-mod homes;
 mod nodes;
 
 use std::sync::Arc;
@@ -34,12 +33,9 @@ use kad_core::{
 use self::access::{Access, InTransit};
 use self::calls::{Call, CallId, Calls};
 pub use self::churn::Growth;
-pub use self::homes::Served;
-use self::homes::{ConnectState, ConnectStep, Home, Packet};
 use self::nodes::{Handler, Node};
 use crate::adversary::{Act, Adversary, View};
 use crate::links::{Pool, Position};
-use crate::nat::Meeting;
 use crate::queue::{Due, Queue};
 use crate::{Links, NodeSet, Sessions, SimAddress, SimRng, Site, Trace, Traffic};
 
@@ -70,15 +66,6 @@ pub struct World {
     queries: std::collections::BTreeMap<(u32, QueryId), QueryId>,
     next_query: u64,
     sessions: Option<Sessions>,
-    /// The NAT state of each node; empty in a world without NATs.
-    homes: Vec<Home>,
-    /// The numbers of nodes with NAT state, by id.
-    numbers: std::collections::BTreeMap<NodeId, u32>,
-    /// Connection attempts and their state.
-    meetings: Vec<Meeting>,
-    connect_states: Vec<ConnectState>,
-    /// Each node's side of the partition; empty if there is none.
-    sides: Vec<u8>,
     /// Bootstrap nodes, which a rejoining node uses besides its saved contacts.
     bootstrap_nodes: Vec<Contact<SimAddress>>,
     /// Whether comparisons find differences, so that repair transfers records.
@@ -136,31 +123,6 @@ enum SimEvent {
         node: u32,
         epoch: u32,
     },
-    Wake {
-        token: u64,
-    },
-    /// A packet between two nodes behind NATs, as seen from outside.
-    Packet {
-        from: u32,
-        source: u16,
-        to: u32,
-        port: u16,
-        packet: Packet,
-    },
-    /// The timer of a node behind a NAT.
-    Home {
-        node: u32,
-    },
-    /// The NAT agent of a node learns of its connections.
-    Tick {
-        node: u32,
-        epoch: u32,
-    },
-    /// A deferred step of a connection attempt.
-    ConnectStep {
-        meeting: u32,
-        step: ConnectStep,
-    },
 }
 
 /// A notification for the experiment.
@@ -176,11 +138,6 @@ pub enum Notification {
         event: Box<Event<SimAddress>>,
         /// The cost of the query.
         query_stats: QueryStats,
-    },
-    /// A timer of the experiment has expired.
-    Wakeup {
-        /// As given to [`World::wake`].
-        token: u64,
     },
     /// A node has come up.
     Up {
@@ -218,11 +175,6 @@ impl World {
             queries: std::collections::BTreeMap::new(),
             next_query: 0,
             sessions: None,
-            homes: Vec::new(),
-            numbers: std::collections::BTreeMap::new(),
-            meetings: Vec::new(),
-            connect_states: Vec::new(),
-            sides: Vec::new(),
             bootstrap_nodes: Vec::new(),
             repairs: true,
             link_rng: rng.fork(),
@@ -305,11 +257,6 @@ impl World {
     /// hold the same records.
     pub const fn disable_repair(&mut self) {
         self.repairs = false;
-    }
-
-    /// Schedules a [`Notification::Wakeup`].
-    pub fn wake(&mut self, after: Duration, token: u64) {
-        self.queue.push(self.now + after, SimEvent::Wake { token });
     }
 
     /// The time, on both clocks.
@@ -402,7 +349,7 @@ impl World {
             SimEvent::Act { group } => self.on_act(group),
             SimEvent::Up { node } => self.on_up(node),
             SimEvent::Down { node, epoch } => {
-                if epoch == ANY_EPOCH || self.nodes[node as usize].epoch == epoch {
+                if self.nodes[node as usize].epoch == epoch {
                     self.on_down(node);
                 }
             }
@@ -411,23 +358,6 @@ impl World {
                     self.join(node as usize);
                 }
             }
-            SimEvent::Wake { token } => {
-                self.trace.fold(token);
-                self.notifications.push_back(Notification::Wakeup { token });
-            }
-            SimEvent::Packet {
-                from,
-                source,
-                to,
-                port,
-                packet,
-            } => {
-                self.trace.fold(u64::from(to) << 8 ^ packet.number());
-                self.on_packet(from, source, to, port, packet);
-            }
-            SimEvent::Home { node } => self.on_home(node),
-            SimEvent::Tick { node, epoch } => self.on_tick(node, epoch),
-            SimEvent::ConnectStep { meeting, step } => self.on_connect_step(meeting, step),
         }
     }
 
@@ -449,10 +379,6 @@ impl World {
                 sent: self.now,
                 timed: false,
                 has_decoy: false,
-                dials: false,
-                seen: 0,
-                port: 0,
-                answered: 0,
             };
             let call = self.calls.open(call);
             self.traffic.request(&request);
@@ -472,9 +398,6 @@ impl World {
         }
     }
 }
-
-/// Matches any epoch of a node.
-const ANY_EPOCH: u32 = u32::MAX;
 
 /// Marks a requester that does not wait for the response.
 const NO_NODE: u32 = u32::MAX;

@@ -3,6 +3,5 @@
 
 mod command;
 mod documents;
-mod nat;
 mod open_networks;
 mod replay;

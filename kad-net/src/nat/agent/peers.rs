@@ -55,14 +55,6 @@ impl Agent {
         self.asked.values().filter(|asked| asked.is_server).count()
     }
 
-    /// Whether more peers would help: observations, servers or relays are missing.
-    #[must_use]
-    pub fn needs_peers(&self, now: Instant) -> bool {
-        let mut families = [Family::V4, Family::V6].into_iter();
-        self.queries_peers()
-            && families.any(|family| self.has_socket(family) && self.needs(now, family))
-    }
-
     /// Removes peers whose connection has ended, and asks some others if necessary.
     pub(super) fn on_connections(
         &mut self,

@@ -1,23 +1,22 @@
-//! `kad-sim run`: validates all input, then runs an experiment or scenario.
+//! `kad-sim run`: validates all input, then runs an experiment.
 
 mod outputs;
 mod parallelism;
-mod selection;
 
 use std::path::PathBuf;
 use std::time::Instant;
 
 use kad_sim::batch::BatchError;
+use kad_sim::experiments::{self, Experiment, MAX_NODES, MIN_NODES};
 use kad_sim::{AccessLinks, Plan, Summary};
 use serde_json::json;
 
 use self::outputs::Outputs;
-use self::selection::Selection;
 use super::figures::Figures;
 use super::machine;
-use super::met::Comparison;
 use super::progress::Bars;
 use super::reply::{Answer, Failure};
+use super::table::grouped;
 
 /// The maximum number of seeds, as all reports stay in memory until the last run has ended.
 const MAX_SEEDS: u64 = 100_000;
@@ -28,13 +27,11 @@ const MAX_SEEDS: u64 = 100_000;
   kad-sim run hop-law --nodes 10000 --seed 7 --plot hops.svg
   kad-sim run hop-law --small --seeds 3 --json
   kad-sim run durability --access mixed
-  kad-sim run tests/sim/scenarios/evening.toml
 
 Exit status 1 if a target that was once met with these nodes and seeds (tests/sim/met.toml) is missed.")]
 pub(crate) struct Args {
-    /// An experiment from 'kad-sim list', or a scenario file ending in .toml
-    #[arg(value_name = "EXPERIMENT")]
-    subject: String,
+    /// An experiment from 'kad-sim list'
+    experiment: String,
     /// Number of nodes [default: the experiment's full size]
     #[arg(long, value_name = "N", conflicts_with = "small")]
     nodes: Option<u64>,
@@ -70,9 +67,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
-    let selection = Selection::find(&args.subject)?;
-    let subject = selection.subject();
-    let nodes = selection.nodes(args.nodes, args.small)?;
+    let experiment = find_experiment(&args.experiment)?;
+    let nodes = node_count(args, experiment)?;
     if args.seed.checked_add(args.seeds - 1).is_none() {
         return Err(Failure::usage(format!(
             "there are no {} seeds from {} on; the last one is {}",
@@ -82,14 +78,14 @@ pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
         )));
     }
     let seeds = args.seeds as usize;
-    let mut outputs = Outputs::prepare(args, &selection, nodes)?;
+    let mut outputs = Outputs::prepare(args, experiment, nodes)?;
     let plan = Plan {
         nodes,
         seed: args.seed,
         seeds,
         access: args.access.unwrap_or_default(),
         threads: parallelism::threads(
-            subject.memory(nodes),
+            (experiment.memory)(nodes),
             seeds,
             args.threads,
             machine::available_memory(),
@@ -99,7 +95,7 @@ pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
     let began = Instant::now();
     let bars = Bars::new(seeds, json);
     let runs = plan
-        .run(subject, &|seed| bars.add(seed))
+        .run(experiment, &|seed| bars.add(seed))
         .map_err(|error| match &error {
             BatchError::Panicked { seed, .. } => {
                 let replay_command = replay_command(
@@ -117,15 +113,14 @@ pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
     drop(bars);
     let summary = Summary::of(&runs);
     let cost = (began.elapsed().as_secs_f64(), machine::peak_memory());
-    let figures = Figures::new(subject.name(), nodes, (args.seed, &runs), &summary, cost);
+    let figures = Figures::new(experiment.name, nodes, (args.seed, &runs), &summary, cost);
 
-    let comparison = match &selection {
-        Selection::Experiment(_) => outputs.met.compare(&figures),
-        Selection::Scenario(_) => Comparison::default(),
-    };
-    let (messages, written) = outputs.write(&selection, &figures, &summary.charts);
+    let comparison = outputs.met.compare(&figures);
+    let title = format!("{}: {}", experiment.name, experiment.question);
+    let (messages, written) = outputs.write(&title, &figures, &summary.charts);
+    let headline = format!("{title}\nreferences: {}", experiment.source);
     let text = [
-        vec![figures.text(&selection.headline())],
+        vec![figures.text(&headline)],
         messages,
         comparison.messages(),
     ]
@@ -144,11 +139,46 @@ pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
     Ok(answer.negative(comparison.regressions.into_iter().map(replay).collect()))
 }
 
+fn find_experiment(name: &str) -> Result<&'static Experiment, Failure> {
+    experiments::find(name).ok_or_else(|| {
+        let names: Vec<_> = experiments::ALL.iter().map(|known| known.name).collect();
+        Failure::usage(format!(
+            "there is no experiment '{name}'; there are {}",
+            names.join(", ")
+        ))
+    })
+}
+
+/// The number of nodes of the run, checked against the limits of the simulator.
+fn node_count(args: &Args, experiment: &Experiment) -> Result<usize, Failure> {
+    let nodes = match args.nodes {
+        Some(nodes) => usize::try_from(nodes).unwrap_or(usize::MAX),
+        None if args.small => experiment.small,
+        None => experiment.nodes,
+    };
+
+    let count = grouped(nodes as u64);
+    if nodes < MIN_NODES {
+        return Err(Failure::usage(format!(
+            "{count} nodes are too few: {} needs at least {MIN_NODES}; give more with --nodes",
+            experiment.name
+        )));
+    }
+    if nodes > MAX_NODES {
+        return Err(Failure::usage(format!(
+            "{count} nodes are too many: a simulation numbers no more than {}; give fewer with \
+             --nodes",
+            grouped(MAX_NODES as u64)
+        )));
+    }
+    Ok(nodes)
+}
+
 /// The command that repeats a run.
 fn replay_command(args: &Args, plan: &Plan) -> String {
     let mut command = format!(
         "kad-sim run {} --nodes {} --seed {}",
-        args.subject, plan.nodes, plan.seed
+        args.experiment, plan.nodes, plan.seed
     );
     if plan.seeds > 1 {
         command.push_str(&format!(" --seeds {}", plan.seeds));

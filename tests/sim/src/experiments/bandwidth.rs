@@ -200,7 +200,7 @@ impl Load {
                 Notification::Down { node: down } => {
                     self.pending.retain(|_, (node, _)| *node != down);
                 }
-                Notification::Up { .. } | Notification::Wakeup { .. } => {}
+                Notification::Up { .. } => {}
             }
         }
     }

@@ -20,13 +20,6 @@ pub(super) struct Call {
     pub(super) timed: bool,
     /// Whether the requester has named further hosts than that of the receiver.
     pub(super) has_decoy: bool,
-    /// Whether it opens a connection.
-    pub(super) dials: bool,
-    /// The request's observed source port, its destination port, and the response's observed source
-    /// port.
-    pub(super) seen: u16,
-    pub(super) port: u16,
-    pub(super) answered: u16,
 }
 
 /// The unique id of a call.
@@ -73,15 +66,6 @@ impl Calls {
     pub(super) fn get(&self, id: CallId) -> Option<Call> {
         let &(generation, call) = self.slots.get(id.index as usize)?;
         call.filter(|_| generation == id.generation)
-    }
-
-    /// Records the observed source port of the response.
-    pub(super) fn answer(&mut self, id: CallId, port: u16) {
-        if let Some((generation, Some(call))) = self.slots.get_mut(id.index as usize)
-            && *generation == id.generation
-        {
-            call.answered = port;
-        }
     }
 
     pub(super) fn close(&mut self, id: CallId) -> Option<Call> {

@@ -1,7 +1,7 @@
 //! Churn: nodes join, leave and return.
 
 use super::*;
-use crate::sessions::{Returns, SessionTrace};
+use crate::sessions::Returns;
 
 /// The rate at which nodes join a network.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -88,27 +88,6 @@ impl World {
         self.start_query(number as u32, query, Command::Bootstrap { contacts });
     }
 
-    /// Adds a bootstrap node for later joins.
-    pub fn add_bootstrap_node(&mut self, number: usize) {
-        self.bootstrap_nodes.push(self.contact(number));
-    }
-
-    /// As [`join`](Self::join), for a node behind a NAT. The node first has its address and
-    /// reachability checked by `asked` random bootstrap nodes, and joins after `duration`. Peers
-    /// that it has contacted cannot prove its reachability.
-    pub fn join_after(&mut self, number: usize, asked: usize, duration: Duration) {
-        let mut bootstrap_nodes = self.bootstrap_nodes.clone();
-        self.rng.shuffle(&mut bootstrap_nodes);
-        bootstrap_nodes.retain(|bootstrap_node| bootstrap_node.id != self.nodes[number].id);
-        for contact in bootstrap_nodes.into_iter().take(asked) {
-            self.dial(number as u32, contact.address.number() as u32);
-        }
-        let epoch = self.nodes[number].epoch;
-        let node = number as u32;
-        self.queue
-            .push(self.now + duration, SimEvent::Join { node, epoch });
-    }
-
     /// Schedules another join for a node without contacts.
     pub(super) fn rejoin(&mut self, number: u32) {
         let epoch = self.nodes[number as usize].epoch;
@@ -138,29 +117,6 @@ impl World {
             }
         }
         self.sessions = Some(sessions);
-    }
-
-    /// Starts and stops nodes according to a trace, with times relative to now. Missing nodes are
-    /// created; existing ones keep their ids.
-    pub fn replay_trace(&mut self, trace: &SessionTrace, site: Site, config: &Arc<Config>) {
-        while self.nodes.len() < trace.nodes() {
-            let id = self.rng.key().to_node_id();
-            self.add_down(id, site, config);
-        }
-        for &(node, up, down) in &trace.sessions {
-            let after = |at: Instant| self.now + at.since(Instant::ZERO);
-            let up = after(up);
-            let down = after(down);
-            self.queue.push(up, SimEvent::Up { node });
-            // Stops the node in whichever epoch it is by then.
-            self.queue.push(
-                down,
-                SimEvent::Down {
-                    node,
-                    epoch: ANY_EPOCH,
-                },
-            );
-        }
     }
 
     /// Stops a node without notifying its peers. It does not restart by itself.

@@ -1,4 +1,4 @@
-//! Message delivery between nodes, with connections and partitions.
+//! Message delivery between nodes, with connections.
 
 use kad_core::raw::{Failure, Input, ReplyId, Request, RequestId, Response};
 use kad_core::{Contact, Duration};
@@ -11,17 +11,6 @@ use crate::adversary::View;
 use crate::traffic::{request_bytes, response_bytes};
 
 impl World {
-    /// Partitions the network: messages between nodes on different sides are lost until
-    /// [`heal`](Self::heal).
-    pub fn partition(&mut self, side: impl Fn(usize) -> u8) {
-        self.sides = (0..self.nodes.len()).map(side).collect();
-    }
-
-    /// Ends a partition.
-    pub fn heal(&mut self) {
-        self.sides.clear();
-    }
-
     pub(super) fn on_request(
         &mut self,
         call: CallId,
@@ -32,11 +21,7 @@ impl World {
     ) {
         let number = to.address.number();
         let now = self.now();
-        if !self.admits(call) {
-            self.calls.close(call);
-            return;
-        }
-        let node = &mut self.nodes[number];
+        let node = &self.nodes[number];
         match &node.handler {
             // The node is down, so the request times out.
             Handler::Down => drop(self.calls.close(call)),
@@ -44,7 +29,6 @@ impl World {
                 self.fail(call, to.address, Failure::WrongIdentity);
             }
             Handler::Honest(_) => {
-                node.served = node.served.saturating_add(1);
                 self.record_connection(number as u32, from.address.number() as u32);
                 let reply_to = ReplyId(call.to_u64());
                 self.feed(
@@ -78,9 +62,6 @@ impl World {
         let Some(call) = self.calls.close(id) else {
             return;
         };
-        if !self.admits_answer(&call) {
-            return;
-        }
         if self.nodes[call.by as usize].epoch != call.epoch {
             return; // The requester has stopped.
         }
@@ -101,7 +82,7 @@ impl World {
         );
     }
 
-    /// Sends a request of a node: it arrives, or is lost between two sides of a partition.
+    /// Sends a request of a node.
     pub(super) fn send(
         &mut self,
         number: u32,
@@ -111,7 +92,7 @@ impl World {
     ) {
         let node = &self.nodes[number as usize];
         let from = node.contact();
-        let client_mode = node.client_mode;
+        let client_mode = node.config.client_mode;
         let epoch = node.epoch;
         let peer = to.address.number() as u32;
         self.traffic.request(&request);
@@ -125,13 +106,6 @@ impl World {
             let path = one_way + self.access_delay_between(number, peer);
             leaves = self.dials(number) + self.links.handshake(path, &mut self.link_rng);
         }
-        if self.is_partitioned(number, peer) {
-            return;
-        }
-        let port = self.port_of(peer, number, !dials);
-        let Some(seen) = self.leaves(number, peer, port) else {
-            return;
-        };
         let transit = self.links.transit(one_way, &mut self.link_rng);
         let timed = matches!(
             request,
@@ -149,10 +123,6 @@ impl World {
             sent: leaves,
             timed,
             has_decoy: to.address == to.address.with_decoy(),
-            dials,
-            seen,
-            port,
-            answered: 0,
         });
         let event = SimEvent::Request {
             call,
@@ -193,15 +163,10 @@ impl World {
             return;
         };
         let by = call.by;
-        if by == NO_NODE || self.is_partitioned(from.number() as u32, by) {
+        if by == NO_NODE {
             self.calls.close(id);
             return;
         }
-        let Some(port) = self.leaves(from.number() as u32, by, call.seen) else {
-            self.calls.close(id);
-            return;
-        };
-        self.calls.answer(id, port);
         let one_way = self.one_way(from, self.nodes[by as usize].address);
         let transit = self.links.transit(one_way, &mut self.link_rng);
         let ends = (from.number() as u32, by);
@@ -218,11 +183,6 @@ impl World {
         let from = position(from);
         let to = position(to);
         self.links.one_way(from, to, &mut self.link_rng)
-    }
-
-    pub(super) fn is_partitioned(&self, one: u32, other: u32) -> bool {
-        let side = |number: u32| self.sides.get(number as usize).copied().unwrap_or_default();
-        side(one) != side(other)
     }
 
     /// Records a connection between two nodes that have exchanged a message.

@@ -13,14 +13,10 @@ pub(super) struct Node {
     pub(super) address: SimAddress,
     /// Distinguishes restarts, so that responses from an earlier epoch are dropped.
     pub(super) epoch: u32,
-    /// Requests that reached it.
-    pub(super) served: u32,
     pub(super) timer: Instant,
     /// The latest deadline of its core.
     pub(super) deadline: Instant,
     pub(super) config: Arc<Config>,
-    /// Whether it is in client mode.
-    pub(super) client_mode: bool,
     pub(super) handler: Handler,
     store: Option<Box<TestStore>>,
     /// The contacts saved when it went down.
@@ -154,11 +150,9 @@ impl World {
             id,
             address: SimAddress::new(number as u32, site),
             epoch: 0,
-            served: 0,
             timer: Instant::MAX,
             deadline: Instant::MAX,
             config: Arc::clone(config),
-            client_mode: config.client_mode,
             handler,
             store: None,
             saved_contacts: Vec::new(),
@@ -194,12 +188,10 @@ impl World {
             seed,
             now,
         )));
-        node.client_mode = node.config.client_mode;
-        if !node.client_mode {
+        if !node.config.client_mode {
             let contact = node.contact();
             self.serving.insert(contact);
         }
-        self.rehome(number);
         // The core reports its first deadline after its first input.
         self.feed(number, Input::Timeout);
     }
@@ -250,12 +242,6 @@ impl World {
     pub fn keys_at(&self, number: usize) -> Vec<Key> {
         let store = self.nodes[number].store.as_ref();
         store.map(|store| store.keys()).unwrap_or_default()
-    }
-
-    /// Requests that reached a node so far.
-    #[must_use]
-    pub fn served_by(&self, number: usize) -> u32 {
-        self.nodes[number].served
     }
 
     /// The running honest servers: the ground truth for lookups.

@@ -39,7 +39,7 @@ fn the_error_for_an_unknown_experiment_lists_the_experiments() {
     refused(
         folder.path(),
         &["run", "hop-low"],
-        &["no experiment 'hop-low'", EXPERIMENT, ".toml"],
+        &["no experiment 'hop-low'", EXPERIMENT],
     );
 }
 
@@ -108,63 +108,6 @@ fn an_unwritable_plot_is_refused_before_the_run_and_leaves_nothing_behind() {
         .expect("it can be listed")
         .collect();
     assert_eq!(left.len(), 1, "{left:?}");
-}
-
-#[test]
-fn scenario_errors_name_the_file_line_and_field() {
-    let folder = tempfile::tempdir().expect("a folder for files");
-    let load = "[load]\nlookups = 0.01\nduration = \"1m\"\n";
-    for (text, words) in [
-        (
-            format!("[network]\nnodes = 30\nsize = 4\n{load}"),
-            ["line 3", "network.size", "unknown field"],
-        ),
-        (
-            format!("[network]\nnodes = 30\n[links]\nloss = 7\n{load}"),
-            ["line 4", "links.loss", "0 to 0.9"],
-        ),
-        (
-            format!("[network]\nnodes = \"many\"\n{load}"),
-            ["line 2", "network.nodes", "string"],
-        ),
-        (
-            "[network]\nnodes = 30\n".to_owned(),
-            ["missing", "load", "s.toml"],
-        ),
-        (
-            format!("[network]\nnodes = 0\n{load}"),
-            ["line 2", "network.nodes", "from 2"],
-        ),
-    ] {
-        fs::write(folder.path().join("s.toml"), text).expect("it can be written");
-        refused(
-            folder.path(),
-            &["run", "s.toml"],
-            &[&words[..], &["s.toml"]].concat(),
-        );
-    }
-    refused(
-        folder.path(),
-        &["run", "gone.toml"],
-        &["gone.toml", "cannot be read"],
-    );
-    fs::write(
-        folder.path().join("s.toml"),
-        format!("[network]\nnodes = 30\n{load}"),
-    )
-    .expect("it can be written");
-    refused(folder.path(), &["run", "s.toml", "--save"], &["--save"]);
-    refused(
-        folder.path(),
-        &["run", "s.toml", "--nodes", "1"],
-        &["too few", "--nodes"],
-    );
-    fs::write(folder.path().join("s.toml"), [0xff, 0xfe]).expect("it can be written");
-    refused(
-        folder.path(),
-        &["run", "s.toml"],
-        &["s.toml", "cannot be used"],
-    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The command as a child process.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 
 use serde_json::Value;
@@ -20,13 +20,6 @@ pub(crate) fn run_in(folder: &Path, arguments: &[&str]) -> Outcome {
         .output()
         .expect("the command can be started");
     Outcome(output)
-}
-
-/// A file of the checkout.
-pub(crate) fn checkout(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../..")
-        .join(path)
 }
 
 /// The experiment with which the tests run the command, and as few nodes as it takes.

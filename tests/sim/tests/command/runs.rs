@@ -1,10 +1,10 @@
-//! Tests of the output of experiments and scenarios.
+//! Tests of the output of experiments.
 
 use std::fs;
 
 use serde_json::Value;
 
-use crate::command::process::{EXPERIMENT, NODES, checkout, kad_sim, run_in};
+use crate::command::process::{EXPERIMENT, NODES, kad_sim, run_in};
 
 #[test]
 fn every_experiment_is_listed_in_text_and_json() {
@@ -76,15 +76,10 @@ fn the_text_output_has_a_table_and_the_cost_of_the_run() {
     }
 }
 
-/// A scenario that is over at once.
-const QUICK: &str =
-    "[network]\nnodes = 30\nsettle = \"1m\"\n[load]\nlookups = 0.05\nduration = \"1m\"\n";
-
+/// The JSON output of a run with the fewest nodes.
 fn quick(arguments: &[&str]) -> Value {
-    let folder = tempfile::tempdir().expect("a folder for files");
-    fs::write(folder.path().join("quick.toml"), QUICK).expect("it can be written");
-    let arguments = [&["run", "quick.toml", "--json"], arguments].concat();
-    run_in(folder.path(), &arguments).done().json()
+    let arguments = [&["run", EXPERIMENT, "--nodes", NODES, "--json"], arguments].concat();
+    kad_sim(&arguments).done().json()
 }
 
 #[test]
@@ -124,44 +119,10 @@ fn results_do_not_depend_on_the_number_of_threads() {
 }
 
 #[test]
-fn the_example_scenarios_run() {
-    for name in ["cut", "evening", "sybils"] {
-        let file = checkout("tests/sim/scenarios")
-            .join(name)
-            .with_extension("toml");
-        let file = file.to_str().expect("its path is text");
-        let object = kad_sim(&["run", file, "--nodes", "120", "--json"])
-            .done()
-            .json();
-        assert_eq!(
-            (&object["experiment"], &object["nodes"]),
-            (&name.into(), &120.into())
-        );
-        let rows = object["rows"].as_array().expect("a list");
-        let asked = rows
-            .iter()
-            .find(|row| row["metric"] == "lookups, ended")
-            .expect("lookups are counted");
-        assert!(
-            asked["result"].as_f64().is_some_and(|ended| ended > 10.0),
-            "{name}: {asked}"
-        );
-    }
-}
-
-#[test]
 fn a_plot_shows_the_charts_of_the_first_seed() {
     let folder = tempfile::tempdir().expect("a folder for files");
-    fs::write(folder.path().join("quick.toml"), QUICK).expect("it can be written");
     let run = [
-        "run",
-        "quick.toml",
-        "--plot",
-        "p.svg",
-        "--seeds",
-        "2",
-        "--seed",
-        "4",
+        "run", EXPERIMENT, "--nodes", NODES, "--plot", "p.svg", "--seeds", "2", "--seed", "4",
     ];
     let out = run_in(folder.path(), &run).done().out();
     assert!(out.contains("plot: p.svg"), "{out}");
@@ -169,14 +130,14 @@ fn a_plot_shows_the_charts_of_the_first_seed() {
     for words in [
         "<svg",
         "</svg>",
-        "quick",
-        "30 nodes, seed 4, the first of 2",
-        "lookups",
+        EXPERIMENT,
+        "200 nodes, seed 4, the first of 2",
+        "mean hops",
     ] {
         assert!(svg.contains(words), "{words} is missing");
     }
     let files = fs::read_dir(folder.path())
         .expect("it can be listed")
         .count();
-    assert_eq!(files, 2, "only the scenario and the plot are there");
+    assert_eq!(files, 1, "only the plot is there");
 }

@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use kad_sim::experiments::Experiment;
 use kad_sim::report::Chart;
 
-use super::{Args, Selection};
+use super::Args;
 use crate::cli::figures::{Figures, Saved};
 use crate::cli::met::Met;
 use crate::cli::reply::Failure;
@@ -29,17 +30,9 @@ impl Outputs {
     /// If a path is not writable, the file of met targets is invalid, or `--save` finds no commit.
     pub(super) fn prepare(
         args: &Args,
-        selection: &Selection,
+        experiment: &Experiment,
         nodes: usize,
     ) -> Result<Self, Failure> {
-        if let Selection::Scenario(_) = selection
-            && (args.save || args.record)
-        {
-            return Err(Failure::usage(
-                "only experiments that 'kad-sim list' names are saved and have targets; leave out \
-                 --save and --record",
-            ));
-        }
         let met = args
             .met
             .clone()
@@ -52,7 +45,7 @@ impl Outputs {
             )));
         }
         let saved = if args.save {
-            Some(prepare_save(selection.subject().name(), nodes)?)
+            Some(prepare_save(experiment.name, nodes)?)
         } else {
             None
         };
@@ -74,7 +67,7 @@ impl Outputs {
     /// Writes all files. Returns a message for each, and the first error.
     pub(super) fn write(
         &mut self,
-        selection: &Selection,
+        title: &str,
         figures: &Figures,
         charts: &[Chart],
     ) -> (Vec<String>, Result<(), Failure>) {
@@ -86,7 +79,7 @@ impl Outputs {
             Err(_) => {}
         };
         if let Some(path) = &self.plot {
-            note(path, "--plot", draw(path, selection, figures, charts));
+            note(path, "--plot", draw(path, title, figures, charts));
         }
         if let Some((path, commit)) = &self.saved {
             note(path, "--save", save(path, commit, figures));
@@ -113,12 +106,7 @@ fn prepare_save(experiment: &str, nodes: usize) -> Result<(PathBuf, String), Fai
     Ok((path, commit))
 }
 
-fn draw(
-    path: &Path,
-    selection: &Selection,
-    figures: &Figures,
-    charts: &[Chart],
-) -> io::Result<String> {
+fn draw(path: &Path, title: &str, figures: &Figures, charts: &[Chart]) -> io::Result<String> {
     let shown = path.display();
     if charts.is_empty() {
         return Ok(format!("there is no chart, so {shown} was not written"));
@@ -131,7 +119,7 @@ fn draw(
     if figures.seeds > 1 {
         about.push_str(&format!(", the first of {}", figures.seeds));
     }
-    let svg = plot::draw(&selection.title(), &about, charts).map_err(io::Error::other)?;
+    let svg = plot::draw(title, &about, charts).map_err(io::Error::other)?;
     replace::write(path, svg.as_bytes())?;
     Ok(format!("plot: {shown}"))
 }
