@@ -29,7 +29,7 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: .ci/run
 
-  # Many tests of kad-net and kad-node need Linux: they bind all over 127.0.0.0/8, or read /proc. Other systems run the
+  # macOS runs the two commands of the README, which skip the tests that need Linux. The CLI needs Unix, so Windows runs the
   # tests of the state machine and of the code that writes files, and real nodes over QUIC.
   other-systems:
     strategy:
@@ -42,19 +42,24 @@ jobs:
       run:
         shell: bash
     env:
-      RUSTFLAGS: -D warnings
+      # The variable replaces the flags of .cargo/config.toml.
+      RUSTFLAGS: -D warnings --cfg tokio_unstable
     steps:
       - run: git config --global core.autocrlf false
       - uses: actions/checkout@v5
       - run: rustup toolchain install "$RUST_VERSION" --profile minimal --no-self-update && rustup default "$RUST_VERSION"
-      - run: cargo test --locked --no-fail-fast -p kad-core -p kad-store --all-features
-      - run: cargo test --locked -p kad-node --no-default-features -F mainline,mdns,port-mapping --lib -- disk identity storage
-      - run: cargo run --locked -p kad-node --no-default-features -F mainline,mdns,port-mapping --example two_nodes
-      # The command needs Unix.
+      - if: runner.os == 'Windows'
+        run: cargo test --locked --no-fail-fast -p kad-core -p kad-store --all-features
+      - if: runner.os == 'Windows'
+        run: cargo test --locked -p kad-node --no-default-features -F mainline,mdns,port-mapping --lib -- disk identity storage
+      - if: runner.os == 'Windows'
+        run: cargo run --locked -p kad-node --no-default-features -F mainline,mdns,port-mapping --example two_nodes
       - if: runner.os == 'macOS'
         run: cargo check --locked --workspace --all-targets
       - if: runner.os == 'macOS'
         run: cargo run --locked -- testnet
+      - if: runner.os == 'macOS'
+        run: cargo test --locked --no-fail-fast
 
   linux-32-bit:
     runs-on: ubuntu-latest

@@ -35,7 +35,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
     fn a_file_system_without_a_size_does_not_count_as_full() {
         assert_eq!(DiskSpace::of(Path::new("/proc")), None);
     }

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
     fn the_memory_of_this_machine_is_known() {
         assert!(limit().is_some_and(|bytes| bytes > 1 << 20));
     }

@@ -233,7 +233,7 @@ fn allocated_records(path: &Path) -> u64 {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: holes in files")]
 fn removed_bodies_return_their_space_at_once() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records");
@@ -256,7 +256,7 @@ fn removed_bodies_return_their_space_at_once() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: holes in files")]
 fn a_large_scattered_removal_defers_freeing_to_maintenance_and_rewrites_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records");
@@ -325,7 +325,7 @@ fn a_deleted_pack_is_not_appended_to_and_its_records_are_reported_as_damaged() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: holes in files")]
 fn opening_frees_the_garbage_of_a_crash() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records");
@@ -354,7 +354,7 @@ fn opening_frees_the_garbage_of_a_crash() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: holes in files")]
 fn on_a_full_disk_a_failed_put_leaves_no_garbage_and_a_removal_succeeds() {
     let folder = tempfile::tempdir().unwrap();
     let disk = Disk::default();

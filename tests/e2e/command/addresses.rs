@@ -71,7 +71,7 @@ async fn publish(outer: UdpSocket, inner: SocketAddr) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs 127.0.0.2")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn peers_list_and_reach_a_node_at_its_external_address() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = Daemon::with_data(dir.path(), None);
@@ -97,7 +97,7 @@ async fn peers_list_and_reach_a_node_at_its_external_address() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs 127.0.0.2")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn a_node_is_not_listed_under_the_address_of_another_host() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = Daemon::with_data(dir.path(), None);

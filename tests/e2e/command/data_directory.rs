@@ -117,6 +117,7 @@ fn a_directory_that_has_lost_its_key_keeps_its_files_once_its_store_is_reassigne
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn the_config_file_selects_the_node_of_each_command_also_in_a_long_path() {
     let dir = tempfile::tempdir().unwrap();
     let first = Daemon::start::<&str>(&[]);

@@ -97,6 +97,7 @@ fn a_tree_has_one_key_and_one_pin_and_returns_with_its_modes_times_and_links() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: non-UTF-8 names")]
 fn files_with_any_name_are_restored_and_listed_without_control_characters() {
     let dir = tempfile::tempdir().unwrap();
     let [data, tree, copy] = ["data", "tree", "copy"].map(|name| dir.path().join(name));

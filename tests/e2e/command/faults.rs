@@ -30,6 +30,7 @@ fn limit_files(daemon: &Daemon, bytes: &str) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: prlimit")]
 fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
     let dir = tempfile::tempdir().unwrap();
     let mut daemon = Daemon::with_data(dir.path(), None);
@@ -83,6 +84,7 @@ fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /dev/full")]
 fn a_daemon_runs_on_if_its_log_cannot_be_written() {
     let full = File::options().write(true).open("/dev/full").unwrap();
     stores_and_serves_with_its_log_at(full.into());

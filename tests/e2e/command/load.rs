@@ -18,6 +18,7 @@ fn put_at_once(count: usize, bytes: usize) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn thirty_two_puts_at_once_make_all_copies() {
     put_at_once(32, 300_000);
 }
@@ -30,6 +31,7 @@ fn fifty_large_and_two_hundred_small_puts_at_once_make_all_copies() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn pauses_of_all_servers_fail_no_put() {
     for servers in [1, 3] {
         let mut machines = Machines::start(&vec![LARGE; servers]);

@@ -155,6 +155,7 @@ fn object(stderr: &str) -> Value {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn a_command_under_nohup_survives_sighup() {
     let daemon = Daemon::start::<&str>(&[]);
     let mut listening = Listening::spawn(&mut kad_node_under_nohup(), &daemon, &[]);

@@ -10,6 +10,7 @@ use crate::command::machines::{LARGE, Machines};
 use crate::command::process::{Daemon, outcome, path, text};
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn no_file_is_lost_when_three_nodes_are_replaced_one_by_one() {
     let mut machines = Machines::start(&[LARGE; 3]);
     for bytes in [10, 100_000, 2_000_000] {
@@ -45,6 +46,7 @@ fn a_wiped_first_node_without_bootstrap_nodes_is_healthy_only_when_it_has_its_da
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
     let mut machines = Machines::start(&[LARGE; 2]);
     let file = machines.file(600_000);
@@ -85,6 +87,7 @@ fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn a_single_node_with_data_is_degraded_and_cannot_leave_until_a_second_one_has_joined() {
     let mut machines = Machines::start(&[LARGE]);
     machines.put(0, 1000).json();
@@ -124,6 +127,7 @@ fn a_single_node_with_data_is_degraded_and_cannot_leave_until_a_second_one_has_j
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn leaving_fails_without_space_and_two_nodes_can_leave_at_once() {
     let mut machines = Machines::start(&[LARGE, LARGE, Some(1_000_000)]);
     machines.put(0, 3_000_000).json_with_warning();
@@ -154,6 +158,7 @@ fn leaving_fails_without_space_and_two_nodes_can_leave_at_once() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn a_node_that_leaves_says_that_its_pins_are_no_longer_renewed() {
     let mut machines = Machines::start(&[LARGE; 2]);
     let key = text(&machines.put(0, 1000).json()["key"]);
@@ -182,6 +187,7 @@ fn a_node_that_leaves_says_that_its_pins_are_no_longer_renewed() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn machines_that_are_down_count_until_they_are_forgotten() {
     let mut machines = Machines::start(&[LARGE; 4]);
     let ids: Vec<String> = machines

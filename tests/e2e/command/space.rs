@@ -14,6 +14,7 @@ use crate::command::machines::{LARGE, Machine, Machines};
 use crate::command::process::{kad_node, noise, path, text, until};
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn nightly_backups_that_do_not_fit_fail_before_they_upload_and_destroy_no_earlier_one() {
     // A backup takes 5.3 MB with its parity.
     let mut machines = Machines::start(&[Some(24_000_000); 3]);
@@ -55,6 +56,7 @@ fn nightly_backups_that_do_not_fit_fail_before_they_upload_and_destroy_no_earlie
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn a_pinned_file_stays_complete_when_the_limit_is_lowered_below_its_size() {
     let mut machines = Machines::start(&[LARGE; 2]);
     let key = text(&machines.put(0, 1_500_000).json()["key"]);
@@ -72,6 +74,7 @@ fn a_pinned_file_stays_complete_when_the_limit_is_lowered_below_its_size() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn one_sender_may_use_the_whole_store() {
     let mut machines = Machines::start(&[Some(21_000_000); 2]);
     // With its parity, it takes 93 % of each store.
@@ -80,6 +83,7 @@ fn one_sender_may_use_the_whole_store() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
     let mut machines = Machines::start(&[LARGE, LARGE, Some(1_000_000)]);
     let key = machines.directory().join("owner.key");
@@ -128,6 +132,7 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn chunks_live_an_hour_after_a_killed_put_and_their_lifetime_after_success() {
     let machines = Machines::start(&[LARGE; 2]);
     let machine = &machines.all[0];
@@ -153,6 +158,7 @@ fn chunks_live_an_hour_after_a_killed_put_and_their_lifetime_after_success() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn with_half_of_twelve_nodes_full_all_copies_are_made_and_return_after_a_wipe() {
     let mut machines = Machines::start(&[[LARGE; 6], [Some(1_000_000); 6]].concat());
     while !machines.all[6..].iter().all(Machine::is_full) {

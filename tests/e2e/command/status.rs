@@ -256,6 +256,7 @@ fn metrics(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn prometheus_finds_every_metric_of_the_alerts_and_of_the_dashboard() {
     let dir = tempfile::tempdir().unwrap();
     let node = Daemon::start(&["--metrics", "127.0.0.1:0", "--data", path(dir.path())]);

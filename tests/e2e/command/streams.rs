@@ -36,6 +36,7 @@ fn print_to(stdout: Stdio, command: &mut Command) -> (Option<i32>, String) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /dev/full")]
 fn a_result_that_cannot_be_written_is_a_failure_and_a_lost_secret_leaves_no_pin() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(dir.path(), None);
@@ -95,7 +96,7 @@ fn blocked_standard_output_stops_neither_a_daemon_nor_its_sigterm() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs the reset of a Unix socket")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: Unix socket resets")]
 fn a_read_error_aborts_a_put() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(dir.path(), None);
@@ -118,7 +119,7 @@ fn a_read_error_aborts_a_put() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn growing_files_and_files_without_a_size_are_stored_completely() {
     let dir = tempfile::tempdir().unwrap();
     let [data, pipe, log] = ["data", "pipe", "log"].map(|name| dir.path().join(name));

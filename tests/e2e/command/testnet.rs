@@ -126,7 +126,7 @@ fn invalid_arguments_are_refused() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs prlimit")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: prlimit")]
 fn a_low_limit_on_open_files_is_reported_before_any_node_starts() {
     let mut command = prepared(Command::new("prlimit"));
     command.args(["--nofile=100", env!("CARGO_BIN_EXE_kad-node"), "testnet"]);

@@ -18,6 +18,7 @@ fn figure(data: &str, name: &str) -> usize {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn a_file_is_received_once_and_not_at_all_by_a_machine_that_holds_it() {
     let mut machines = Machines::start(&[LARGE; 3]);
     let before = figure(path(&machines.all[0].data), "bytes_sent");

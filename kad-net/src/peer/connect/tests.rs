@@ -169,6 +169,7 @@ async fn path(
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn two_peers_behind_nats_are_relayed_at_once_and_direct_soon_after() {
     let topology = Topology::new(121, generous_relay()).await;
     let connection = topology
@@ -200,6 +201,7 @@ async fn two_peers_behind_nats_are_relayed_at_once_and_direct_soon_after() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn without_a_direct_path_a_new_circuit_replaces_one_that_is_used_up() {
     let mut narrow = generous_relay();
     narrow.circuit_bytes = 300_000;
@@ -218,6 +220,7 @@ async fn without_a_direct_path_a_new_circuit_replaces_one_that_is_used_up() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_relayed_path_reports_why_it_is_not_direct() {
     let topology = Topology::new(127, generous_relay()).await;
     topology.block_direct_path();
@@ -231,6 +234,7 @@ async fn a_relayed_path_reports_why_it_is_not_direct() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn the_pause_after_a_failed_round_applies_to_the_next_circuit_too() {
     let topology = Topology::new(152, generous_relay()).await;
     topology.block_direct_path();
@@ -269,6 +273,7 @@ async fn the_pause_after_a_failed_round_applies_to_the_next_circuit_too() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_peer_that_can_be_dialled_is_dialled() {
     let topology = Topology::new(130, generous_relay()).await;
     topology
@@ -293,6 +298,7 @@ async fn a_peer_that_can_be_dialled_is_dialled() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_relay_reaches_the_holders_of_its_reservations_directly() {
     let topology = Topology::new(133, generous_relay()).await;
     let peer_record = topology.peer_record();
@@ -307,6 +313,7 @@ async fn a_relay_reaches_the_holders_of_its_reservations_directly() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn streams_continue_after_a_lost_path_is_replaced() {
     let topology = Topology::new(136, generous_relay()).await;
     let connection = topology.punched().await;
@@ -337,6 +344,7 @@ async fn streams_continue_after_a_lost_path_is_replaced() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_stream_continues_through_the_relay_while_the_silent_path_is_still_open() {
     let topology = Topology::new(156, generous_relay()).await;
     let connection = topology.punched().await;
@@ -365,6 +373,7 @@ async fn a_stream_continues_through_the_relay_while_the_silent_path_is_still_ope
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn two_peers_can_connect_to_each_other_simultaneously() {
     let topology = Topology::new(139, generous_relay()).await;
     let back = topology.one.listen(protocol()).unwrap();
@@ -415,6 +424,7 @@ async fn failure(
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_failed_connection_reports_the_reason() {
     let one = node(142, relaying(ModePolicy::Server, generous_relay()));
     let other = node(143, relaying(ModePolicy::Server, generous_relay()));
@@ -503,6 +513,7 @@ async fn a_peer_that_is_gone_for_good_fails_its_connections_in_time() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn closing_the_transport_ends_its_searches() {
     close_during_a_search().await;
 }

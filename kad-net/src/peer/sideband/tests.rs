@@ -102,6 +102,7 @@ impl RelayedPair {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_connection_through_a_relay_is_end_to_end_and_carries_a_mebibyte_each_way() {
     let pair = RelayedPair::new();
     let [to, _from] = pair.routes();
@@ -168,6 +169,7 @@ async fn a_connection_through_a_relay_is_end_to_end_and_carries_a_mebibyte_each_
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_relay_forwards_only_between_the_two_ends_of_a_circuit() {
     let pair = RelayedPair::new();
     let relay = address(&pair.relay);
@@ -210,6 +212,7 @@ async fn a_relay_forwards_only_between_the_two_ends_of_a_circuit() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_node_accepts_relayed_packets_only_from_the_relay_of_an_open_route() {
     let pair = RelayedPair::new();
     let one = &pair.ends[0];
@@ -238,6 +241,7 @@ async fn a_node_accepts_relayed_packets_only_from_the_relay_of_an_open_route() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_hole_punching_packet_counts_only_with_the_mac_of_the_peer_and_while_it_is_expected() {
     let [one, other] = [node(2, [127, 0, 0, 2]), node(3, [127, 0, 0, 3])];
     let circuit = CircuitId(0xabcd);
@@ -303,6 +307,7 @@ async fn a_hole_punching_packet_counts_only_with_the_mac_of_the_peer_and_while_i
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 fn a_probe_reports_whether_its_sender_was_contacted_before() {
     let (sideband, _socket) = bare();
     let mut probes = sideband.probes().unwrap();
@@ -342,6 +347,7 @@ fn a_probe_reports_whether_its_sender_was_contacted_before() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn hosts_count_as_contacted_once_they_were_dialled_or_have_proven_their_address() {
     let [one, other] = [node(2, [127, 0, 0, 2]), node(3, [127, 0, 0, 3])];
     let host = |node: &QuicTransport| address(node).ip();
@@ -364,6 +370,7 @@ async fn hosts_count_as_contacted_once_they_were_dialled_or_have_proven_their_ad
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn packets_of_unknown_kinds_are_counted_and_not_answered() {
     let [one, other] = [node(2, [127, 0, 0, 2]), node(3, [127, 0, 0, 3])];
     let socket = plain_socket([127, 0, 0, 9]);
@@ -385,6 +392,7 @@ async fn packets_of_unknown_kinds_are_counted_and_not_answered() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn virtual_addresses_are_neither_accepted_nor_used_on_udp_sockets() {
     let node = node(2, [127, 0, 0, 2]);
     let sideband = &node.peers.sideband;
@@ -426,6 +434,7 @@ async fn virtual_addresses_are_neither_accepted_nor_used_on_udp_sockets() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn routes_are_limited_and_unpredictable() {
     let [one, other] = [node(2, [127, 0, 0, 2]), node(3, [127, 0, 0, 3])];
     let relay = SocketAddr::from(([127, 0, 0, 1], 4000));
@@ -456,6 +465,7 @@ async fn routes_are_limited_and_unpredictable() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn queued_relayed_datagrams_are_limited() {
     let node = node(2, [127, 0, 0, 2]);
     let relay = SocketAddr::from(([127, 0, 0, 1], 4000));
@@ -474,6 +484,7 @@ async fn queued_relayed_datagrams_are_limited() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn relayed_peers_do_not_share_the_connection_limit_of_one_host() {
     let node = node(2, [127, 0, 0, 2]);
     let relay = SocketAddr::from(([127, 0, 0, 1], 4000));

@@ -34,11 +34,12 @@ fn kib(file: &str, field: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
     fn linux_reports_available_and_peak_memory() {
         assert!(available_memory().is_some_and(|bytes| bytes > 1 << 20));
         assert!(peak_memory() > 1 << 16);

@@ -61,6 +61,7 @@ fn invalid_numbers_of_nodes_are_refused() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn a_run_that_exceeds_the_memory_is_refused_with_both_sizes() {
     // Sixteen million nodes with k = 20 take half a terabyte.
     let outcome = kad_sim(&["run", EXPERIMENT, "--nodes", "16000000"]);

@@ -25,6 +25,7 @@ fn every_experiment_is_listed_in_text_and_json() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn the_json_output_has_all_fields() {
     let object = kad_sim(&["run", EXPERIMENT, "--nodes", NODES, "--seed", "7", "--json"])
         .done()

@@ -27,6 +27,7 @@ fn dials_in_a_private_network_are_not_limited() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn addresses_in_a_peer_record_are_dialled_within_the_rate_limits() {
     let one = in_the_internet(160);
     let victim = SocketAddr::from(([192, 0, 2, 1], 4001));
@@ -49,6 +50,7 @@ async fn addresses_in_a_peer_record_are_dialled_within_the_rate_limits() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn relays_in_a_peer_record_are_dialled_within_the_rate_limits() {
     let one = in_the_internet(162);
     let relay = |n: u8| Contact::new(key(n).node_id(), "192.0.2.1:4001".parse().unwrap());
@@ -57,6 +59,7 @@ async fn relays_in_a_peer_record_are_dialled_within_the_rate_limits() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn hole_punching_attempts_begin_within_the_rate_limits() {
     let one = in_the_internet(163);
     let begin = |targets: &[&str]| {

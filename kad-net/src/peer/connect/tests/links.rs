@@ -23,6 +23,7 @@ fn member(n: u8, group: u8) -> QuicTransport {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn at_the_address_of_a_lost_member_another_member_gets_a_link_and_a_stranger_does_not() {
     let home = member(241, 1);
     let successor = member(242, 1);

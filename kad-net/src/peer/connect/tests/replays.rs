@@ -150,6 +150,7 @@ async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn replayed_relay_packets_are_forwarded_only_from_an_end_of_an_open_circuit() {
     let topology = Topology::new(244, generous_relay()).await;
     topology.block_direct_path();
@@ -200,6 +201,7 @@ async fn replayed_relay_packets_are_forwarded_only_from_an_end_of_an_open_circui
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn replayed_probes_prove_nothing() {
     // Helpers whose targets are known to them, as in a network in which every node has met some
     // others.

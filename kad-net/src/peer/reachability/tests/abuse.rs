@@ -22,6 +22,7 @@ fn check(address: SocketAddr) -> NatRequest {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_peer_can_have_only_its_own_address_probed() {
     let helper = server(111);
     let client = node(112, config(ModePolicy::Client));
@@ -36,6 +37,7 @@ async fn a_peer_can_have_only_its_own_address_probed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_node_that_moves_from_a_private_network_to_the_internet_limits_its_dials() {
     let node = node(134, config(ModePolicy::Client));
     let now = node.peers.now();
@@ -51,6 +53,7 @@ async fn a_node_that_moves_from_a_private_network_to_the_internet_limits_its_dia
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_check_request_without_padding_is_refused() {
     let helper = server(113);
     let client = node(114, config(ModePolicy::Client));
@@ -81,6 +84,7 @@ async fn a_check_request_without_padding_is_refused() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_peer_can_request_twelve_probes_a_minute() {
     let target = server(115);
     let client = node(116, config(ModePolicy::Client));
@@ -102,6 +106,7 @@ async fn a_peer_can_request_twelve_probes_a_minute() {
 
 /// `prober.rs` says why a probe from the usual port would make hole punching fail.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_probe_does_not_come_from_the_port_of_its_sender() {
     let target = server(251);
     let helper = node(252, config(ModePolicy::Client));
@@ -118,6 +123,7 @@ async fn a_probe_does_not_come_from_the_port_of_its_sender() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn each_peer_is_limited_to_eight_concurrent_requests() {
     // A target that never says whether it probes.
     let mute = Scripted::new(
@@ -154,6 +160,7 @@ async fn each_peer_is_limited_to_eight_concurrent_requests() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn nonces_that_are_seen_again_prove_nothing() {
     // A helper that knows a way in, as it sends the probes itself, and does it again and again from
     // other hosts.
@@ -202,6 +209,7 @@ async fn nonces_that_are_seen_again_prove_nothing() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn only_the_relays_of_a_node_can_announce_circuits_to_it() {
     let subject = node(127, config(ModePolicy::Client));
     let outsider = node(128, config(ModePolicy::Client));
@@ -229,6 +237,7 @@ async fn only_the_relays_of_a_node_can_announce_circuits_to_it() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn inbound_circuits_from_one_relay_are_limited() {
     let script: Script = Arc::new(|request, from, _| match request {
         NatRequest::Hello => Some(NatResponse::Hello {

@@ -27,6 +27,7 @@ async fn relay_and_clients(first: u8, relay: RelayConfig) -> [Arc<QuicTransport>
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn two_clients_share_a_circuit_at_a_relay() {
     let [relay, one, other] = relay_and_clients(91, RelayConfig::default()).await;
     let mut arrivals = other.peers.circuits.intercept();
@@ -115,6 +116,7 @@ async fn two_clients_share_a_circuit_at_a_relay() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn an_expired_circuit_is_closed_at_both_ends() {
     let limits = RelayConfig {
         circuit_duration: Duration::from_millis(100),
@@ -132,6 +134,7 @@ async fn an_expired_circuit_is_closed_at_both_ends() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_circuit_beyond_its_byte_limit_is_closed_at_both_ends() {
     let limits = RelayConfig {
         circuit_bytes: 100,
@@ -154,6 +157,7 @@ async fn a_circuit_beyond_its_byte_limit_is_closed_at_both_ends() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_circuit_closes_when_an_end_or_the_relay_shuts_down() {
     let [relay, one, other] = relay_and_clients(100, RelayConfig::default()).await;
     let mut arrivals = other.peers.circuits.intercept();
@@ -180,6 +184,7 @@ async fn a_circuit_closes_when_an_end_or_the_relay_shuts_down() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn no_circuit_opens_to_a_peer_that_has_no_reservation_or_accepts_no_circuits() {
     let [relay, one, other] = relay_and_clients(104, RelayConfig::default()).await;
     let absent = key(200).node_id();
@@ -234,6 +239,7 @@ async fn no_circuit_opens_to_a_peer_that_has_no_reservation_or_accepts_no_circui
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn an_abandoned_circuit_is_closed_as_soon_as_it_opens() {
     let [relay, one, other] = relay_and_clients(108, RelayConfig::default()).await;
     let mut arrivals = other.peers.circuits.intercept();
@@ -247,6 +253,7 @@ async fn an_abandoned_circuit_is_closed_as_soon_as_it_opens() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn declining_a_circuit_ends_it_for_the_initiator() {
     let many = RelayConfig {
         circuits_per_pair: 16,
@@ -276,6 +283,7 @@ async fn declining_a_circuit_ends_it_for_the_initiator() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_client_that_releases_its_reservation_keeps_its_circuits() {
     let [relay, one, other] = relay_and_clients(181, RelayConfig::default()).await;
     let mut arrivals = other.peers.circuits.intercept();

@@ -27,6 +27,7 @@ fn contact_in(node: &QuicTransport, family: Family) -> Contact<QuicAddress> {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_server_dials_the_claimed_address_of_a_peer_in_the_other_family() {
     let subject = of_both(201);
     let other = of_both(202);
@@ -46,6 +47,7 @@ async fn a_server_dials_the_claimed_address_of_a_peer_in_the_other_family() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_false_claim_about_a_peer_is_not_passed_on() {
     let subject = of_both(203);
     let other = server(204);
@@ -64,6 +66,7 @@ async fn a_false_claim_about_a_peer_is_not_passed_on() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_connection_in_the_wanted_family_replaces_another() {
     let subject = of_both(206);
     let relay = of_both(207);
@@ -92,6 +95,7 @@ async fn a_connection_in_the_wanted_family_replaces_another() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn dual_stack_peers_are_dialled_in_both_families() {
     let subject = of_both(208);
     let mut met = Vec::new();

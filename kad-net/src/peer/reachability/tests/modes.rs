@@ -5,6 +5,7 @@ use crate::nat::reachability::Mode;
 use crate::wire::nat::NatRefusal;
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
     let all: Vec<_> = (1..5).map(|n| node(n, NatConfig::default())).collect();
     for (index, one) in all.iter().enumerate() {
@@ -31,6 +32,7 @@ async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn only_peers_that_a_node_has_dialled_are_asked() {
     let subject = node(6, config(ModePolicy::Client));
     let dialler = server(7);
@@ -45,6 +47,7 @@ async fn only_peers_that_a_node_has_dialled_are_asked() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_passive_node_asks_no_peer_even_if_it_cannot_be_reached() {
     let passive = node(
         9,
@@ -75,6 +78,7 @@ async fn a_passive_node_asks_no_peer_even_if_it_cannot_be_reached() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn unsolicited_connections_put_a_node_into_server_mode() {
     let subject = node(10, config(ModePolicy::Auto));
     assert_eq!(
@@ -114,6 +118,7 @@ async fn unsolicited_connections_put_a_node_into_server_mode() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn connections_from_contacted_hosts_prove_no_reachability() {
     let subject = node(15, config(ModePolicy::Auto));
     let diallers: Vec<_> = (16..20).map(|n| node(n, NatConfig::default())).collect();
@@ -154,6 +159,7 @@ async fn connections_from_contacted_hosts_prove_no_reachability() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn unsolicited_probes_put_a_node_into_server_mode() {
     let helpers = servers(21..29).await;
     let subject = node(30, config(ModePolicy::Auto));
@@ -173,6 +179,7 @@ async fn unsolicited_probes_put_a_node_into_server_mode() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_node_behind_a_firewall_is_a_client_with_three_reservations() {
     // The node knows none of the targets of the three.
     let helpers = servers(141..153).await;
@@ -211,6 +218,7 @@ async fn a_node_behind_a_firewall_is_a_client_with_three_reservations() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn liars_among_the_observers_are_outvoted() {
     let lie: SocketAddr = "127.9.9.9:9".parse().unwrap();
     let liars: Vec<_> = (41..43)
@@ -231,6 +239,7 @@ async fn liars_among_the_observers_are_outvoted() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_network_change_invalidates_proven_addresses() {
     let subject = node(50, config(ModePolicy::Auto));
     let diallers: Vec<_> = (51..54).map(|n| node(n, NatConfig::default())).collect();
@@ -252,6 +261,7 @@ async fn a_network_change_invalidates_proven_addresses() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_port_mapping_is_reported_as_such() {
     let subject = node(55, NatConfig::default());
     let mapped: Vec<SocketAddr> = (1..=40)
@@ -266,6 +276,7 @@ async fn a_port_mapping_is_reported_as_such() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_server_behind_a_nat_keeps_its_mapping_alive() {
     // All see the node at an address of a router, and have it probed there by others; a router
     // brings the probes in.
@@ -315,6 +326,7 @@ async fn a_server_behind_a_nat_keeps_its_mapping_alive() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_relay_that_becomes_a_client_drops_its_reservations() {
     let relay = node(183, config(ModePolicy::Auto));
     relay.reachability().network_changed(vec![host(183).ip()]);

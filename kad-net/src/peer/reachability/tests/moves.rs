@@ -302,21 +302,25 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn spoofing_the_source_of_all_packets_of_a_peer_redirects_only_that_connection() {
     check_spoofing(190, Spoofing::All).await;
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn spoofing_the_source_of_every_other_packet_of_a_peer_proves_no_address() {
     check_spoofing(200, Spoofing::EveryOther).await;
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn racing_the_packets_of_a_peer_from_another_address_proves_no_address() {
     check_spoofing(210, Spoofing::Twice).await;
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_peer_that_moves_connects_again_and_keeps_its_circuits() {
     let topology = Topology::new(220).await;
     let Topology {
@@ -357,6 +361,7 @@ async fn a_peer_that_moves_connects_again_and_keeps_its_circuits() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_circuit_end_follows_its_peer_without_a_request() {
     let topology = Topology::new(230).await;
     let mut arrivals = topology.client.peers.circuits.intercept();
@@ -382,6 +387,7 @@ async fn a_circuit_end_follows_its_peer_without_a_request() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_silent_path_triggers_an_immediate_keep_alive_to_the_relays() {
     let patient = NatConfig {
         refresh_interval: 10 * TIMEOUT,

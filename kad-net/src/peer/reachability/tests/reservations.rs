@@ -13,6 +13,7 @@ async fn client_of(n: u8, servers: &[Arc<QuicTransport>]) -> Arc<QuicTransport> 
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_relay_that_leaves_is_replaced_by_another() {
     let servers: Vec<_> = (61..66).map(server).collect();
     let client = client_of(66, &servers).await;
@@ -37,6 +38,7 @@ async fn a_relay_that_leaves_is_replaced_by_another() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_relay_that_falls_silent_is_replaced_by_another() {
     let servers: Vec<_> = (67..72).map(server).collect();
     let client = client_of(72, &servers).await;
@@ -77,6 +79,7 @@ fn scripted_relay(n: u8, to_keep: impl Fn() -> NatResponse + Send + Sync + 'stat
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_client_drops_a_relay_that_has_lost_its_reservation() {
     let relay = scripted_relay(73, || NatResponse::Refused(NatRefusal::NoReservation));
     let client = node(74, config(ModePolicy::Client));
@@ -92,6 +95,7 @@ async fn a_client_drops_a_relay_that_has_lost_its_reservation() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_temporarily_busy_relay_is_kept() {
     let refreshes = Arc::new(std::sync::atomic::AtomicU64::new(0));
     let counting = refreshes.clone();
@@ -116,6 +120,7 @@ async fn a_temporarily_busy_relay_is_kept() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_client_that_leaves_loses_its_reservation() {
     let relay = server(75);
     let client = client_of(76, std::slice::from_ref(&relay)).await;
@@ -132,6 +137,7 @@ async fn a_client_that_leaves_loses_its_reservation() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn clients_and_nodes_that_do_not_relay_refuse_to_help() {
     let none = node(
         77,

@@ -206,6 +206,7 @@ async fn map_at_gateway(protocol: Protocol) -> (Gateway, DefaultRouter, Result<G
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_pcp_mapping_is_granted_renewed_and_removed() {
     let (gateway, mut router, answer) = map_at_gateway(Protocol::Pcp).await;
     assert_eq!(answer, gateway.granted("PCP", 3600));
@@ -217,6 +218,7 @@ async fn a_pcp_mapping_is_granted_renewed_and_removed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn after_a_change_of_network_a_pcp_mapping_is_renewed_with_its_nonce_or_removed() {
     let (gateway, mut router, answer) = map_at_gateway(Protocol::Pcp).await;
     assert_eq!(answer, gateway.granted("PCP", 3600));
@@ -235,6 +237,7 @@ async fn after_a_change_of_network_a_pcp_mapping_is_renewed_with_its_nonce_or_re
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_nat_pmp_mapping_is_granted_renewed_and_removed() {
     let (gateway, mut router, answer) = map_at_gateway(Protocol::NatPmp).await;
     assert_eq!(answer, gateway.granted("NAT-PMP", 3600));
@@ -245,6 +248,7 @@ async fn a_nat_pmp_mapping_is_granted_renewed_and_removed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_upnp_mapping_is_granted_renewed_and_removed() {
     let (gateway, mut router, answer) = map_at_gateway(Protocol::Upnp).await;
     assert_eq!(answer, gateway.granted("UPnP", 7200));

@@ -106,6 +106,7 @@ async fn newcomer(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_reachable_node_becomes_a_server_although_joining_contacts_all_others() {
     let (transports, nodes) = network(60).await;
     let transport = transport(90, ModePolicy::Auto);
@@ -123,6 +124,7 @@ async fn a_reachable_node_becomes_a_server_although_joining_contacts_all_others(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn a_node_without_a_proof_joins_after_the_timeout_in_client_mode() {
     let (transports, nodes) = network(110).await;
     let transport = transport(140, ModePolicy::Auto);
