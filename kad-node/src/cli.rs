@@ -1,14 +1,16 @@
-//! The command line. `run` starts a node with its HTTP API, and most other commands are clients of
-//! that API.
-//!
-//! A command parses its `arguments`, chooses a node in a `session`, sends requests with the
-//! `client`, and returns an `Output` or a `Failure`.
+//! The `kad-node` CLI as a library. [`Daemon`] runs it with the record types, rules, handlers and
+//! storage backend of an application.
+
+// `run` starts a node with its HTTP API, and most other commands are clients of that API. A command
+// parses its `arguments`, chooses a node in a `session`, sends requests with the `client`, and
+// returns an `Output` or a `Failure`.
 
 mod admin;
 mod arguments;
 mod bootstrap;
 mod client;
 mod config;
+mod daemon;
 mod data_directory;
 mod external_store;
 mod failure;
@@ -49,6 +51,7 @@ use futures::future::{FutureExt as _, LocalBoxFuture};
 use serde_json::json;
 
 use self::arguments::NodeArgs;
+pub use self::daemon::Daemon;
 use self::failure::Failure;
 use self::log::Log;
 use self::output::{CommandResult, GlobalFlags, Output};
@@ -56,7 +59,7 @@ use self::signals::Signals;
 
 /// A node of a Kademlia distributed hash table (DHT), and its client
 #[derive(Debug, Parser)]
-#[command(name = "kad-node", version, propagate_version = true)]
+#[command(version, propagate_version = true)]
 struct Cli {
     #[command(flatten)]
     flags: GlobalFlags,
@@ -199,7 +202,7 @@ enum Command {
 }
 
 /// Runs the command that the arguments of the process name, and returns its exit status.
-pub fn main() -> ExitCode {
+fn main() -> ExitCode {
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -223,7 +226,7 @@ pub fn main() -> ExitCode {
 
 /// The command line, with the commands in groups.
 fn command() -> clap::Command {
-    let command = Cli::command();
+    let command = daemon::brand(Cli::command());
     let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
     for (heading, names) in GROUPS {
         let _ = write!(template, "\n{heading}:");
@@ -241,7 +244,7 @@ fn command() -> clap::Command {
         template.push('\n');
     }
     template.push_str("\nOptions:\n{options}\n\n");
-    command.help_template(template + AFTER_HELP)
+    command.help_template(template + &daemon::rename_help(AFTER_HELP))
 }
 
 impl Cli {
@@ -351,7 +354,7 @@ async fn print_clap_error(error: &clap::Error) -> u8 {
 
 fn completions(shell: clap_complete::Shell) -> Output {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "kad-node", &mut script);
+    clap_complete::generate(shell, &mut command(), daemon::name(), &mut script);
     let script = String::from_utf8_lossy(&script);
     Output::new(
         json!({ "shell": shell.to_string(), "script": script }),

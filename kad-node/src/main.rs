@@ -1,7 +1,9 @@
-//! The `kad-node` binary.
+//! The `kad-node` binary: the daemon without custom record types, rules or handlers.
 
 use std::process::ExitCode;
 
+use kad_node::cli::Daemon;
+
 fn main() -> ExitCode {
-    kad_node::cli::main()
+    Daemon::default().run()
 }

@@ -20,11 +20,12 @@ use serde::{Deserialize, Serialize};
 
 use self::keys::Keys;
 use crate::cli::bootstrap::Bootstrap;
+use crate::cli::daemon;
 use crate::cli::failure::Failure;
 use crate::cli::log::LogFormat;
 use crate::files::Parity;
 use crate::members::JoinFile;
-use crate::{Builder, DEFAULT_NETWORK, Mdns, ModePolicy, NetworkKind, Node, Peer, Scope};
+use crate::{Builder, DEFAULT_NETWORK, Mdns, ModePolicy, NetworkKind, Peer, Scope};
 
 /// Limit on the size of the file. The example with all its comments has 6 KB.
 const MAX_BYTES: u64 = 1 << 20;
@@ -409,7 +410,7 @@ impl Settings {
             );
         }
         let core = self.core();
-        let mut builder = Node::builder()
+        let mut builder = daemon::builder()
             .network(self.network())
             .parameters(self.parameters)
             .copies(core.chunk_replicas)

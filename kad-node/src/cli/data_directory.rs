@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use crate::SpawnError;
 use crate::api::types::Code;
 use crate::atomic_file::{self, Existing};
+use crate::cli::daemon;
 use crate::cli::external_store::RECORDS_FILE;
 use crate::cli::failure::Failure;
 use crate::cli::system_service;
@@ -80,7 +81,7 @@ impl DataDirectory {
 
     /// Whether this is the directory of the system service.
     pub(crate) fn is_system(&self) -> bool {
-        self.path == Path::new(system_service::DIRECTORY) && system_service::exists()
+        self.path == system_service::directory() && system_service::exists()
     }
 
     /// Whether this process must create no file here, because the directory's owner could not read
@@ -135,7 +136,7 @@ impl DataDirectory {
         let is_outsider = self.is_reserved() && error.kind() == ErrorKind::PermissionDenied;
         let failure = Failure::unreadable(path.display(), error);
         if is_outsider {
-            failure.with_hint(system_service::ACCESS_HINT)
+            failure.with_hint(system_service::access_hint())
         } else {
             failure
         }
@@ -148,11 +149,11 @@ impl DataDirectory {
     /// The command that starts a node in this directory.
     pub(crate) fn run_command(&self) -> String {
         if self.is_system() {
-            system_service::START_COMMAND.to_owned()
+            system_service::start_command()
         } else if self.is_default {
-            "kad-node run".to_owned()
+            format!("{} run", daemon::name())
         } else {
-            format!("kad-node run --data {self}")
+            format!("{} run --data {self}", daemon::name())
         }
     }
 
@@ -276,19 +277,23 @@ impl DataDirectory {
             let failure = Failure::new(Code::NotRunning, format!("no node is running in {self}"));
             let failure = failure.with_hint(format!("start it with '{}'", self.run_command()));
             if self.is_system() {
-                return failure.with_hint("'sudo journalctl -u kad-node' shows why it has stopped");
+                return failure.with_hint(format!(
+                    "'sudo journalctl -u {}' shows why it has stopped",
+                    daemon::name()
+                ));
             }
             if self.is_default && system_service::exists() {
                 return failure.with_hint(format!(
                     "or use the system service with 'export KAD_DATA={}'",
-                    system_service::DIRECTORY
+                    system_service::directory().display()
                 ));
             }
             return failure;
         }
+        let access_hint = system_service::access_hint();
         let (code, hint) = match error.kind() {
             ErrorKind::PermissionDenied if self.is_system() => {
-                (Code::Forbidden, system_service::ACCESS_HINT)
+                (Code::Forbidden, access_hint.as_str())
             }
             ErrorKind::PermissionDenied => {
                 (Code::Forbidden, "run the command as the user of the node")
@@ -307,13 +312,13 @@ impl DataDirectory {
     }
 }
 
-/// `kad-node` in the data directory of the user.
+/// The directory with the name of the program, in the data directory of the user.
 pub(crate) fn user_path() -> Option<PathBuf> {
     Some(
         etcetera::choose_base_strategy()
             .ok()?
             .data_dir()
-            .join("kad-node"),
+            .join(daemon::name()),
     )
 }
 
@@ -325,7 +330,7 @@ fn default_path() -> Option<PathBuf> {
         && system_service::is_in_home(&own)
         && !own.join(SOCKET_LOCK).exists();
     Some(if uses_service {
-        system_service::DIRECTORY.into()
+        system_service::directory()
     } else {
         own
     })

@@ -14,6 +14,7 @@ use kad_store::postgres::{PostgresBackend, PostgresConfig};
 use serde::Serialize;
 
 use crate::cli::config::Settings;
+use crate::cli::daemon;
 use crate::cli::failure::Failure;
 
 /// The embedded store in a data directory.
@@ -109,6 +110,14 @@ impl fmt::Display for ExternalStore<'_> {
     }
 }
 
+/// The name of the store for messages, unless the node uses the embedded store.
+pub(crate) fn describe(settings: &Settings) -> Option<String> {
+    match daemon::custom_backend() {
+        Some(_) => Some(format!("the backend of {}", daemon::name())),
+        None => ExternalStore::of(settings).map(|store| store.to_string()),
+    }
+}
+
 /// Keeps a node from starting with an empty embedded store because its `--store` was reset, or
 /// could not be saved.
 pub(crate) fn check_not_used_by(data: &Path) -> Result<(), Failure> {
@@ -129,7 +138,10 @@ pub(crate) fn check_not_used_by(data: &Path) -> Result<(), Failure> {
 
 /// Records that the node of this directory uses an external store.
 pub(crate) fn mark_used_by(data: &Path) {
-    if data.join(RECORDS_FILE).exists() {
+    let has_embedded_store = data.join(RECORDS_FILE).exists();
+    if has_embedded_store && daemon::custom_backend().is_some() {
+        tracing::warn!("the records and pins in {RECORDS_FILE} are not used with a custom backend");
+    } else if has_embedded_store {
         tracing::warn!(
             "the records and pins in {RECORDS_FILE} are not used with --store; 'kad-node store \
              copy' moves them"

@@ -7,6 +7,7 @@ use std::fmt::{self, Display};
 use tokio::signal::unix::SignalKind;
 
 use crate::api::types::{Code, Problem};
+use crate::cli::daemon;
 
 pub(crate) use self::causes::error_chain;
 
@@ -84,6 +85,7 @@ impl Failure {
             problem.hint = Some(hint.to_owned());
             problem.detail = detail.to_owned();
         }
+        problem.hint = problem.hint.as_deref().map(daemon::rename_commands);
         Some(problem)
     }
 

@@ -9,6 +9,7 @@ use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
 use tokio::signal::unix::SignalKind;
 
+use crate::cli::daemon;
 use crate::cli::failure::Failure;
 use crate::cli::untrusted::Untrusted;
 
@@ -124,13 +125,13 @@ pub(crate) fn stdout_failure(error: io::Error) -> Failure {
 /// Prints a notice to standard error, unless notices are hidden.
 pub(crate) fn notice(text: &str) {
     if !is_quiet() {
-        eprint_line(text);
+        eprint_line(&daemon::rename_commands(text));
     }
 }
 
 /// Prints a warning to standard error, also if notices are hidden.
 pub(crate) fn warn(text: &str) {
-    eprint_line(&format!("warning: {text}"));
+    eprint_line(&format!("warning: {}", daemon::rename_commands(text)));
 }
 
 /// Prints a line to standard error, with control characters escaped: it may contain text from

@@ -2,6 +2,7 @@
 
 mod announce;
 mod arguments;
+mod custom;
 mod listeners;
 mod parent;
 mod shutdown;
@@ -9,6 +10,7 @@ mod systemd;
 
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{env, process};
 
@@ -26,6 +28,7 @@ use self::shutdown::shut_down;
 use crate::api::types::Code;
 use crate::api::{Api, ApiOptions, STANDALONE_HINT, serve};
 use crate::cli::config::Settings;
+use crate::cli::daemon;
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::external_store::{self, ExternalStore};
 use crate::cli::failure::{Failure, error_chain};
@@ -35,7 +38,7 @@ use crate::cli::member;
 use crate::cli::output::{CommandResult, Output};
 use crate::cli::saved_settings::{self, SavedSettings};
 use crate::cli::signals::{Signals, catch_signal};
-use crate::{DenyList, JoinError, Node, SpawnError};
+use crate::{Backend, DenyList, JoinError, Node, SpawnError};
 
 /// Open files for four listeners with 2,048 connections each, the store and tunnels. macOS allows
 /// no more.
@@ -79,7 +82,12 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let starting = systemd::StartGuard::new();
     let (socket, socket_guard) = data.map(DataDirectory::listen).transpose()?.unzip();
     let listeners = Listeners::bind(settings, data)?;
-    let spawning = Box::pin(spawn(&args, &start));
+    let backend = signals.interruptible(custom::open_backend(data)).await?;
+    let is_store_shared = match &backend {
+        Some(backend) => !backend.is_exclusive(),
+        None => ExternalStore::of(settings).is_some(),
+    };
+    let spawning = Box::pin(spawn(&args, &start, backend));
     let node = signals.interruptible(spawning).await?;
     drop(starting);
 
@@ -99,8 +107,8 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             _ = signals.recv() => Stop::Signal,
             () = api.left() => Stop::Left,
             () = api.membership_saved() => Stop::Restart,
-            // This node has taken an external store over, so the other process is about to stop.
-            () = node.refused_as_duplicate(), if ExternalStore::of(settings).is_none() => Stop::DuplicateKey,
+            // This node has taken a shared store over, so the other process is about to stop.
+            () = node.refused_as_duplicate(), if !is_store_shared => Stop::DuplicateKey,
         }
     };
     let stop = wait_for_stop(&node, &mut tasks, stop).await?;
@@ -130,7 +138,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             &node,
             has_left,
             data,
-            ExternalStore::of(settings),
+            external_store::describe(settings),
         ))
         .await?;
     drop(socket_guard);
@@ -182,7 +190,11 @@ fn log_inherited(start: &Start) {
 }
 
 /// Starts the node, and then saves its settings. A start that fails saves nothing.
-async fn spawn(args: &Args, start: &Start) -> Result<Node, Failure> {
+async fn spawn(
+    args: &Args,
+    start: &Start,
+    backend: Option<Arc<dyn Backend>>,
+) -> Result<Node, Failure> {
     let settings = &start.settings;
     let data = start.data.as_ref();
     let saved_key = match data {
@@ -191,11 +203,14 @@ async fn spawn(args: &Args, start: &Start) -> Result<Node, Failure> {
     };
     let is_new_key = saved_key.is_none();
     let standalone_key = saved_key.map_or_else(|| client_key(None), Ok)?;
-    let mut builder = args
-        .builder(settings)?
-        .standalone_by_default(standalone_key.clone());
-    let store = ExternalStore::of(settings);
-    if let Some(store) = store {
+    let mut builder = args.builder(settings)?;
+    if !daemon::has_peer_rule() {
+        builder = builder.standalone_by_default(standalone_key.clone());
+    }
+    let store = external_store::describe(settings);
+    if let Some(backend) = backend {
+        builder = builder.store(backend);
+    } else if let Some(store) = ExternalStore::of(settings) {
         builder = builder.store(store.open(settings.object_retention).await?);
     } else if let Some(data) = data {
         external_store::check_not_used_by(&data.path)?;
@@ -232,7 +247,7 @@ async fn spawn(args: &Args, start: &Start) -> Result<Node, Failure> {
 fn api_options(settings: &Settings, data: Option<&DataDirectory>) -> ApiOptions {
     let mut options = ApiOptions::default();
     options.data = data.map(|data| data.path.clone());
-    options.external_store = ExternalStore::of(settings).map(|store| store.to_string());
+    options.external_store = external_store::describe(settings);
     options.mode = settings.mode.into();
     options.external_address = settings.external_address;
     options

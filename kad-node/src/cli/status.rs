@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 use crate::api::types::{Alive, Code, HealthState, NetworkKind, Peers, Status, Storage};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
+use crate::cli::daemon;
 use crate::cli::failure::{EXIT_FAILURE, Failure};
 use crate::cli::format::{self, Columns, counted};
 use crate::cli::member;
@@ -77,8 +78,10 @@ async fn check(args: &Args) -> CommandResult {
                 health.problems.into_iter().next().unwrap_or_default()
             }
             Ok(status) => {
-                return Ok(Output::new(&status, describe(&status))
-                    .with_status(status.health.health.exit_status()));
+                let text = daemon::rename_commands(&describe(&status));
+                return Ok(
+                    Output::new(&status, text).with_status(status.health.health.exit_status())
+                );
             }
             Err(failure) if args.wait && failure.status == EXIT_FAILURE => failure.to_string(),
             Err(failure) => return Err(failure),

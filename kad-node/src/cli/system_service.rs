@@ -1,27 +1,38 @@
 //! The node that the Debian package runs for the whole machine. Root and the group `kad-node`
-//! control it.
+//! control it. The service of a custom daemon has that daemon's name.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::unistd::{Uid, User};
 
+use crate::cli::daemon;
 use crate::cli::failure::Failure;
 
 /// The data directory in `packaging/kad-node.service`. Its group may enter it, but not list or
 /// change it.
-pub(crate) const DIRECTORY: &str = "/var/lib/kad-node";
+pub(crate) fn directory() -> PathBuf {
+    Path::new("/var/lib").join(daemon::name())
+}
 
-const CONFIG: &str = "/etc/kad-node.toml";
+pub(crate) fn config_file() -> String {
+    format!("/etc/{}.toml", daemon::name())
+}
 
-pub(crate) const START_COMMAND: &str = "sudo systemctl start kad-node";
+pub(crate) fn start_command() -> String {
+    format!("sudo systemctl start {}", daemon::name())
+}
 
-pub(crate) const ACCESS_HINT: &str = "join the group of the service with 'sudo adduser $USER kad-node' and log in again, or use \
-     sudo";
+pub(crate) fn access_hint() -> String {
+    format!(
+        "join the group of the service with 'sudo adduser $USER {}' and log in again, or use sudo",
+        daemon::name()
+    )
+}
 
 /// Whether the service is installed, and has run. A purge leaves the directory, but not the config
 /// file.
 pub(crate) fn exists() -> bool {
-    Path::new(CONFIG).exists() && Path::new(DIRECTORY).exists()
+    Path::new(&config_file()).exists() && directory().exists()
 }
 
 /// Whether a path is in the home directory of the user's account. Tests and sandboxes point `HOME`
@@ -40,8 +51,9 @@ pub(crate) fn refuse_run(join_file: Option<&Path>) -> Failure {
                 file.display()
             ),
             None => format!(
-                "commands use it without 'run'; '{START_COMMAND}' starts it, and {CONFIG} has its \
-                 settings"
+                "commands use it without 'run'; '{}' starts it, and {} has its settings",
+                start_command(),
+                config_file()
             ),
         })
         .with_hint("for a second node, give another directory with --data")

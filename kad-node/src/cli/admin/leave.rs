@@ -9,6 +9,7 @@ use crate::api::types::{Alive, Code, Forgotten, LeaveQuery, Leaving, Left, Pin, 
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
 use crate::cli::client::events::Events;
+use crate::cli::daemon;
 use crate::cli::failure::Failure;
 use crate::cli::file::pin::list::{self, Filter, List};
 use crate::cli::format::counted;
@@ -77,8 +78,10 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
         text += &format!("; other nodes hold all records ({} sent)", left.sent);
     }
     if data.is_system() {
-        text +=
-            "\nRun 'sudo systemctl disable kad-node', or the node joins again at the next boot.";
+        text += &format!(
+            "\nRun 'sudo systemctl disable {}', or the node joins again at the next boot.",
+            daemon::name()
+        );
     }
     if !pins.is_empty() {
         text += "\n\nThe node had these pins. To keep a file, run 'kad-node pin add KEY --label \

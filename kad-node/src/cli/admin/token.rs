@@ -12,6 +12,7 @@ use crate::cli::data_directory::DataDirectory;
 use crate::cli::failure::Failure;
 use crate::cli::key::random_secret;
 use crate::cli::output::{CommandResult, Output};
+use crate::cli::{daemon, system_service};
 use crate::secrets;
 
 #[derive(Debug, clap::Args)]
@@ -45,8 +46,11 @@ pub(crate) fn execute(args: &Args) -> CommandResult {
     let token = kind.read(&data)?.ok_or_else(|| {
         Failure::new(Code::NotFound, format!("{data} has no token")).with_hint(
             if data.is_system() {
-                "set 'api' in /etc/kad-node.toml, and run 'sudo systemctl restart kad-node'"
-                    .to_owned()
+                format!(
+                    "set 'api' in {}, and run 'sudo systemctl restart {}'",
+                    system_service::config_file(),
+                    daemon::name()
+                )
             } else {
                 format!(
                     "start the node with '{} --api 127.0.0.1:4080'",

@@ -10,6 +10,7 @@ use crate::Node;
 use crate::api::types::Mode;
 use crate::cli::bootstrap::Bootstrap;
 use crate::cli::config::{ModeSetting, Settings, given_or};
+use crate::cli::daemon;
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::format::Columns;
 use crate::cli::output::Output;
@@ -111,7 +112,12 @@ fn describe(started: &Started) -> String {
     } = started.http;
     text.fields(
         "API",
-        api.map(|address| format!("http://{address}/v1 ('kad-node token' prints its token)")),
+        api.map(|address| {
+            format!(
+                "http://{address}/v1 ('{} token' prints its token)",
+                daemon::name()
+            )
+        }),
     );
     text.fields(
         "gateway",

@@ -6,6 +6,7 @@ use std::num::NonZeroU64;
 use std::path::{self, PathBuf};
 use std::time::Duration;
 
+use super::custom;
 use crate::cli::arguments::JoinArgs;
 use crate::cli::config::keys::{Keys, parse_name};
 use crate::cli::config::{ContentSetting, ModeSetting, Settings, given_or};
@@ -205,6 +206,7 @@ impl Args {
             return Err(Failure::usage("a member cannot run in client mode")
                 .with_hint("give --mode auto; with --no-store, the member holds no copies"));
         }
+        custom::check(&settings)?;
         ExternalStore::check(&settings)?;
         Ok(Start {
             settings,

@@ -6,7 +6,6 @@ use serde_json::{Map, json};
 
 use crate::Node;
 use crate::cli::data_directory::DataDirectory;
-use crate::cli::external_store::ExternalStore;
 use crate::cli::format::counted;
 use crate::cli::output::{CommandResult, Output};
 
@@ -18,7 +17,7 @@ pub(super) async fn shut_down(
     node: &Node,
     has_left: bool,
     data: Option<&DataDirectory>,
-    store: Option<ExternalStore<'_>>,
+    store: Option<String>,
 ) -> CommandResult {
     let only_here = if has_left {
         Some(0)

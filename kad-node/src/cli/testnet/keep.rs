@@ -9,6 +9,7 @@ use super::content::Content;
 use super::network::{self, Network};
 use crate::api::{Api, ApiOptions, serve};
 use crate::cli::config::Settings;
+use crate::cli::daemon;
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::failure::Failure;
 use crate::cli::output::eprint_line;
@@ -97,7 +98,7 @@ fn print_commands(network: &Network, content: &Content, key: Key, data: &DataDir
 /// This program, for a terminal in any directory. After `cargo run`, it is not in the `PATH`.
 fn program() -> String {
     let program = std::env::args_os().next();
-    let mut program = PathBuf::from(program.unwrap_or_else(|| "kad-node".into()));
+    let mut program = PathBuf::from(program.unwrap_or_else(|| daemon::name().into()));
     if program.components().count() > 1 {
         program = absolute(&program);
     }

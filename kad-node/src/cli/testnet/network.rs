@@ -13,6 +13,7 @@ use kad_store::{RedbBackend, RedbConfig};
 use tokio::time::sleep;
 
 use crate::api::types::Code;
+use crate::cli::daemon;
 use crate::cli::failure::Failure;
 use crate::cli::format::counted;
 use crate::cli::progress::Progress;
@@ -255,7 +256,7 @@ pub(super) fn address(node: &Node) -> SocketAddr {
 /// The node has no data directory: it would save its contacts there in the background, while the
 /// directory is removed.
 fn builder(number: usize, stores: Option<&Path>) -> Result<Builder, Failure> {
-    let builder = Node::builder()
+    let builder = daemon::builder()
         .network(name())
         .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
         // All nodes share the memory of one machine.
