@@ -48,17 +48,17 @@ async def _measure_calls(directory: Path) -> Table:
     async with Node.attach(directory) as node:
         await node.joined()
         for label, put, target in (
-            ("file", lambda value: node.put(value, ttl="10m"), 2),
-            ("pinned file", node.put, 3),
-            ("pair", lambda value: node.kv_put(value[:8], value, ttl="10m"), 2),
-            ("pinned pair", lambda value: node.kv_put(value[:8], value), 3),
+            ("file", lambda value: node.files.put(value, ttl="10m"), 2),
+            ("pinned file", node.files.put, 3),
+            ("pair", lambda value: node.put(value[:8], value, ttl="10m"), 2),
+            ("pinned pair", lambda value: node.put(value[:8], value), 3),
         ):
             table.cost(f"{label}, syncs in series", await _syncs_in_series(put, PAUSE), at_most=target)
             table.cost(f"{label}, without a pause between puts", await _syncs_in_series(put, 0))
-        key = (await node.put(os.urandom(VALUE_BYTES), ttl="10m")).key
+        key = (await node.files.put(os.urandom(VALUE_BYTES), ttl="10m")).key
         before = time.process_time()
         for _ in range(GETS):
-            await node.get(key)
+            await node.files.get(key)
         table.cost("get, CPU-ms in Python", (time.process_time() - before) * 1000 / GETS, at_most=0.25)
     return table
 

@@ -55,10 +55,10 @@ async def nautilus(first):
 @contextlib.asynccontextmanager
 async def files(first):
     async def put(name, value):
-        return (await node.put(value, ttl="10m")).key
+        return (await node.files.put(value, ttl="10m")).key
 
     async with nautilus(first) as node:
-        yield node.addresses, put, node.get
+        yield node.addresses, put, node.files.get
 
 
 @contextlib.asynccontextmanager

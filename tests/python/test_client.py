@@ -52,7 +52,7 @@ async def shout(reader, writer):
 
 
 async def ask(node, service, question=b"hi"):
-    reader, writer = await node.connect(service)
+    reader, writer = await node.services.connect(service)
     with closing(writer):
         writer.write(question)
         writer.write_eof()
@@ -61,23 +61,23 @@ async def ask(node, service, question=b"hi"):
 
 async def test_files_arrive_whole_and_in_ranges(a, b, tmp_path):
     data = os.urandom(700_000)
-    stored = await a.put(data, encrypt=True, ttl=3600)
+    stored = await a.files.put(data, encrypt=True, ttl=3600)
     assert (stored.size, stored.copies, stored.pinned) == (len(data), 2, False)
     assert stored.secret not in repr(stored)
-    assert await b.get(stored.reference, offset=300_000, length=5) == data[300_000:300_005]
-    await b.download(stored.reference, tmp_path / "copy")
+    assert await b.files.get(stored.reference, offset=300_000, length=5) == data[300_000:300_005]
+    await b.files.download(stored.reference, tmp_path / "copy")
     with pytest.raises(kad.Forbidden):
-        await b.download(stored.key, tmp_path / "copy")
+        await b.files.download(stored.key, tmp_path / "copy")
     assert [file.read_bytes() for file in tmp_path.iterdir()] == [data]
-    assert (await b.put_path(tmp_path / "copy")).key == (await b.put(a.stream(stored.reference))).key
-    assert await b.get((await a.put(b"")).key) == b""
+    assert (await b.files.put_path(tmp_path / "copy")).key == (await b.files.put(a.files.stream(stored.reference))).key
+    assert await b.files.get((await a.files.put(b"")).key) == b""
     with pytest.raises(kad.NotFound):
-        await b.get("0" * 64)
+        await b.files.get("0" * 64)
 
 
 async def test_an_empty_path_is_not_the_current_directory(a, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    for call in (a.put_path, Node.start):
+    for call in (a.files.put_path, Node.start):
         with pytest.raises(kad.InvalidRequest, match="empty"):
             await call("")
 
@@ -85,10 +85,10 @@ async def test_an_empty_path_is_not_the_current_directory(a, tmp_path, monkeypat
 async def test_the_text_of_a_secret_file_is_a_secret(a, tmp_path):
     secret = "ab" * 32 + "\n"
     (tmp_path / "note").write_bytes(b"hello")
-    file, directory = await a.put(b"hello", secret=secret), await a.put_path(tmp_path, secret=secret)
+    file, directory = await a.files.put(b"hello", secret=secret), await a.files.put_path(tmp_path, secret=secret)
     assert directory.secret == secret.strip()
-    assert await a.get(f"{file.key}#{secret}") == b"hello"
-    await a.extract(f"{directory.key}#{secret}", tmp_path / "copy")
+    assert await a.files.get(f"{file.key}#{secret}") == b"hello"
+    await a.files.extract(f"{directory.key}#{secret}", tmp_path / "copy")
     assert (tmp_path / "copy/note").read_bytes() == b"hello"
 
 
@@ -98,22 +98,22 @@ async def test_directories_have_the_key_of_the_command_and_keep_odd_names(a, b, 
     (tree / "sub").mkdir(parents=True)
     for name in names:
         (tree / "sub" / name).write_bytes(os.fsencode(name))
-    assert (await a.put_path(tree)).key == json.loads(command("put", tree, "--json", "--data", a.data))["key"]
-    stored = await a.put_path(tree, encrypt=True, ttl=3600)
-    assert [entry.name for entry in await b.ls(stored.reference, "sub")] == names
+    assert (await a.files.put_path(tree)).key == json.loads(command("put", tree, "--json", "--data", a.data))["key"]
+    stored = await a.files.put_path(tree, encrypt=True, ttl=3600)
+    assert [entry.name for entry in await b.files.ls(stored.reference, "sub")] == names
     for name in names:
-        assert await b.get(stored.reference, f"sub/{name}") == os.fsencode(name)
+        assert await b.files.get(stored.reference, f"sub/{name}") == os.fsencode(name)
     with pytest.raises(kad.Forbidden):
-        await b.extract(stored.key, tmp_path / "copy")
-    await b.extract(stored.reference, tmp_path / "copy", path="sub")
+        await b.files.extract(stored.key, tmp_path / "copy")
+    await b.files.extract(stored.reference, tmp_path / "copy", path="sub")
     assert sorted(os.listdir(tmp_path / "copy")) == names
 
 
 async def test_a_directory_is_stored_without_its_excluded_entries(a, b, tmp_path):
     (tmp_path / "kept").write_bytes(b"kept")
     (tmp_path / "cache.tmp").write_bytes(b"excluded")
-    stored = await a.put_path(tmp_path, exclude=["*.tmp"])
-    assert [entry.name for entry in await b.ls(stored.reference)] == ["kept"]
+    stored = await a.files.put_path(tmp_path, exclude=["*.tmp"])
+    assert [entry.name for entry in await b.files.ls(stored.reference)] == ["kept"]
 
 
 async def test_a_directory_is_restored_without_its_bad_entry(a, tmp_path):
@@ -122,43 +122,43 @@ async def test_a_directory_is_restored_without_its_bad_entry(a, tmp_path):
         archive.writestr("bad", bytes(1000))
         archive.writestr("good", b"good")
         archive.getinfo("bad").file_size = 10
-    stored = await a.put(content.getvalue())
+    stored = await a.files.put(content.getvalue())
     with pytest.raises(kad.PartialTree) as partial:
-        await a.extract(stored.key, tmp_path / "copy")
+        await a.files.extract(stored.key, tmp_path / "copy")
     assert [Path(path).name for path in partial.value.problems] == ["bad"]
     assert os.listdir(tmp_path / "copy") == ["good"]
 
 
 async def test_pins_and_names_are_added_listed_and_removed(a, b, monkeypatch):
     monkeypatch.setattr("nautilus_kad._files.PAGE", 1)
-    first, second = await a.put(b"1", name="docs"), await a.put(b"2", name="docs")
-    assert {pin.key for pin in await a.pins(name="docs")} == {first.key, second.key}
-    assert (await a.publish("docs", first.key)).version == 3
-    assert (await b.follow(first.name)).key == first.key
-    await b.remove_name(first.name)
-    assert await b.pins(name=first.name) == []
-    assert (await b.pin(second.key, label="a & b")).label == "a & b"
-    await b.unpin(second.key)
+    first, second = await a.files.put(b"1", name="docs"), await a.files.put(b"2", name="docs")
+    assert {pin.key for pin in await a.files.pins(name="docs")} == {first.key, second.key}
+    assert (await a.files.publish("docs", first.key)).version == 3
+    assert (await b.files.follow(first.name)).key == first.key
+    await b.files.remove_name(first.name)
+    assert await b.files.pins(name=first.name) == []
+    assert (await b.files.pin(second.key, label="a & b")).label == "a & b"
+    await b.files.unpin(second.key)
     with pytest.raises(kad.NotFound):
-        await b.unpin(second.key)
+        await b.files.unpin(second.key)
 
 
 async def test_a_pair_is_read_watched_and_deleted_through_another_node(a, b):
     with pytest.raises(kad.NotFound):
-        await b.kv_get("city/ü")
+        await b.get("city/ü")
     version = json.loads(command("kv", "put", "city/ü", "Paris", "--json", "--data", str(a.data)))["version"]
-    pair = await b.kv_get("city/ü")
+    pair = await b.get("city/ü")
     assert (pair.value, pair.version, pair.writer) == (b"Paris", version, a.id)
-    changes = a.kv_watch("city/ü".encode())
+    changes = a.watch("city/ü".encode())
     assert await anext(changes) == pair
-    assert (await b.kv_put("city/ü", b"\xff", ttl=2)).previous == version
+    assert (await b.put("city/ü", b"\xff", ttl=2)).previous == version
     assert (await anext(changes)).value == b"\xff"
     assert (await anext(changes)).expired
-    assert (await b.kv_delete("city/ü")).previous is None
+    assert (await b.delete("city/ü")).previous is None
     assert (await anext(changes)).deleted
     await changes.aclose()
     with pytest.raises(kad.KadError) as unconfirmed:
-        await a.kv_put("city/ü", "Rome", min_copies=3)
+        await a.put("city/ü", "Rome", min_copies=3)
     assert unconfirmed.value.may_spread
 
 
@@ -176,7 +176,7 @@ async def test_bans_are_listed_until_they_are_lifted(a):
 
 async def test_a_watch_sees_writes_and_deletions(a, b):
     written = await a.put_record("epoch", b"\xff", if_version=0)
-    changes = b.watch(written.key)
+    changes = b.watch_record(written.key)
     assert await anext(changes) == await b.get_record(written.name)
     with pytest.raises(kad.Conflict):
         await a.put_record("epoch", b"8", if_version=5)
@@ -186,6 +186,27 @@ async def test_a_watch_sees_writes_and_deletions(a, b):
     with pytest.raises(kad.Deleted) as deleted:
         await b.get_record(written.name)
     assert pickle.loads(pickle.dumps(deleted.value)).version == deletion.version
+
+
+def test_a_blocking_node_puts_gets_watches_and_deletes_a_pair(pair):
+    a, b = pair
+    a.put("color", "blue")
+    assert b.get("color").value == b"blue"
+    changes = b.watch("color")
+    assert next(changes).value == b"blue"
+    a.delete("color")
+    assert next(changes).deleted
+
+
+def test_the_timeout_of_a_blocking_node_applies_to_its_files(pair):
+    async def stalled():
+        yield b"first"
+        await asyncio.Future()
+
+    node = sync.Node.attach(pair[0].data)
+    node.timeout = 0.05
+    with pytest.raises(TimeoutError):
+        node.files.put(stalled())
 
 
 def test_a_blocking_watch_follows_providers_and_times_out(pair):
@@ -207,7 +228,7 @@ async def test_a_refusal_ends_an_endless_upload(a):
             yield bytes(100_000)
 
     with pytest.raises(kad.InvalidRequest, match="lifetime"):
-        await a.put(endless(), ttl="soon")
+        await a.files.put(endless(), ttl="soon")
 
 
 @pytest.mark.parametrize("error", [asyncio.CancelledError, OSError])
@@ -219,11 +240,11 @@ async def test_an_unfinished_upload_leaves_no_pin(a, error):
         upload.cancel()
         await asyncio.Future()
 
-    upload = asyncio.create_task(a.put(pieces(), label="unfinished"))
+    upload = asyncio.create_task(a.files.put(pieces(), label="unfinished"))
     with pytest.raises(error):
         await upload
-    stored = await a.put(b"later", label="unfinished")
-    assert [pin.key for pin in await a.pins(label="unfinished")] == [stored.key]
+    stored = await a.files.put(b"later", label="unfinished")
+    assert [pin.key for pin in await a.files.pins(label="unfinished")] == [stored.key]
 
 
 async def test_cancelled_calls_release_their_connections(a):
@@ -249,14 +270,14 @@ async def test_calls_share_a_connection_until_it_is_closed(a, monkeypatch):
 
     monkeypatch.setattr(DataDirectory, "connect", recording_connect)
     await a.close()
-    await a.kv_put("shared", "connection")
+    await a.put("shared", "connection")
     with pytest.raises(kad.NotFound):
-        await a.kv_get("absent")
-    assert (await a.kv_get("shared")).value == b"connection"
+        await a.get("absent")
+    assert (await a.get("shared")).value == b"connection"
     assert len(opened) == 1
     # The socket then reports the end of the data, as if the node had closed it.
     opened[0].shutdown(socket.SHUT_RD)
-    assert (await a.kv_get("shared")).value == b"connection"
+    assert (await a.get("shared")).value == b"connection"
     assert len(opened) == 2
     await a.close()
     assert [sock.fileno() for sock in opened] == [-1, -1]
@@ -271,18 +292,18 @@ def test_a_connection_outlasts_its_event_loop(pair):
 
 
 async def test_a_service_admits_only_allowed_peers_and_ends_with_its_context_manager(a, b):
-    async with a.serve("shout", shout, allow=b.id) as address:
+    async with a.services.serve("shout", shout, allow=b.id) as address:
         assert await ask(b, address, b"x" * 500_000) == b"X" * 500_000
-        async with b.forward(address) as port:
+        async with b.services.forward(address) as port:
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             with closing(writer):
                 writer.write(b"port")
                 writer.write_eof()
                 assert await reader.read() == b"PORT"
-    async with a.serve("private", shout, allow=[a.id]) as address:
+    async with a.services.serve("private", shout, allow=[a.id]) as address:
         with pytest.raises(kad.Forbidden):
-            await b.connect(address)
-    assert await a.services() == []
+            await b.services.connect(address)
+    assert await a.services.ls() == []
 
 
 async def test_a_failed_handler_resets_its_caller(a, b, caplog):
@@ -290,7 +311,7 @@ async def test_a_failed_handler_resets_its_caller(a, b, caplog):
         writer.write(await reader.read())
         raise RuntimeError("half an answer")
 
-    async with a.serve("fail", fail, allow=b.id) as address:
+    async with a.services.serve("fail", fail, allow=b.id) as address:
         with pytest.raises(ConnectionResetError):
             await ask(b, address)
     assert "half an answer" in caplog.text
@@ -298,8 +319,8 @@ async def test_a_failed_handler_resets_its_caller(a, b, caplog):
 
 @pytest.mark.long
 async def test_an_old_connection_closes_cleanly_among_many_new_connections(a):
-    async with a.serve("many", shout, allow=a.id) as address:
-        reader, writer = await a.connect(address)
+    async with a.services.serve("many", shout, allow=a.id) as address:
+        reader, writer = await a.services.connect(address)
         for _ in range(1030):
             assert await ask(a, address) == b"HI"
         writer.write_eof()
@@ -317,7 +338,7 @@ async def test_members_join_and_connect_by_name(tmp_path):
             await home.joined()
             assert home.name == "home"
             assert {member.name for member in await home.members() if member.state == "online"} == {"home", "server"}
-            async with server.serve("shout", shout):
+            async with server.services.serve("shout", shout):
                 assert await ask(home, "shout") == b"HI"
 
 
@@ -362,7 +383,7 @@ async def test_failures_to_start_and_to_join_name_their_cause(a):
 async def test_a_killed_node_truncates_nothing_silently():
     async with Node.start() as node:
         await node.put_record("epoch", b"7")
-        changes, pieces = node.watch("epoch"), node.stream((await node.put(bytes(4_000_000))).key)
+        changes, pieces = node.watch_record("epoch"), node.files.stream((await node.files.put(bytes(4_000_000))).key)
         await anext(changes)
         await anext(pieces)
         os.kill(node.pid, signal.SIGKILL)
@@ -379,4 +400,8 @@ def test_each_code_of_the_api_has_its_exception():
 
 
 def test_the_blocking_node_has_every_method_except_serve_and_connect():
-    assert {name for name in set(dir(Node)) - set(dir(sync.Node)) if name[0] != "_"} == {"serve", "connect"}
+    def missing(original, blocking):
+        return {name for name in set(dir(original)) - set(dir(blocking)) if name[0] != "_"}
+
+    assert missing(Node, sync.Node) == missing(kad.Files, sync.Files) == set()
+    assert missing(kad.Services, sync.Services) == {"serve", "connect"}

@@ -1,4 +1,4 @@
-"""Whole Python programs: the examples of the guide, and all ways to end. No node may stay behind."""
+"""Whole Python programs: the examples of the guides, and all ways to end. No node may stay behind."""
 
 import os
 import re
@@ -13,7 +13,8 @@ import pytest
 import nautilus_kad
 
 ROOT = Path(__file__).resolve().parents[2]
-EXAMPLES = re.findall(r"^```python\n(.*?)^```$", (ROOT / "docs/python.md").read_text(), re.MULTILINE | re.DOTALL)
+GUIDES = (ROOT / "docs/python.md").read_text() + (ROOT / "docs/apps/python.md").read_text()
+EXAMPLES = re.findall(r"^```python\n(.*?)^```$", GUIDES, re.MULTILINE | re.DOTALL)
 
 PROLOGUE = """
 import asyncio, multiprocessing, os, signal, sys, threading
@@ -21,8 +22,8 @@ from nautilus_kad import Node, sync
 """
 
 ENDINGS = [
-    "with sync.Node.start() as node: node.put(b'x')",
-    "node = sync.Node.start(); node.put_record('a', b''); changes = node.watch('a'); next(changes)",
+    "with sync.Node.start() as node: node.files.put(b'x')",
+    "node = sync.Node.start(); node.put_record('a', b''); changes = node.watch_record('a'); next(changes)",
     "async def main(): await Node.start()\nasyncio.run(main())",
     """
 async def main():
@@ -80,7 +81,11 @@ def test_an_example_prints_what_its_comments_say(programs, example):
 
 def test_the_package_and_the_examples_pass_mypy_strict(tmp_path):
     # Strict mode reports an unused `ignore`, so this fails if the blocking calls lose their types.
-    wrong = "from nautilus_kad.sync import Node\nNode.start().put('text')  # type: ignore[arg-type]\n"
+    wrong = """
+from nautilus_kad.sync import Node
+Node.start().put('key', 7)  # type: ignore[arg-type]
+Node.start().files.put('text')  # type: ignore[arg-type]
+"""
     for number, example in enumerate([*EXAMPLES, wrong]):
         (tmp_path / f"example_{number}.py").write_text(example)
     mypy = [sys.executable, "-m", "mypy", "--strict", "--python-version=3.10", f"--cache-dir={os.devnull}"]
@@ -96,10 +101,10 @@ def test_repeated_starts_and_exits_leak_nothing(programs, starts):
 def test_forks_use_the_node_and_leave_it_running(programs):
     source = """
 with sync.Node.start() as node:
-    key = node.put(b'x').key
+    key = node.files.put(b'x').key
     if os.fork() == 0:
-        sys.exit(node.get(key) != b'x')
-    assert os.wait()[1] == 0 and node.get(key) == b'x'
+        sys.exit(node.files.get(key) != b'x')
+    assert os.wait()[1] == 0 and node.files.get(key) == b'x'
 
 async def main():
     async with Node.start() as node:

@@ -1,10 +1,11 @@
-"""A Kademlia DHT with key-value pairs, signed records, files and services.
+"""A Kademlia DHT with key-value pairs, signed records and providers.
 
     async with Node.start() as node:
-        await node.kv_put("city", "Paris")
-        assert (await node.kv_get("city")).value == b"Paris"
+        await node.put("city", "Paris")
+        assert (await node.get("city")).value == b"Paris"
 
 `Node` starts the program `kad-node`, or attaches to a running node. `nautilus_kad.sync.Node` blocks instead.
+The applications on the DHT are `node.files` and `node.services`.
 """
 
 from ._errors import (
@@ -21,8 +22,10 @@ from ._errors import (
     TooFewCopies,
     Unavailable,
 )
+from ._files import Files
 from ._node import Node, Opening
 from ._process import program
+from ._services import Services
 from ._types import (
     Ban,
     Entry,
@@ -43,6 +46,7 @@ __all__ = [
     "Conflict",
     "Deleted",
     "Entry",
+    "Files",
     "Forbidden",
     "InvalidRequest",
     "KadError",
@@ -59,6 +63,7 @@ __all__ = [
     "Providers",
     "Record",
     "Service",
+    "Services",
     "StartFailed",
     "Status",
     "StoredFile",

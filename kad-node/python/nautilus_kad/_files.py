@@ -50,9 +50,10 @@ async def _read_file(path: Path) -> AsyncGenerator[bytes, None]:
 
 
 class Files:
-    """The calls of `Node` for files. A *reference* is a key or a name, with `#SECRET` if the file is encrypted."""
+    """The calls of `Node.files`. A *reference* is a key or a name, with `#SECRET` if the file is encrypted."""
 
-    _client: Client
+    def __init__(self, client: Client) -> None:
+        self._client = client
 
     async def put(
         self,

@@ -14,6 +14,7 @@ from ._files import Files
 from ._http import Client, Fields
 from ._pairs import Pairs
 from ._process import Daemon, flags
+from ._records import Records
 from ._services import Services
 from ._types import Member, Status, StrPath, parse
 
@@ -49,7 +50,7 @@ def _any_port() -> list[str]:
     return ["0.0.0.0:0", "[::]:0"]
 
 
-class Node(Pairs, Bans, Files, Services):
+class Node(Pairs, Records, Bans):
     """The client of a node, from `Node.start` or `Node.attach`.
 
     Calls raise subclasses of `KadError`, and `OSError` for local files. Any call may be cancelled, for example by
@@ -61,6 +62,8 @@ class Node(Pairs, Bans, Files, Services):
         addresses: Its UDP addresses when it was started or attached, for `bootstrap` of other nodes.
         data: Its data directory, for `attach` and `kad-node --data`; None if it is attached by URL.
         pid: The id of its process; None if it is attached.
+        files: The calls for files, directories, pins and names.
+        services: The calls for services.
     """
 
     def __init__(self, client: Client, about: dict[str, Any], daemon: Daemon | None = None) -> None:
@@ -70,6 +73,8 @@ class Node(Pairs, Bans, Files, Services):
         self.addresses: tuple[str, ...] = tuple(about["addresses"])
         self.data: Path | None = client.endpoint.path if isinstance(client.endpoint, DataDirectory) else None
         self.pid: int | None = daemon.pid if daemon else None
+        self.files = Files(client)
+        self.services = Services(client, self.id)
 
     @staticmethod
     def start(

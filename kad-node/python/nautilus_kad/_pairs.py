@@ -12,7 +12,7 @@ class Pairs:
 
     _client: Client
 
-    async def kv_put(
+    async def put(
         self,
         key: str | bytes,
         value: str | bytes,
@@ -36,17 +36,17 @@ class Pairs:
         query = dict(ttl=ttl, renew=renew, min_copies=min_copies)
         return parse(Written, await self._client.json("PUT", f"/v1/kv/{segment(key)}", query, body))
 
-    async def kv_get(self, key: str | bytes) -> Record:
+    async def get(self, key: str | bytes) -> Record:
         """Reads the value of a key, with its `writer`. Raises `NotFound`, also after a deletion or an expiry."""
         async with self._client.call("GET", f"/v1/kv/{segment(key)}") as exchange:
             return read_record(exchange.headers, exchange.version, await exchange.read())
 
-    async def kv_delete(self, key: str | bytes) -> Written:
+    async def delete(self, key: str | bytes) -> Written:
         """Deletes the value of a key, whichever node has written it. `previous` is None if there was no value."""
         return parse(Written, await self._client.json("DELETE", f"/v1/kv/{segment(key)}"))
 
-    async def kv_watch(self, key: str | bytes, *, after: int = 0) -> AsyncGenerator[Record, None]:
-        """Yields the current value of a key and each change, deletion and expiry, as `watch` does for a record."""
+    async def watch(self, key: str | bytes, *, after: int = 0) -> AsyncGenerator[Record, None]:
+        """Yields the current value of a key and each change, deletion and expiry, as `watch_record` does."""
         route = f"/v1/watch/kv/{segment(key)}"
         async with aclosing(self._client.events("GET", route, headers={"Last-Event-ID": after})) as events:
             async for event in events:

@@ -54,7 +54,7 @@ class Records:
         route = f"/v1/records/{segment(name)}"
         return parse(Written, await self._client.json("DELETE", route, headers=_condition(if_version)))
 
-    async def watch(self, record: str, *, after: int = 0) -> AsyncGenerator[Record, None]:
+    async def watch_record(self, record: str, *, after: int = 0) -> AsyncGenerator[Record, None]:
         """Yields the current version of a record or a name if it is above `after`, and then each change and expiry.
 
         The record need not exist yet. Versions that follow each other quickly may be skipped. A watch logs failures

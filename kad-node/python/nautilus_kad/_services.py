@@ -7,22 +7,23 @@ from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Any
 
 from ._errors import NotFound, NotRunning, Unavailable, from_problem, invalid
-from ._http import log, segment
-from ._records import Records
+from ._http import Client, log, segment
 from ._tunnels import Handler, TunnelReader, listen
-from ._types import Lifetime, Provider, Service, parse
+from ._types import Lifetime, Provider, Providers, Service, parse
 
 # Seconds after which `serve` no longer waits for the first announcement, and between its lookups.
 ANNOUNCE_TIMEOUT = 5
 ANNOUNCE_POLL = 0.1
 
 
-class Services(Records):
-    """The calls of `Node` for services."""
+class Services:
+    """The calls of `Node.services`."""
 
-    id: str
+    def __init__(self, client: Client, node_id: str) -> None:
+        self._client = client
+        self._node_id = node_id
 
-    async def add_service(
+    async def add(
         self,
         name: str,
         target: int | str,
@@ -58,11 +59,11 @@ class Services(Records):
             log.warning("%s", warning)
         return str(added["address"])
 
-    async def remove_service(self, name: str) -> None:
+    async def remove(self, name: str) -> None:
         """Removes a service of this node, and ends its connections. Raises `NotFound` if there is none."""
         await self._client.json("DELETE", f"/v1/services/{segment(name)}")
 
-    async def services(self) -> list[Service]:
+    async def ls(self) -> list[Service]:
         """Lists the services of this node and of all members. Each provider has 3 s to report its state."""
         return [parse(Service, service) for service in (await self._client.json("GET", "/v1/services"))["services"]]
 
@@ -77,20 +78,20 @@ class Services(Records):
         max_connections: int | None = None,
         half_close_timeout: Lifetime | None = None,
     ) -> AsyncIterator[str]:
-        """Provides a service during an `async with` block, and yields its address. `add_service` has the options.
+        """Provides a service during an `async with` block, and yields its address. `add` has the options.
 
-        The block begins once `providers(name)` lists this node, or else with a warning. Each connection runs
+        The block begins once `Node.providers(name)` lists this node, or else with a warning. Each connection runs
         `await handler(reader, writer)`; it is closed when the handler returns, and reset if the handler raises. The
         end of the block cancels the handlers.
 
         The handler listens on a loopback port, which other users of this machine can reach too.
         """
-        self._client.directory("serve a handler", "listen on the machine of the node, and call add_service()")
+        self._client.directory("serve a handler", "listen on the machine of the node, and call services.add()")
         async with listen(handler) as port:
             is_refused = False
             try:
                 try:
-                    address = await self.add_service(
+                    address = await self.add(
                         name,
                         port,
                         allow=allow,
@@ -107,13 +108,14 @@ class Services(Records):
             finally:
                 if not is_refused:
                     with suppress(NotFound, NotRunning):
-                        await self.remove_service(name)
+                        await self.remove(name)
 
     async def _announced(self, name: str) -> None:
         deadline = time.monotonic() + ANNOUNCE_TIMEOUT
         with suppress(Unavailable):
             while time.monotonic() < deadline:
-                if any(provider.id == self.id for provider in await self.providers(name, limit=1000)):
+                found = await self._client.json("GET", f"/v1/providers/{segment(name)}", {"limit": 1000})
+                if any(provider.id == self._node_id for provider in Providers(found)):
                     return
                 await asyncio.sleep(ANNOUNCE_POLL)
         log.warning("the service %s is not announced yet; the node keeps trying", name)

@@ -19,7 +19,7 @@ class StoredFile:
 
     key: str
     reference: str = field(repr=False)
-    """What `get` needs: `KEY`, or `KEY#SECRET` for an encrypted file."""
+    """What `files.get` needs: `KEY`, or `KEY#SECRET` for an encrypted file."""
     secret: str | None = field(repr=False)
     size: int
     copies: int

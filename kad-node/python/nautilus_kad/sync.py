@@ -10,12 +10,17 @@ import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator
 from concurrent import futures
 from contextlib import contextmanager
-from typing import Concatenate, ParamSpec, TypeVar
+from dataclasses import dataclass
+from typing import Concatenate, Generic, ParamSpec, TypeVar
 
+from ._files import Files as AsyncFiles
 from ._node import Node as AsyncNode
+from ._services import Services as AsyncServices
 
-__all__ = ["Node"]
+__all__ = ["Files", "Node", "Services"]
 
+_Async = TypeVar("_Async")
+_Async_co = TypeVar("_Async_co", covariant=True)
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
@@ -56,100 +61,135 @@ def _opening(function: Callable[_P, Awaitable[AsyncNode]]) -> Callable[_P, "Node
     return call
 
 
-def _blocking(method: Callable[Concatenate[AsyncNode, _P], Awaitable[_T]]) -> Callable[Concatenate["Node", _P], _T]:
+@dataclass
+class _TimeLimit:
+    """The `timeout` of a node, which its `files` and `services` share."""
+
+    seconds: float | None = None
+
+
+class _Wrapper(Generic[_Async_co]):
+    """The blocking form of an object with async calls."""
+
+    def __init__(self, wrapped: _Async_co, limit: _TimeLimit) -> None:
+        self._wrapped = wrapped
+        self._limit = limit
+
+
+def _blocking(
+    method: Callable[Concatenate[_Async, _P], Awaitable[_T]],
+) -> Callable[Concatenate[_Wrapper[_Async], _P], _T]:
     @functools.wraps(method)
-    def call(self: "Node", /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
-        return _run(lambda: method(self._node, *args, **kwargs), self.timeout)
+    def call(self: _Wrapper[_Async], /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+        return _run(lambda: method(self._wrapped, *args, **kwargs), self._limit.seconds)
 
     return call
 
 
 def _iterating(
-    method: Callable[Concatenate[AsyncNode, _P], AsyncGenerator[_T, None]],
-) -> Callable[Concatenate["Node", _P], Generator[_T, None, None]]:
+    method: Callable[Concatenate[_Async, _P], AsyncGenerator[_T, None]],
+) -> Callable[Concatenate[_Wrapper[_Async], _P], Generator[_T, None, None]]:
     @functools.wraps(method)
-    def call(self: "Node", /, *args: _P.args, **kwargs: _P.kwargs) -> Generator[_T, None, None]:
+    def call(self: _Wrapper[_Async], /, *args: _P.args, **kwargs: _P.kwargs) -> Generator[_T, None, None]:
         # The loop closes an async generator that is dropped (PEP 525).
-        items = method(self._node, *args, **kwargs)
+        items = method(self._wrapped, *args, **kwargs)
         try:
             while True:
-                yield _run(items.__anext__, self.timeout)
+                yield _run(items.__anext__, self._limit.seconds)
         except StopAsyncIteration:
             return
 
     return call
 
 
-class Node:
-    """A blocking `nautilus_kad.Node`, with `add_service` and `forward` in place of `serve` and `connect`.
+class Files(_Wrapper[AsyncFiles]):
+    """A blocking `nautilus_kad.Files`."""
 
-    Ctrl-C cancels a call. So does `timeout`, if it is set: after that many seconds a call, or the wait for one item of
-    an iterator, raises `TimeoutError`.
-    """
+    put = _blocking(AsyncFiles.put)
+    put_path = _blocking(AsyncFiles.put_path)
+    get = _blocking(AsyncFiles.get)
+    download = _blocking(AsyncFiles.download)
+    extract = _blocking(AsyncFiles.extract)
+    ls = _blocking(AsyncFiles.ls)
+    pin = _blocking(AsyncFiles.pin)
+    unpin = _blocking(AsyncFiles.unpin)
+    pins = _blocking(AsyncFiles.pins)
+    resolve = _blocking(AsyncFiles.resolve)
+    publish = _blocking(AsyncFiles.publish)
+    follow = _blocking(AsyncFiles.follow)
+    remove_name = _blocking(AsyncFiles.remove_name)
 
-    def __init__(self, node: AsyncNode) -> None:
-        self._node = node
-        self.id, self.name, self.addresses = node.id, node.name, node.addresses
-        self.data, self.pid = node.data, node.pid
-        self.timeout: float | None = None
+    stream = _iterating(AsyncFiles.stream)
 
-    start = staticmethod(_opening(AsyncNode.start))
-    attach = staticmethod(_opening(AsyncNode.attach))
 
-    joined = _blocking(AsyncNode.joined)
-    status = _blocking(AsyncNode.status)
-    members = _blocking(AsyncNode.members)
-    request = _blocking(AsyncNode.request)
-    kv_put = _blocking(AsyncNode.kv_put)
-    kv_get = _blocking(AsyncNode.kv_get)
-    kv_delete = _blocking(AsyncNode.kv_delete)
-    ban = _blocking(AsyncNode.ban)
-    unban = _blocking(AsyncNode.unban)
-    bans = _blocking(AsyncNode.bans)
-    put = _blocking(AsyncNode.put)
-    put_path = _blocking(AsyncNode.put_path)
-    get = _blocking(AsyncNode.get)
-    download = _blocking(AsyncNode.download)
-    extract = _blocking(AsyncNode.extract)
-    ls = _blocking(AsyncNode.ls)
-    pin = _blocking(AsyncNode.pin)
-    unpin = _blocking(AsyncNode.unpin)
-    pins = _blocking(AsyncNode.pins)
-    resolve = _blocking(AsyncNode.resolve)
-    publish = _blocking(AsyncNode.publish)
-    follow = _blocking(AsyncNode.follow)
-    remove_name = _blocking(AsyncNode.remove_name)
-    put_record = _blocking(AsyncNode.put_record)
-    get_record = _blocking(AsyncNode.get_record)
-    delete_record = _blocking(AsyncNode.delete_record)
-    provide = _blocking(AsyncNode.provide)
-    withdraw = _blocking(AsyncNode.withdraw)
-    providers = _blocking(AsyncNode.providers)
-    add_service = _blocking(AsyncNode.add_service)
-    remove_service = _blocking(AsyncNode.remove_service)
-    services = _blocking(AsyncNode.services)
+class Services(_Wrapper[AsyncServices]):
+    """A blocking `nautilus_kad.Services`, with `add` and `forward` in place of `serve` and `connect`."""
 
-    kv_watch = _iterating(AsyncNode.kv_watch)
-    stream = _iterating(AsyncNode.stream)
-    watch = _iterating(AsyncNode.watch)
-    watch_providers = _iterating(AsyncNode.watch_providers)
+    add = _blocking(AsyncServices.add)
+    remove = _blocking(AsyncServices.remove)
+    ls = _blocking(AsyncServices.ls)
 
     @contextmanager
     def forward(self, service: str, port: int = 0) -> Iterator[int]:
         """Leads a port at 127.0.0.1 of the node's machine to a service during a block, and yields the port."""
-        forwarding, pid = self._node.forward(service, port), os.getpid()
-        port = _run(forwarding.__aenter__, self.timeout)
+        forwarding = self._wrapped.forward(service, port)
+        pid = os.getpid()
+        port = _run(forwarding.__aenter__, self._limit.seconds)
         try:
             yield port
         finally:
             if os.getpid() == pid:
                 _run(lambda: forwarding.__aexit__(None, None, None), None)
 
+
+class Node(_Wrapper[AsyncNode]):
+    """A blocking `nautilus_kad.Node`. Ctrl-C cancels a call, and so does `timeout`."""
+
+    def __init__(self, node: AsyncNode) -> None:
+        super().__init__(node, _TimeLimit())
+        self.id, self.name, self.addresses = node.id, node.name, node.addresses
+        self.data, self.pid = node.data, node.pid
+        self.files = Files(node.files, self._limit)
+        self.services = Services(node.services, self._limit)
+
+    @property
+    def timeout(self) -> float | None:
+        """Seconds after which a call, or the wait for one item of an iterator, raises `TimeoutError`. Default None."""
+        return self._limit.seconds
+
+    @timeout.setter
+    def timeout(self, seconds: float | None) -> None:
+        self._limit.seconds = seconds
+
+    start = staticmethod(_opening(AsyncNode.start))
+    attach = staticmethod(_opening(AsyncNode.attach))
+
+    put = _blocking(AsyncNode.put)
+    get = _blocking(AsyncNode.get)
+    delete = _blocking(AsyncNode.delete)
+    put_record = _blocking(AsyncNode.put_record)
+    get_record = _blocking(AsyncNode.get_record)
+    delete_record = _blocking(AsyncNode.delete_record)
+    provide = _blocking(AsyncNode.provide)
+    withdraw = _blocking(AsyncNode.withdraw)
+    providers = _blocking(AsyncNode.providers)
+    ban = _blocking(AsyncNode.ban)
+    unban = _blocking(AsyncNode.unban)
+    bans = _blocking(AsyncNode.bans)
+    joined = _blocking(AsyncNode.joined)
+    status = _blocking(AsyncNode.status)
+    members = _blocking(AsyncNode.members)
+    request = _blocking(AsyncNode.request)
+
+    watch = _iterating(AsyncNode.watch)
+    watch_record = _iterating(AsyncNode.watch_record)
+    watch_providers = _iterating(AsyncNode.watch_providers)
+
     def close(self) -> None:
         """Stops the node if this process has started it. The node has 8 s to save its state, and is then killed."""
-        self._node._client.idle.close()
-        if self._node._daemon:
-            self._node._daemon.stop()
+        self._wrapped._client.idle.close()
+        if self._wrapped._daemon:
+            self._wrapped._daemon.stop()
 
     def __enter__(self) -> "Node":
         return self
@@ -158,4 +198,4 @@ class Node:
         self.close()
 
     def __repr__(self) -> str:
-        return repr(self._node)
+        return repr(self._wrapped)
