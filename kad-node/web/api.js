@@ -22,9 +22,9 @@ function url(path, query = {}) {
 }
 
 /** Returns a successful response, or throws a `Problem`. */
-export async function send(path, { method, query, secret, signal, bearer = token() } = {}) {
+export async function send(path, { method, query, body, secret, signal, bearer = token() } = {}) {
   const headers = { Authorization: `Bearer ${bearer}`, ...(secret && { "Kad-Secret": encodeURIComponent(secret) }) };
-  const response = await fetch(url(path, query), { method, headers, signal, cache: "no-store" }).catch(() => null);
+  const response = await fetch(url(path, query), { method, headers, body, signal, cache: "no-store" }).catch(() => null);
   if (response?.ok) return response;
   throw new Problem((await response?.json().catch(() => null)) ?? NO_ANSWER);
 }
@@ -32,11 +32,11 @@ export async function send(path, { method, query, secret, signal, bearer = token
 export const call = async (path, options) => (await send(path, options)).json();
 
 /** Calls `handlers[name]` for each event until the stream ends. `EventSource` could not send the token. */
-export async function readEvents(handlers, controller) {
+export async function readEvents(path, handlers, controller) {
   const watchSilence = () => setTimeout(() => controller.abort(), SILENCE_MS);
   let timer = watchSilence();
   try {
-    const response = await send("v1/events", { signal: controller.signal });
+    const response = await send(path, { signal: controller.signal });
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let rest = "";
     for (let piece = await reader.read(); !piece.done; piece = await reader.read()) {
@@ -45,7 +45,7 @@ export async function readEvents(handlers, controller) {
       const events = (rest + piece.value).split("\n\n");
       rest = events.pop();
       for (const event of events) {
-        const [, name, data] = event.match(/^event: (\w+)\ndata: (.*)$/s) ?? [];
+        const [, name, data] = event.match(/^event: (\w+)\ndata: ([^\n]*)/) ?? [];
         handlers[name]?.(JSON.parse(data));
       }
     }

@@ -62,6 +62,7 @@ function assign(old, wanted) {
 
 export const ICONS = {
   overview: "M3 12h4l3-8 4 16 3-8h4",
+  pairs: "M3 15a4 4 0 1 0 8 0 4 4 0 1 0-8 0M10 12l9-8M16 7l3 3",
   files: "M6 3h8l5 5v13H6zM14 3v5h5",
   directory: "M3 5h7l2 3h9v11H3z",
   members: "M4 4h16v6H4zM4 14h16v6H4zM8 7h1M8 17h1",

@@ -7,11 +7,12 @@ import { short } from "./format.js";
 import * as lookup from "./lookup.js";
 import * as members from "./members.js";
 import * as overview from "./overview.js";
+import * as pairs from "./pairs.js";
 import * as routing from "./routing.js";
 import { connect, on, state } from "./state.js";
 
 /** Each screen has a `title` and `draw()`. It may have `enter(argument)`, and `refresh()` for every 5 s. */
-const SCREENS = { overview, routing, lookup, files, members };
+const SCREENS = { overview, pairs, routing, lookup, files, members };
 
 let current = "overview";
 let announcedHealth;

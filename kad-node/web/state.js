@@ -112,7 +112,7 @@ export async function connect() {
   if (!token()) return setConnection("signed-out");
   if (document.hidden) return;
   state.traffic = [];
-  const error = await readEvents(handlers, own).catch((error) => error);
+  const error = await readEvents("v1/events", handlers, own).catch((error) => error);
   if (stream !== own) return;
   if (error?.code === "unauthorized") {
     setToken("");

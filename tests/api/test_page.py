@@ -6,6 +6,7 @@ import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 from playwright.sync_api import Browser, expect, sync_playwright
@@ -100,6 +101,44 @@ def test_a_keyboard_user_moves_a_file_traces_it_and_sees_a_member_fail(
     expect(tab.find("heading", "No answer")).to_be_visible()
 
 
+@sizes("looks", [("dark", NARROW)], ALL_LOOKS)
+def test_a_keyboard_user_puts_gets_and_watches_a_pair(network: Network, chromium: Browser, looks: list) -> None:
+    node, peer = network.servers(2)
+    key = "cities/#1 ü?"
+    route = f"/v1/kv/{quote(key)}"
+    tab = Tab(chromium, node.command("ui")["url"])
+    tab.go("Pairs")
+    screens = tab.find("navigation", "Screens").get_by_role("link").all_inner_texts()
+    assert screens.index("Pairs") < screens.index("Files")
+
+    tab.enter("Key to read", key)
+    tab.sees("The key has no value")
+    # The browser logs the status 404.
+    tab.errors.clear()
+
+    tab.page.get_by_label("Key", exact=True).fill(key)
+    tab.enter("Value", " Paris ")
+    tab.sees("2 of 2")
+    assert peer.request("GET", route).body == b" Paris "
+    tab.press("button", "Get")
+    expect(tab.page.locator("dd code")).to_have_text("Paris")
+    tab.sees("this node")
+
+    tab.press("button", "Watch")
+    expect(tab.rows("Changes", "Paris")).to_be_visible()
+    for value, shown in [(MARKUP.encode(), MARKUP), (b"\xff\xfe", "2 B of binary data")]:
+        peer.request("PUT", route, value)
+        expect(tab.rows("Changes").first).to_contain_text(shown)
+    peer.request("DELETE", route)
+    expect(tab.rows("Changes").first).to_contain_text("deleted")
+    expect(tab.rows("Changes")).to_have_count(4)
+    tab.audit(looks)
+
+    tab.press("button", "Stop")
+    expect(tab.find("table", "Changes")).to_have_count(0)
+    assert tab.errors == []
+
+
 def test_codes_and_links_work_once_and_need_no_api_flag(network: Network) -> None:
     node = network.start(listeners=())
     printed = run(network.program, "ui", "--no-open", "--data", node.data)
@@ -174,6 +213,7 @@ def test_a_single_node_from_empty_to_thousands_of_pins(network: Network, chromiu
     tab.enter("Token", node.token)
     for screen, text in {
         "Overview": "No other machines",
+        "Pairs": "Store a value under any key",
         "Members": "No services",
         "Routing": "The routing table is empty",
         "Lookup": "See how the node finds a key",

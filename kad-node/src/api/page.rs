@@ -62,6 +62,7 @@ const FILES: &[(&str, &str, &str)] = &[
         SCRIPT,
         include_str!("../../web/overview.js"),
     ),
+    ("/pairs.js", SCRIPT, include_str!("../../web/pairs.js")),
     ("/routing.js", SCRIPT, include_str!("../../web/routing.js")),
     ("/state.js", SCRIPT, include_str!("../../web/state.js")),
     ("/uploads.js", SCRIPT, include_str!("../../web/uploads.js")),
