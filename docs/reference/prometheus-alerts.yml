@@ -42,7 +42,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} lacks chunks of {{ $value }} pinned files"
-          description: "'kad-node pin ls' shows their progress and errors. Start the nodes that hold them, or raise --max-storage."
+          description: "'kad-node file pin ls' shows their progress and errors. Start the nodes that hold them, or raise --max-storage."
       - alert: KadNodePinUnreadable
         expr: kad_pins_unreadable > 0
         for: 15m
@@ -50,7 +50,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} pinned files of {{ $labels.instance }} cannot be read"
-          description: "'kad-node pin ls' names them. Start the nodes that do not answer, and delete no data directory."
+          description: "'kad-node file pin ls' names them. Start the nodes that do not answer, and delete no data directory."
       - alert: KadNodePeerUnreachable
         expr: kad_unreachable_nodes > 0
         for: 15m
@@ -58,7 +58,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} storing nodes do not answer {{ $labels.instance }}"
-          description: "'kad-node status' names them. Start them, or run 'kad-node forget ID' for one that is gone for good."
+          description: "'kad-node status' names them. Start them, or run 'kad-node admin forget ID' for one that is gone for good."
       - alert: KadNodeStoreNearlyFull
         expr: kad_storage_used_bytes > 0.9 * kad_storage_limit_bytes
         for: 15m

@@ -16,6 +16,7 @@ mod external_store;
 mod failure;
 mod file;
 mod format;
+mod hints;
 mod input;
 mod key;
 mod key_value;
@@ -47,19 +48,18 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use futures::future::{FutureExt as _, LocalBoxFuture};
-use serde_json::json;
+use futures::FutureExt as _;
 
 use self::arguments::NodeArgs;
 pub use self::daemon::Daemon;
 use self::failure::Failure;
 use self::log::Log;
 use self::output::{CommandResult, GlobalFlags, Output};
-use self::signals::Signals;
+use self::signals::interruptible;
 
 /// A node of a Kademlia distributed hash table (DHT), and its client
 #[derive(Debug, Parser)]
-#[command(version, propagate_version = true)]
+#[command(version)]
 struct Cli {
     #[command(flatten)]
     flags: GlobalFlags,
@@ -68,45 +68,25 @@ struct Cli {
 }
 
 /// The commands in the order of the help, which clap cannot group.
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 5] = [
     ("Start here", &["testnet", "run"]),
+    ("Key-value pairs", &["put", "get", "rm", "watch"]),
     (
-        "The DHT",
-        &[
-            "kv",
-            "record",
-            "provide",
-            "providers",
-            "lookup",
-            "ping",
-            "peers",
-            "crawl",
-        ],
+        "The rest of the DHT",
+        &["record", "provide", "providers", "lookup", "ping", "peers"],
     ),
-    (
-        "Operating a node",
-        &["status", "ui", "token", "leave", "forget", "store"],
-    ),
-    (
-        "Files, built on the DHT",
-        &["put", "get", "ls", "pin", "gc"],
-    ),
-    ("Members, built on the DHT", &["network", "member"]),
-    (
-        "Connections, built on the DHT",
-        &["service", "forward", "connect", "listen"],
-    ),
-    ("Other", &["key", "completions", "help"]),
+    ("Operating a node", &["status", "ui", "admin"]),
+    ("Applications on the DHT", &["file", "member", "service"]),
 ];
 
 const AFTER_HELP: &str = "\
 Examples:
   kad-node testnet
   kad-node run &
-  kad-node kv put city Paris
-  kad-node kv get city
+  kad-node put city Paris
+  kad-node get city
   kad-node lookup city --trace
-  kad-node put notes.txt
+  kad-node file put notes.txt
 
 Commands use the node that is running in the data directory, or the system service. With --bootstrap or --mainline, they start a temporary node.
 
@@ -126,50 +106,12 @@ Environment:
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make or show a key file
-    #[command(subcommand)]
-    Key(key::Command),
-    /// Run a node until a signal stops it
-    Run(Box<run::Args>),
-    /// Show whether the data of a running node is safe, and what to do if it is not
-    Status(status::Args),
-    /// List the routing table of a running node, or its members
-    #[command(after_help = status::PEERS_HELP)]
-    Peers(NodeArgs),
-    /// Open the web page of a running node
-    Ui(ui::Args),
-    /// Create or join a network of your own machines
-    #[command(subcommand)]
-    Network(member::network::Command),
-    /// Add, list or revoke the members of that network
-    #[command(subcommand)]
-    Member(member::Command),
-    /// Add, list, remove or verify pins, which keep files from expiring
-    #[command(subcommand)]
-    Pin(file::pin::Command),
-    /// Free space now: delete expired records and the chunks of removed pins
-    Gc(file::gc::Args),
-    /// Hand all records of a running node over to the other nodes, and stop it for good
-    Leave(admin::leave::LeaveArgs),
-    /// Stop counting a machine that is gone for good
-    Forget(admin::leave::ForgetArgs),
-    /// Copy a store to or from PostgreSQL, or sweep its bucket
-    #[command(subcommand)]
-    Store(admin::store::Command),
     /// Watch Kademlia at work among 100 nodes on this machine
     Testnet(testnet::Args),
-    /// Print the token for the HTTP API on TCP
-    Token(admin::token::Args),
-    /// Store a file or a directory, and print its key
-    Put(file::put::Args),
-    /// Fetch a file or a directory by its key or name
-    Get(file::get::Args),
-    /// List a stored directory
-    #[command(after_help = file::ls::HELP)]
-    Ls(file::resolve::LocationArgs),
-    /// Store, read, watch or delete a value under any key (STORE, FIND_VALUE)
-    #[command(subcommand, after_help = key_value::HELP)]
-    Kv(key_value::Command),
+    /// Run a node until a signal stops it
+    Run(Box<run::Args>),
+    #[command(flatten)]
+    KeyValue(key_value::Command),
     /// Write, read, watch or delete a signed record, which only its owner can change
     #[command(subcommand)]
     Record(record::Command),
@@ -181,24 +123,25 @@ enum Command {
     Lookup(lookup::Args),
     /// Check that a node answers, and measure the round trip (PING)
     Ping(ping::Args),
-    /// Add, list or remove services: ports that peers reach by name
+    /// List the routing table of a running node, or its members
+    #[command(after_help = status::PEERS_HELP)]
+    Peers(NodeArgs),
+    /// Show whether the data of a running node is safe, and what to do if it is not
+    Status(status::Args),
+    /// Open the web page of a running node
+    Ui(ui::Args),
+    /// Manage keys, tokens and stores, retire nodes, or crawl the network
+    #[command(subcommand)]
+    Admin(admin::Command),
+    /// Store, fetch and pin files and directories
+    #[command(subcommand)]
+    File(file::Command),
+    /// Create or join a network that admits only its members, and manage these members
+    #[command(subcommand)]
+    Member(member::Command),
+    /// Reach ports by name and connect pipes, also through NATs
     #[command(subcommand)]
     Service(service::Command),
-    /// Wait for one peer to connect, then exchange standard input and output
-    Listen(service::connect::ListenArgs),
-    /// Connect standard input and output to a service or a listening peer
-    Connect(service::connect::ConnectArgs),
-    /// Forward a local TCP port to a service, like `ssh -L`
-    Forward(service::forward::ForwardArgs),
-    /// Crawl the network and report its size, latency and dead contacts
-    Crawl(admin::crawl::Args),
-    /// Print a completion script for a shell
-    #[command(after_help = "Example:\n  kad-node completions bash > \
-            /usr/share/bash-completion/completions/kad-node")]
-    Completions {
-        /// Name of the shell
-        shell: clap_complete::Shell,
-    },
 }
 
 /// Runs the command that the arguments of the process name, and returns its exit status.
@@ -233,13 +176,9 @@ fn command() -> clap::Command {
         for name in names {
             let about = command
                 .find_subcommand(name)
-                .and_then(clap::Command::get_about);
-            // clap adds the `help` command later.
-            let about = about.map_or_else(
-                || "Print the help of a command".to_owned(),
-                ToString::to_string,
-            );
-            let _ = write!(template, "\n  {name:<12} {about}");
+                .and_then(clap::Command::get_about)
+                .expect("each command of a group exists, and has a description");
+            let _ = write!(template, "\n  {name:<10} {about}");
         }
         template.push('\n');
     }
@@ -251,8 +190,7 @@ impl Cli {
     /// Runs the command, prints its outcome, and returns its exit status.
     async fn run(self) -> u8 {
         output::set_flags(self.flags);
-        // These commands write the peer's data to standard output.
-        let is_pipe = matches!(self.command, Command::Listen(_) | Command::Connect(_));
+        let is_pipe = matches!(&self.command, Command::Service(command) if command.is_pipe());
         let print = async |output: Output| {
             if is_pipe {
                 output.eprint();
@@ -285,126 +223,64 @@ impl Command {
             _ => Log::for_client()?,
         };
         let running = match self {
-            Self::Key(command) => return key::execute(command),
-            Self::Token(args) => return admin::token::execute(&args),
-            Self::Completions { shell } => return Ok(completions(shell)),
-            Self::Status(args) => interruptible(status::execute(args)),
-            Self::Peers(args) => interruptible(status::peers(args)),
-            Self::Ui(args) => interruptible(ui::execute(args)),
-            Self::Network(command) => interruptible(member::network::execute(command)),
-            Self::Member(command) => interruptible(member::execute(command)),
-            Self::Leave(args) => interruptible(admin::leave::leave(args)),
-            Self::Forget(args) => interruptible(admin::leave::forget(args)),
-            Self::Store(command) => interruptible(admin::store::execute(command)),
-            Self::Put(args) => interruptible(file::put::execute(args)),
-            Self::Get(args) => interruptible(file::get::execute(args)),
-            Self::Ls(args) => interruptible(file::ls::execute(args)),
-            Self::Pin(command) => interruptible(file::pin::execute(command)),
-            Self::Gc(args) => interruptible(file::gc::execute(args)),
-            Self::Kv(command) => interruptible(key_value::execute(command)),
+            Self::KeyValue(command) => interruptible(key_value::execute(command)),
             Self::Record(command) => interruptible(record::execute(command)),
             Self::Provide(args) => interruptible(provide::provide(args)),
             Self::Providers(args) => interruptible(provide::providers(args)),
             Self::Lookup(args) => interruptible(lookup::execute(args)),
-            Self::Service(command) => interruptible(service::execute(command)),
             Self::Ping(args) => interruptible(ping::execute(args)),
+            Self::Peers(args) => interruptible(status::peers(args)),
+            Self::Status(args) => interruptible(status::execute(args)),
+            Self::Ui(args) => interruptible(ui::execute(args)),
+            Self::File(command) => interruptible(file::execute(command)),
+            Self::Member(command) => interruptible(member::execute(command)),
             // These commands handle signals themselves.
-            Self::Run(args) => run::execute(*args).boxed_local(),
             Self::Testnet(args) => testnet::execute(args).boxed_local(),
-            Self::Listen(args) => service::connect::listen(args).boxed_local(),
-            Self::Connect(args) => service::connect::connect(args).boxed_local(),
-            Self::Forward(args) => service::forward::forward(args).boxed_local(),
-            Self::Crawl(args) => admin::crawl::execute(args).boxed_local(),
+            Self::Run(args) => run::execute(*args).boxed_local(),
+            Self::Admin(command) => admin::execute(command).boxed_local(),
+            Self::Service(command) => service::execute(command).boxed_local(),
         };
         running.await
     }
 }
 
-/// Runs `work` until it ends, or until SIGINT, SIGTERM or SIGHUP cancels it.
-fn interruptible<'a, T: 'a>(
-    work: impl Future<Output = Result<T, Failure>> + 'a,
-) -> LocalBoxFuture<'a, Result<T, Failure>> {
-    // The box keeps large futures off the stack.
-    let work = work.boxed_local();
-    async { Signals::new()?.interruptible(work).await }.boxed_local()
-}
-
 /// Prints a usage error, the help or the version, and returns the exit status. With `--json`, an
 /// error is also printed as JSON.
 async fn print_clap_error(error: &clap::Error) -> u8 {
-    if error.print().is_ok() && !error.use_stderr() {
-        return 0;
-    }
-    let json = std::env::args_os().any(|argument| argument == "--json");
+    let arguments: Vec<String> = std::env::args_os()
+        .skip(1)
+        .map(|argument| argument.to_string_lossy().into_owned())
+        .collect();
     output::set_flags(GlobalFlags {
-        json,
+        json: arguments.iter().any(|argument| argument == "--json"),
         ..GlobalFlags::default()
     });
+
     let text = error.to_string();
     let message = text
         .trim_start_matches("error: ")
         .split("\n\n")
         .next()
         .unwrap_or_default();
-    let failure = Failure::usage(message.split_whitespace().collect::<Vec<_>>().join(" "));
+    let mut failure = Failure::usage(message.split_whitespace().collect::<Vec<_>>().join(" "));
+
+    // A hint replaces the tips of clap, which would suggest `ping` for `pin`.
+    if let Some(hint) = hints::for_usage_error(error, &Cli::command(), &arguments) {
+        failure = failure.with_hint(hint);
+        for line in failure.lines() {
+            output::eprint_line(&line);
+        }
+    } else {
+        let printed = error.print();
+        if printed.is_ok() && !error.use_stderr() {
+            return 0;
+        }
+    }
+
     // The exit status reports the failure in any case.
     let _ = Output::json_only(failure.problem()).print().await;
     failure.status
 }
 
-fn completions(shell: clap_complete::Shell) -> Output {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut command(), daemon::name(), &mut script);
-    let script = String::from_utf8_lossy(&script);
-    Output::new(
-        json!({ "shell": shell.to_string(), "script": script }),
-        script.trim_end().to_owned(),
-    )
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_command_line_is_well_formed() {
-        command().debug_assert();
-    }
-
-    #[test]
-    fn every_command_has_an_example() {
-        for command in Cli::command().get_subcommands() {
-            let children: Vec<_> = command.get_subcommands().collect();
-            for leaf in if children.is_empty() {
-                vec![command]
-            } else {
-                children
-            } {
-                let after = leaf
-                    .get_after_help()
-                    .map(ToString::to_string)
-                    .unwrap_or_default();
-                assert!(
-                    after.contains("kad-node "),
-                    "{} has no example",
-                    leaf.get_name()
-                );
-            }
-        }
-    }
-
-    #[test]
-    fn the_help_lists_every_command() {
-        let listed: Vec<&str> = GROUPS
-            .iter()
-            .flat_map(|(_, names)| names.iter().copied())
-            .collect();
-        for command in Cli::command().get_subcommands() {
-            assert!(
-                listed.contains(&command.get_name()),
-                "{} is missing",
-                command.get_name()
-            );
-        }
-    }
-}
+mod tests;

@@ -73,7 +73,7 @@ export function draw() {
 function pins({ pins, cursors, next, isSearch, isCut }) {
   if (pins.length === 0) {
     return isSearch ? empty("lookup", "No pin matches", "search for a part of a label, or the first 8 digits of a key")
-      : empty("files", "Nothing is pinned", "store a file above, or with 'kad-node put FILE'");
+      : empty("files", "Nothing is pinned", "store a file above, or with 'kad-node file put FILE'");
   }
   return [
     table("Pins", pins, (pin) => [pin.key, pin.kind, pin.version, pin.label, pin.owner], {

@@ -26,7 +26,7 @@ export function draw() {
 function memberTable(list) {
   if (!state.status.membership) {
     return empty("members", "This node is not in a network of members",
-      "members have names, share their pins, and admit no other nodes. Create a network with 'kad-node network new NAME'");
+      "members have names, share their pins, and admit no other nodes. Create a network with 'kad-node member init NAME'");
   }
   return [
     table("Members", list, (member) => member.id, {
@@ -55,6 +55,6 @@ function serviceTable(list) {
     State: stateOf,
     Provider: (service) => short(service.provider),
     Path: (service) => (service.local ? "this node" : pathOf(providerOf(service))),
-    Command: (service) => copyable(`kad-node forward ${address(service)} 8080`, `command for ${short(address(service))}`),
+    Command: (service) => copyable(`kad-node service forward ${address(service)} 8080`, `command for ${short(address(service))}`),
   });
 }

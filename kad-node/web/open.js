@@ -119,6 +119,6 @@ export function confirmUnpin({ key, kind, label }) {
   };
   show(`Unpin ${shown}?`,
     isName && h("p", h("strong", "This removes the name with all its versions.")),
-    h("p", sentence("'kad-node pin add KEY' undoes this for 7 days by default. Without another pin, the file is then deleted")),
+    h("p", sentence("'kad-node file pin add KEY' undoes this for 7 days by default. Without another pin, the file is then deleted")),
     h("div.controls", button(isName ? "Unpin all versions" : "Unpin", reported(unpin), { class: "danger" })));
 }

@@ -15,7 +15,7 @@ const isPending = (item) => !item.stored && !item.error;
 
 function add(files) {
   if (uploads.size + files.length > MAX_UPLOADS) {
-    return announce("bad", `upload limit reached (${MAX_UPLOADS} files)`, "reload the page, or run 'kad-node put DIR'");
+    return announce("bad", `upload limit reached (${MAX_UPLOADS} files)`, "reload the page, or run 'kad-node file put DIR'");
   }
   const [ttl, encrypt] = [$("lifetime").value, $("encrypt").checked];
   for (const file of files) {
@@ -96,7 +96,7 @@ addEventListener("drop", (event) => {
   $("drop").classList.remove("active");
   if (state.connection === "signed-out") return;
   if ([...items].some((item) => item.webkitGetAsEntry()?.isDirectory)) {
-    return announce("bad", "the page cannot store a directory", "run 'kad-node put DIR', or drop a ZIP file");
+    return announce("bad", "the page cannot store a directory", "run 'kad-node file put DIR', or drop a ZIP file");
   }
   location.hash = "files";
   add([...files]);

@@ -82,11 +82,11 @@ def test_only_the_owner_can_open_the_socket_and_the_tokens(network: Network) -> 
 
 def test_a_stored_page_and_a_foreign_page_cannot_use_the_api(network: Network, work: Path) -> None:
     node = network.start()
-    key = node.command("put", write_tree(work / "private", {"diary": "secret"}), "--name", "private")["key"]
+    key = node.command("file", "put", write_tree(work / "private", {"diary": "secret"}), "--name", "private")["key"]
     with Browser(work) as browser:
         settings = {"api": f"http://{node.api}", "gateway": f"http://{node.gateway}", "report": browser.url}
         page = ATTACK.replace("SETTINGS", json.dumps(settings | {"token": node.token, "key": key}))
-        site = node.command("put", write_tree(work / "site", {"index.html": page}))["key"]
+        site = node.command("file", "put", write_tree(work / "site", {"index.html": page}))["key"]
         pins = node.get("/v1/pins")
         assert browser.visit(f"http://{node.gateway}/files/{site}/") == []
         # A page on another port has no sandbox, and so has a storage of its own.

@@ -20,8 +20,8 @@ def metadata(tree: Path) -> set[bytes]:
 def restore(network: Network, tree: Path, copy: Path) -> str:
     """Stores a tree, restores it at another node, compares both, and returns the key."""
     writer, reader = network.start(), network.start(*CLIENT)
-    stored, put = timed(writer.command, "put", tree)
-    _, get = timed(reader.command, "get", stored["key"], "--extract", copy)
+    stored, put = timed(writer.command, "file", "put", tree)
+    _, get = timed(reader.command, "file", "get", stored["key"], "--extract", copy)
     run("diff", "-r", "--no-dereference", tree, copy)
     expected = metadata(tree)
     assert not expected ^ metadata(copy)
@@ -61,14 +61,14 @@ def test_a_tree_of_many_entries_is_restored(network: Network, work: Path, tree: 
             # Most files are empty, as each other file takes a block of the disk.
             Path(tree, str(first), f"file-{number}").write_bytes(b"" if number % 10 else b"%d" % number)
     key, node = restore(network, tree, work / "copy"), network.nodes[0]
-    assert node.command("put", work / "copy")["key"] == key
+    assert node.command("file", "put", work / "copy")["key"] == key
     run(*node.curl(f"/v1/files/{key}", "-o", work / "tree.zip"))
     run("unzip", "-tq", work / "tree.zip")
 
 
 def test_unzip_and_zipfile_read_a_stored_directory(network: Network, work: Path, tree: Path) -> None:
     node, archive = network.start(), work / "tree.zip"
-    node.command("get", node.command("put", tree)["key"], "-o", archive)
+    node.command("file", "get", node.command("file", "put", tree)["key"], "-o", archive)
     run("unzip", archive, "-d", work / "copy", env=os.environ | {"LC_ALL": "C.UTF-8"})
     run("diff", "-r", "--no-dereference", tree, work / "copy")
     script = (work / "copy/run").stat()
@@ -92,7 +92,7 @@ def test_an_archive_of_zip_is_a_directory_without_set_id_bits(
         (tree / "link").unlink()
         (tree / "dangling").unlink()
         key = node.put(run("zip", "-qr", "-", ".", cwd=tree).stdout)
-    node.command("get", key, "--extract", work / "copy")
+    node.command("file", "get", key, "--extract", work / "copy")
     run("diff", "-r", "--no-dereference", tree, work / "copy")
     script = (work / "copy/run").stat()
     assert (stat.S_IMODE(script.st_mode), script.st_mtime) == (0o755, 1_000_000_001)
@@ -114,7 +114,7 @@ def test_a_hostile_archive_is_refused_by_name(network: Network, work: Path, name
             archive.writestr("overlapping too", bytes(MIB))
             archive.getinfo("overlapping too").header_offset = archive.getinfo(name).header_offset
     key = node.put(content.getvalue())
-    result = node.command("get", key, "--extract", work / "copy", status=1)
+    result = node.command("file", "get", key, "--extract", work / "copy", status=1)
     if name == "understated":
         # The fault shows only in the content of this entry, so the other entry is restored.
         assert [name in problem["detail"] for problem in result["problems"]] == [True]
@@ -138,7 +138,7 @@ def test_a_file_that_grows_sends_little_of_its_tree_again(network: Network, work
     for length in (2000, 3000):
         write_tree(work, {"00/00-early": bytes(length)})
         before = publisher.metric("kad_sent_bytes_total")
-        stored = publisher.command("put", work, "--name", "tree")
+        stored = publisher.command("file", "put", work, "--name", "tree")
         sent.append(publisher.metric("kad_sent_bytes_total") - before)
     padding = stored["bytes"] / size - 1
     print(

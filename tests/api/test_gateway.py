@@ -56,7 +56,7 @@ def site(kad_node: str) -> Iterator[Site]:
             run(*git, "--work-tree", tree / "data", *arguments)
 
         _, publisher = network.servers(2)
-        stored = publisher.command("put", tree, "--name", "site")
+        stored = publisher.command("file", "put", tree, "--name", "site")
         publisher.stop()
         gateway = f"http://{network.start(*CLIENT).gateway}"
         yield Site(tree, f"{gateway}/files/{stored['key']}", f"{gateway}/names/{stored['name']}")
@@ -107,12 +107,14 @@ def test_a_listing_escapes_names(site: Site) -> None:
 
 def test_a_mirror_serves_only_its_pins_and_outlasts_all_peers(network: Network, work: Path) -> None:
     publisher, mirror = network.start(), network.start(*CLIENT, "--gateway-content", "pinned")
-    first = publisher.command("put", write_tree(work, {"page": "one"}), "--name", "site")
+    first = publisher.command("file", "put", write_tree(work, {"page": "one"}), "--name", "site")
     path = f"/names/{first['name']}/page"
     for refused in (path, f"/files/{first['key']}/page"):
         assert request(mirror.gateway, "GET", refused).problem() == (403, "forbidden")
-    mirror.command("pin", "add", "--follow", first["name"])
-    publisher.command("put", write_tree(work, {"page": "two", "large": FILES["data/large.bin"]}), "--name", "site")
+    mirror.command("file", "pin", "add", "--follow", first["name"])
+    publisher.command(
+        "file", "put", write_tree(work, {"page": "two", "large": FILES["data/large.bin"]}), "--name", "site"
+    )
     until("the version changes", lambda: request(mirror.gateway, "GET", path).body != b"one")
     publisher.kill()
     assert request(mirror.gateway, "GET", path).body == b"two"

@@ -12,7 +12,7 @@ ROOT = Path(__file__).resolve().parents[2]
 @sizes("options", ["--max-examples=5", "--seed=1"], ["--max-examples=100"])
 def test_schemathesis_finds_no_failures(network: Network, work: Path, options: list[str]) -> None:
     node, *_ = network.servers(3)
-    node.command("put", write_tree(work / "site", {"page": "text", "folder/page": "text"}), "--name", "site")
+    node.command("file", "put", write_tree(work / "site", {"page": "text", "folder/page": "text"}), "--name", "site")
     command = ["schemathesis", "--no-color", "--config-file", Path(__file__).with_name("schemathesis.toml")]
     command += ["run", f"http://{node.api}/v1/openapi.json", "--checks=all", *options]
     command += ["--exclude-tag=tunnels"]

@@ -29,14 +29,16 @@ def chromium() -> Iterator[Browser]:
 
 def family(network: Network, work: Path) -> list[Node]:
     """The members server, home and laptop, with some files and a service."""
-    run(network.program, "network", "new", "family", "--member", "server", "--data", network.next_directory())
+    run(network.program, "member", "init", "family", "--member", "server", "--data", network.next_directory())
     server = network.start("--max-storage=500MB")
     for name in ("home", "laptop"):
         (work / name).touch(0o600)
         (work / name).write_bytes(run(network.program, "member", "add", name, "--data", server.data).stdout)
         network.start("--join", work / name)
     until("all have met", lambda: all(len(node.get("/v1/peers")["peers"]) == 2 for node in network.nodes))
-    server.command("put", write_tree(work / "recipes", {"baking/bread.txt": "flour", MARKUP: ""}), "--name", "recipes")
+    server.command(
+        "file", "put", write_tree(work / "recipes", {"baking/bread.txt": "flour", MARKUP: ""}), "--name", "recipes"
+    )
     server.put(os.urandom(840_000), "label=tax-return.pdf")
     server.put(os.urandom(2_400_000), "label=garden.jpg")
     network.nodes[2].command("service", "add", "web", network.nodes[2].gateway)
@@ -71,7 +73,7 @@ def test_a_keyboard_user_moves_a_file_traces_it_and_sees_a_member_fail(
     assert other.page.context.cookies() == other.errors == []
     other.page.close()
 
-    key = laptop.command("put", work / "recipes/baking/bread.txt", "--label", MARKUP, "--min-copies=3")["key"]
+    key = laptop.command("file", "put", work / "recipes/baking/bread.txt", "--label", MARKUP, "--min-copies=3")["key"]
     tab.go("Files")
     expect(tab.rows("Pins", MARKUP)).to_contain_text("3 copies")
     tab.audit(looks)
@@ -166,7 +168,7 @@ def test_codes_and_links_work_once_and_need_no_api_flag(network: Network) -> Non
     taken = network.start().api.split(":")[1]
     assert "--port" in node.command("ui", "--port", taken, status=2)["hint"]
     # The node restarts within its process, and must release the port and end the session.
-    node.command("network", "new", "family", "--member", "server")
+    node.command("member", "init", "family", "--member", "server")
     node.command("ui", "--port", address.split(":")[1])
     assert request(address, "GET", "/v1/pins", headers=session).status == 401
 

@@ -34,7 +34,7 @@ def test_a_pair_that_the_command_writes_is_read_watched_and_overwritten_through_
     writer, reader, other = network.servers(3)
     path = "/v1/kv/cities/K%C3%B6ln"
     assert reader.request("GET", path).problem() == (404, "not_found")
-    version = writer.command("kv", "put", "cities/Köln", "one")["version"]
+    version = writer.command("put", "cities/Köln", "one")["version"]
     assert run(*reader.curl(path)).stdout == b"one"
     read = other.request("GET", path)
     assert (read.headers["ETag"], read.headers["Kad-Writer"]) == (f'"{version}"', writer.id)

@@ -28,7 +28,7 @@ def test_curl_stores_a_file_or_a_pipe_and_resumes_a_download(network: Network, w
     assert (stored["bytes"], stored["copies"], stored["pinned"], stored["expires"]) == (size, 2, True, None)
     with subprocess.Popen(["cat", original], stdout=subprocess.PIPE) as cat:
         piped = json.loads(run(*writer.curl("/v1/files", "-T", "-"), stdin=cat.stdout).stdout)
-    assert stored["key"] == piped["key"] == writer.command("put", original)["key"]
+    assert stored["key"] == piped["key"] == writer.command("file", "put", original)["key"]
 
     path = f"/v1/files/{stored['key']}"
     with subprocess.Popen(reader.curl(path), stdout=subprocess.PIPE) as curl:
@@ -73,7 +73,7 @@ def test_an_upload_has_85_percent_of_the_speed_of_the_library(kad_node: str, wor
 
 @pytest.mark.long
 def test_a_download_has_85_percent_of_the_speed_of_the_library(network: Network, work: Path) -> None:
-    key = network.servers(2)[0].command("put", random_file(work / "original", 1000 * MB))["key"]
+    key = network.servers(2)[0].command("file", "put", random_file(work / "original", 1000 * MB))["key"]
     os.sync()
     # Single rounds differ by 25 points, and the median of 7 rounds by 8.
     rounds = [(with_curl(network, f"/v1/files/{key}"), with_library(network, "get", key)) for _ in range(21)]

@@ -17,7 +17,7 @@ class Hosts(Network):
     def __init__(self, program: str) -> None:
         super().__init__(program)
         self.key = self.directory / "identity"
-        run(program, "key", "new", "--out", self.key)
+        run(program, "admin", "key", "new", "--out", self.key)
         self.callback(self._check_files)
 
     def flags(self, url: str) -> list[str]:

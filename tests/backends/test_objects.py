@@ -20,7 +20,7 @@ pytestmark = pytest.mark.long
 
 
 def store_command(hosts, *arguments: object, status: int = 0) -> dict:
-    return json.loads(run(hosts.program, "store", *arguments, "--json", status=status).stdout)
+    return json.loads(run(hosts.program, "admin", "store", *arguments, "--json", status=status).stdout)
 
 
 def test_a_killed_node_returns_on_another_host(postgres, garage, hosts):

@@ -44,7 +44,7 @@ class Recording(Connection):
 async def family(kad_node: str) -> AsyncIterator[Family]:
     family = Family(kad_node)
     try:
-        await family.kad("network", "new", "family", "--member", "server")
+        await family.kad("member", "init", "family", "--member", "server")
         family.start(1, "--data", str(family.directory / "server"))
         yield family
     finally:
@@ -54,7 +54,7 @@ async def family(kad_node: str) -> AsyncIterator[Family]:
 async def test_only_a_member_with_its_key_is_admitted(family: Family, tmp_path) -> None:
     member, revoked, socket = await family.add("python"), await family.add("stolen"), family.nodes[0].socket
     await family.kad("member", "revoke", "stolen")
-    await family.command("network", "new", "family", "--member", "python", "--data", str(tmp_path))
+    await family.command("member", "init", "family", "--member", "python", "--data", str(tmp_path))
     foreign = Member.of(json.loads((tmp_path / "member.json").read_text()))
     thief = replace(member, identity=Identity())
     attempts = [

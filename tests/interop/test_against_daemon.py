@@ -468,11 +468,11 @@ class TestBothWays(AgainstDaemons):
     async def test_the_command_reads_an_immutable_value_from_python(self):
         value = Immutable(b"from Python to " + self.identity.id)
         assert acknowledged(await self.client.put(value)) == NODES
-        assert (await self.fetched("get", value.key.hex()))[1] == value.value
+        assert (await self.fetched("file", "get", value.key.hex()))[1] == value.value
 
     async def test_python_reads_an_immutable_value_from_the_command(self):
         value = b"from the command to " + self.identity.id
-        key = (await self.daemons.ask("put", "-", stdin=value))["key"]
+        key = (await self.daemons.ask("file", "put", "-", stdin=value))["key"]
         assert key == Immutable(value).key.hex()
         assert await self.client.get_immutable(bytes.fromhex(key)) == Immutable(value)
 
@@ -481,13 +481,13 @@ class TestBothWays(AgainstDaemons):
         parts = files.split(data, NETWORK)
         for part in parts:
             assert acknowledged(await self.client.put(part)) == NODES
-        assert (await self.fetched("get", parts[-1].key.hex()))[1] == data
+        assert (await self.fetched("file", "get", parts[-1].key.hex()))[1] == data
 
     async def test_python_reads_a_file_from_the_command(self):
         data = self.identity.id * 10_000
         plain = ("--copies", "2", "--parity", "none")
         for options in ((), plain):
-            key = bytes.fromhex((await self.daemons.ask("put", "-", *options, stdin=data))["key"])
+            key = bytes.fromhex((await self.daemons.ask("file", "put", "-", *options, stdin=data))["key"])
             assert await self.client.get_file(key) == data
             assert (key == files.split(data, NETWORK)[-1].key) == (options == plain)
 
@@ -498,7 +498,7 @@ class TestBothWays(AgainstDaemons):
         file = Immutable(archive.getvalue())
         for record in (file, self.mutable(salt=b"docs", value=f"kad:{file.key.hex()}".encode())):
             assert acknowledged(await self.client.put(record)) == NODES
-        assert (await self.fetched("get", f"docs@{self.identity.id.hex()}/a/b"))[1] == self.identity.id
+        assert (await self.fetched("file", "get", f"docs@{self.identity.id.hex()}/a/b"))[1] == self.identity.id
 
     async def test_the_command_reads_a_mutable_record_from_python(self):
         for seq, value in ((1, b"old"), (2, b"new")):
@@ -512,7 +512,7 @@ class TestBothWays(AgainstDaemons):
 
     async def test_python_reads_a_mutable_record_from_the_command(self):
         key_file = str(self.daemons.directory / f"{self.identity.id.hex()}.key")
-        owner = bytes.fromhex((await self.daemons.command("key", "new", "--out", key_file))["public_key"])
+        owner = bytes.fromhex((await self.daemons.command("admin", "key", "new", "--out", key_file))["public_key"])
         arguments = ("blog", "--sign-with", key_file)
         for value in (b"old", b"new"):
             answer = await self.daemons.ask("record", "put", *arguments, "-", stdin=value)
@@ -527,12 +527,12 @@ class TestBothWays(AgainstDaemons):
         pair = self.pair(seq=(self.now + records.MAX_CLOCK_AHEAD + 1) * 10**6 - 1)
         key = pair.name.decode()
         assert acknowledged(await self.client.put(pair)) == NODES
-        answer = await self.daemons.ask("kv", "get", key)
+        answer = await self.daemons.ask("get", key)
         assert (answer["value"], answer["writer"]) == ("value", self.identity.id.hex())
-        written = await self.daemons.ask("kv", "put", key, "honest")
+        written = await self.daemons.ask("put", key, "honest")
         found = await self.client.get_pair(pair.name)
         assert (found.value, records.node_id(found.writer).hex()) == (b"honest", written["owner"])
-        await self.daemons.ask("kv", "rm", key)
+        await self.daemons.ask("rm", key)
         assert (await self.client.get_pair(pair.name)).tombstone
 
     async def test_a_peer_record_is_kept_under_the_id_of_its_owner(self):
@@ -556,7 +556,7 @@ class TestBothWays(AgainstDaemons):
     async def test_python_lists_a_provider_from_the_command(self):
         key = Identity().id
         key_file = str(self.daemons.directory / f"{self.identity.id.hex()}.key")
-        node = bytes.fromhex((await self.daemons.command("key", "new", "--out", key_file))["id"])
+        node = bytes.fromhex((await self.daemons.command("admin", "key", "new", "--out", key_file))["id"])
         await self.daemons.ask("provide", key.hex(), "--sign-with", key_file, "--payload", "there")
         found = await self.client.providers(key)
         assert {id: record.payload for id, record in found.items()} == {node: b"there"}
@@ -567,7 +567,7 @@ class TestBothWays(AgainstDaemons):
         key = Identity().id
         assert await self.client.get_immutable(key) is None
         assert await self.client.get_mutable(self.identity.public_key, b"none") is None
-        await self.daemons.ask("get", key.hex(), "--output", str(self.daemons.directory / "none"), status=1)
+        await self.daemons.ask("file", "get", key.hex(), "--output", str(self.daemons.directory / "none"), status=1)
 
 
 class TestWatches(AgainstDaemons):

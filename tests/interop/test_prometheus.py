@@ -68,7 +68,9 @@ def prometheus(kad_node: str, tmp_path_factory: pytest.TempPathFactory) -> Itera
         until("Prometheus answers", is_listening)
         until("two healthy nodes are seen", lambda: len(ask("query", query="kad_healthy == 1")["result"]) == 2)
         # A histogram appears with its first sample.
-        subprocess.run([kad_node, "put", RULES, "--data", directory / "one"], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            [kad_node, "file", "put", RULES, "--data", directory / "one"], check=True, stdout=subprocess.DEVNULL
+        )
         uploads = 'kad_http_request_duration_seconds_count{route="/v1/files"}'
         until("the upload is counted", lambda: ask("query", query=uploads)["result"])
         yield

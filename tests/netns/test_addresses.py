@@ -35,7 +35,7 @@ def start(stack: ExitStack, where: Namespace, host: str, bootstrap: list[str], d
 
 def wait_for_copies(where: Namespace, bootstrap: list[str], copies: int) -> None:
     def put() -> bool:
-        return ask(where, bootstrap, "put", "-", stdin=str(time.monotonic()).encode()).get("copies") == copies
+        return ask(where, bootstrap, "file", "put", "-", stdin=str(time.monotonic()).encode()).get("copies") == copies
 
     until(f"a put makes {copies} copies", put, SECONDS)
 

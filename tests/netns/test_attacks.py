@@ -44,8 +44,8 @@ EIGHT_HOSTS = [f"66.{number}.0.1" for number in range(1, 9)]
 # Addresses in one /48, which an ISP assigns to a single customer.
 ONE_V6_NETWORK = [f"2a06:0:1:{number}::1" for number in range(1, 9)]
 
-# The command that `kad-node listen` prints for the other user.
-INVITATION = re.compile(r"kad-node connect ([0-9a-f]{64}\S*)")
+# The command that `kad-node service listen` prints for the other user.
+INVITATION = re.compile(r"kad-node service connect ([0-9a-f]{64}\S*)")
 
 # Connections that a node accepts from one address.
 PER_ADDRESS = 16
@@ -64,9 +64,9 @@ async def seconds_to_put_and_get(internet: Internet, home: Home, within: float =
     """Stores and fetches a new file of 1 MB, and fails unless that works."""
     with random_file(1_000_000) as files:
         began = time.monotonic()
-        put = await internet.command(home, "put", "--min-copies=1", str(files.sent), seconds=within)
+        put = await internet.command(home, "file", "put", "--min-copies=1", str(files.sent), seconds=within)
         assert put["status"] == 0, put
-        got = await internet.command(home, "get", put["key"], "-o", str(files.received), seconds=within)
+        got = await internet.command(home, "file", "get", put["key"], "-o", str(files.received), seconds=within)
         assert got["status"] == 0 and files.are_alike(), got
         return time.monotonic() - began
 
@@ -84,9 +84,9 @@ async def held_connections(sources: list[str], family: str, nodes: int, deadline
             joining = [asyncio.ensure_future(seconds_to_join(home, internet.bootstrap, deadline)) for home in homes[1:]]
             done = []
             for number in range(2):
-                put = await internet.command(homes[0], "put", "-", stdin=b"%d" % number, seconds=deadline)
+                put = await internet.command(homes[0], "file", "put", "-", stdin=b"%d" % number, seconds=deadline)
                 got = await internet.command(
-                    homes[0], "get", put.get("key", "0" * 64), "-o", "/dev/null", seconds=deadline
+                    homes[0], "file", "get", put.get("key", "0" * 64), "-o", "/dev/null", seconds=deadline
                 )
                 done += [put["status"], got["status"]]
             joined = await asyncio.gather(*joining)
@@ -117,7 +117,7 @@ async def test_an_id_alone_admits_no_peer_to_a_listener() -> None:
         owner, stranger, friend = (internet.home(name, "cone") for name in ("owner", "stranger", "friend"))
         known = [word for peer in internet.bootstrap for word in ("--bootstrap", peer)]
         with Process(
-            owner.client.namespace, program("kad-node"), "listen", "--network", NAME, *known, log=LOG
+            owner.client.namespace, program("kad-node"), "service", "listen", "--network", NAME, *known, log=LOG
         ) as listener:
             listener.process.stdin.write(secret.encode())
             listener.process.stdin.close()
@@ -128,7 +128,7 @@ async def test_an_id_alone_admits_no_peer_to_a_listener() -> None:
             invitation = INVITATION.search(printed[1])[1]
             # Any node of the network can list the ids of all others.
             shown = [
-                await internet.shown(home, "connect", destination, *known)
+                await internet.shown(home, "service", "connect", destination, *known)
                 for home, destination in ((stranger, invitation.partition("#")[0]), (friend, invitation))
             ]
         got = [secret in text for text in shown]
@@ -149,7 +149,7 @@ async def test_all_daemons_behind_one_address_join() -> None:
         joined = [daemon.errors.wait(lambda line: JOINED in line, began + 30 - time.monotonic()) for daemon in daemons]
         # The daemons keep their connections open, and a command from the same address needs one more.
         ping = await internet.command(office, "ping", internet.bootstrap[0], known=[])
-        put = await internet.command(office, "put", "-", stdin=b"from the office")
+        put = await internet.command(office, "file", "put", "-", stdin=b"from the office")
         times = [found[0] - began for found in joined if found]
         figures = f"{len(times)} of {count} daemons joined, the last after {max(times, default=0):.1f} s; "
         figures += f"ping and put from that address exit with {ping['status']} and {put['status']}"
@@ -240,7 +240,7 @@ async def test_a_liar_among_the_first_nodes_hides_no_value() -> None:
     with Internet(24, "[parameters]\nk = 4\n") as internet:
         home = internet.home("home", "cone")
         files = [internet.file(f"value-{number}", b"value %d" % number) for number in range(count)]
-        put = [await internet.command(home, "put", file) for file in files]
+        put = [await internet.command(home, "file", "put", file) for file in files]
         hosts = [daemon.v4 for daemon in internet.daemons]
 
         def hiding(target: bytes) -> list[Contact]:
@@ -254,7 +254,9 @@ async def test_a_liar_among_the_first_nodes_hides_no_value() -> None:
         for number, stored in enumerate(put):
             began, honest = time.monotonic(), random.Random(number).choice(internet.daemons)
             known = [f"{honest.id}@{honest.address}", liar.bootstrap]
-            got = await internet.command(home, "get", stored.get("key", "0" * 64), "-o", "/dev/null", known=known)
+            got = await internet.command(
+                home, "file", "get", stored.get("key", "0" * 64), "-o", "/dev/null", known=known
+            )
             found, slowest = found + (got["status"] == 0), max(slowest, time.monotonic() - began)
         figures = f"{found} of {count} values found, the slowest within {slowest:.1f} s"
     print(figures)
@@ -284,7 +286,7 @@ async def test_liars_do_not_hold_up_repair() -> None:
     with Internet(3, config, later=newcomers) as internet:
         home = internet.home("home", "cone")
         contacts = [Contact(bytes.fromhex(daemon.id), (daemon.v4,)) for daemon in internet.daemons]
-        put = [await internet.command(home, "put", "-", stdin=b"value %d" % number) for number in range(5)]
+        put = [await internet.command(home, "file", "put", "-", stdin=b"value %d" % number) for number in range(5)]
         keys = [bytes.fromhex(stored["key"]) for stored in put]
         lies = [await Node(slow_to_compare(contacts)).listen(f"66.{number + 1}.0.1") for number in range(liars)]
 
@@ -326,7 +328,7 @@ async def test_peers_cannot_inject_text_into_terminals_or_logs() -> None:
         at, (honest,) = liar.bootstrap.split("@")[1], internet.bootstrap
         shown = {
             "ping": await internet.shown(home, "ping", at),
-            "get": await internet.shown(home, "get", "0" * 64, "--bootstrap", at),
+            "get": await internet.shown(home, "file", "get", "0" * 64, "--bootstrap", at),
         }
         tree = internet.directory / ESCAPES
         tree.mkdir()
@@ -335,11 +337,12 @@ async def test_peers_cannot_inject_text_into_terminals_or_logs() -> None:
         with zipfile.ZipFile(unsafe := internet.directory / "unsafe.zip", "w") as archive:
             archive.writestr(f"../{ESCAPES}", "content")
         listed, refused = [
-            await internet.command(home, "put", str(path), seconds=GENEROUS_SECONDS) for path in (tree, unsafe)
+            await internet.command(home, "file", "put", str(path), seconds=GENEROUS_SECONDS) for path in (tree, unsafe)
         ]
         back = str(internet.directory / "back")
         for command in (["put", str(tree)], ["ls", listed["key"]], ["get", refused["key"], "--extract", back]):
-            shown[f"{command[0]} of a directory"] = text = await internet.shown(home, *command, "--bootstrap", honest)
+            text = await internet.shown(home, "file", *command, "--bootstrap", honest)
+            shown[f"{command[0]} of a directory"] = text
             assert "forged line" in text, f"{command[0]} does not show the name: {text}"
         daemon = await asyncio.to_thread(Daemon, home.client.namespace, [at], "--no-mdns", "--no-port-mapping")
         warned = await asyncio.to_thread(daemon.errors.wait, lambda line: "WARN" in line, GENEROUS_SECONDS)
@@ -393,7 +396,7 @@ async def test_a_file_without_an_end_is_refused() -> None:
         assert stored == len(records), f"only {stored} of {len(records)} records were stored"
         began, most = time.monotonic(), 0
         getting = asyncio.ensure_future(
-            internet.command(home, "get", records[-1].key.hex(), "-o", str(directory / "film"), seconds=4)
+            internet.command(home, "file", "get", records[-1].key.hex(), "-o", str(directory / "film"), seconds=4)
         )
         while not getting.done():
             most = max([most, *(file.stat().st_size for file in directory.iterdir())])

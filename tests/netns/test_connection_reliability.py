@@ -55,7 +55,7 @@ ECHO_PORT = 7000
 
 @dataclass(frozen=True)
 class Kind:
-    # The expected path, as `kad-node connect` describes it.
+    # The expected path, as `kad-node service connect` describes it.
     path: str
     # The IPv4 router and the IPv6 filter of each home. Without a home of its own, the listener is in the connector's.
     connector: tuple[str, str | None]

@@ -152,9 +152,9 @@ def test_ipv6_only_and_ipv4_only_clients_read_each_others_values() -> None:
         homes = [lab.home(name, kind.v4, DELAY, v6=kind.v6) for name, kind in (("ada", ONLY_V6), ("ben", ONLY_V4))]
         for one, other in (homes, homes[::-1]):
             value = f"from {one.name}".encode()
-            said = ask(one.client.namespace, network.bootstrap, "put", "-", stdin=value)
+            said = ask(one.client.namespace, network.bootstrap, "file", "put", "-", stdin=value)
             assert said["status"] == 0, f"{one.name} cannot store a value: {said}"
-            found = ask(other.client.namespace, network.bootstrap, "get", said["key"], "-o", "/dev/null")
+            found = ask(other.client.namespace, network.bootstrap, "file", "get", said["key"], "-o", "/dev/null")
             assert found["status"] == 0, f"{other.name} cannot read what {one.name} has stored: {found}"
 
 

@@ -210,20 +210,22 @@ def test_put_and_get_work_behind_each_kind_of_router() -> None:
             value = b"from behind a NAT"
 
             def put(home: Home) -> str:
-                said = ask(home.client.namespace, network.bootstrap, "put", "-", stdin=value + home.kind.encode())
+                said = ask(
+                    home.client.namespace, network.bootstrap, "file", "put", "-", stdin=value + home.kind.encode()
+                )
                 assert said["status"] == 0, f"put failed behind {home.kind}: {said}"
                 return said["key"]
 
             def get(pair: tuple[Home, str]) -> dict:
                 home, key = pair
-                return ask(home.client.namespace, network.bootstrap, "get", key, "-o", "/dev/null")
+                return ask(home.client.namespace, network.bootstrap, "file", "get", key, "-o", "/dev/null")
 
             keys = list(workers.map(put, homes))
             others = keys[1:] + keys[:1]
             for home, said in zip(homes, workers.map(get, zip(homes, others))):
                 assert said["status"] == 0, f"get failed behind {home.kind}: {said}"
             blocked = lab.home("blocked", "block")
-            said = ask(blocked.client.namespace, network.bootstrap, "get", keys[0], "-o", "/dev/null")
+            said = ask(blocked.client.namespace, network.bootstrap, "file", "get", keys[0], "-o", "/dev/null")
             assert said["status"] in (1, 2) and said.get("detail"), f"without UDP: {said}"
             print(f"  error without UDP: {said['detail']}")
             daemon = Daemon(homes[2].client.namespace, network.bootstrap)

@@ -157,11 +157,13 @@ def wait_for_any(members: list[Member], text: str, seconds: float = 40) -> list[
 @pytest.mark.long
 def test_two_nodes_behind_port_restricted_nats_connect_without_a_server(world: World) -> None:
     def connect(network: str, one: Home, other: Home, waits: float) -> float:
-        with world.member(one, network, "listen", "--mainline-entry", world.swarm.entry_v6, log="") as listener:
-            invited = listener.errors.wait(lambda line: "kad-node connect" in line, 30)
+        with world.member(
+            one, network, "service", "listen", "--mainline-entry", world.swarm.entry_v6, log=""
+        ) as listener:
+            invited = listener.errors.wait(lambda line: "kad-node service connect" in line, 30)
             assert invited, f"there is no invitation; {listener.said()}"
             time.sleep(waits)
-            with world.member(other, network, "connect", invited[1].split()[-1], log="") as connector:
+            with world.member(other, network, "service", "connect", invited[1].split()[-1], log="") as connector:
                 for end, text in ((listener, b"there\n"), (connector, b"here\n")):
                     end.process.stdin.write(text)
                     end.process.stdin.close()
@@ -230,7 +232,7 @@ def test_a_signed_record_leads_to_a_server_that_has_moved_and_lost_its_entry_poi
         ) as server:
             bootstrap = server.first_line()["bootstrap"]
             server.logs("stored the peer record")
-            with world.member(client, "signed", "put", "-", "--bootstrap", bootstrap) as put:
+            with world.member(client, "signed", "file", "put", "-", "--bootstrap", bootstrap) as put:
                 put.process.stdin.write(b"value")
                 put.process.stdin.close()
                 assert put.wait(40) == 0, put.said()
@@ -264,7 +266,7 @@ def test_a_member_is_found_among_50_hosts_that_claim_every_hash(world: World) ->
     with Liars(lab, 50, swarm.addresses) as liars:
         with (
             world.member(homes[0], "lied-to", "run", entry=liars.entry) as first,
-            world.member(homes[1], "empty", "get", "00" * 32, entry=liars.entry) as lonely,
+            world.member(homes[1], "empty", "file", "get", "00" * 32, entry=liars.entry) as lonely,
         ):
             first.logs(SERVER_MODE_LOG, 60)
             with world.member(homes[2], "lied-to", "run", entry=liars.entry) as second:
@@ -294,8 +296,8 @@ def test_the_public_entry_points_are_used_and_false_addresses_for_them_are_expla
             world.home("cone").client.namespace, "sh", "-c", script, "sh", program("kad-node"), *arguments, log=LOG
         )
 
-    with run(swarm.addresses[0], "run") as honest, run("10.9.9.9", "get", "00" * 32) as private:
-        with run("11.99.0.1", "get", "00" * 32) as silent:
+    with run(swarm.addresses[0], "run") as honest, run("10.9.9.9", "file", "get", "00" * 32) as private:
+        with run("11.99.0.1", "file", "get", "00" * 32) as silent:
             assert honest.errors.wait(lambda line: ANNOUNCED in line, 40), honest.said()
             for poisoned in (private, silent):
                 assert poisoned.wait(40) == 2 and "--mainline-entry IP:PORT" in poisoned.said(), poisoned.said()

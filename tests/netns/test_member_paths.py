@@ -25,7 +25,7 @@ RECOVERY_SECONDS = 20
 def put(machine: Machine, size: int = 1000) -> dict:
     """Stores a new file. The result has `copies` unless the command has failed."""
     (machine.directory / "file").write_bytes(os.urandom(size))
-    return {"copies": 0} | machine.json("put", "file", check=False)
+    return {"copies": 0} | machine.json("file", "put", "file", check=False)
 
 
 def has_paths(machine: Machine, direct: int, relayed: int = 0) -> bool:
@@ -52,7 +52,7 @@ def test_homes_connect_directly_and_work_without_the_server(kinds: str, tmp_path
         stored = put(home, MB)
         assert stored["copies"] == 2, stored
         home.kill()
-        office.kad("get", stored["key"], "-o", "copy")
+        office.kad("file", "get", stored["key"], "-o", "copy")
         assert (office.directory / "copy").read_bytes() == (home.directory / "file").read_bytes()
 
 

@@ -70,7 +70,7 @@ class Operator:
 
     def store(self, through: Machine, file: Path, *options: str) -> str | None:
         """A put must succeed if most copies can be made, and must not claim more copies than members run."""
-        done = through.run(program("kad-node"), "put", "--json", str(file), *options, check=False)
+        done = through.run(program("kad-node"), "file", "put", "--json", str(file), *options, check=False)
         wanted, with_space = min(COPIES, len(self.members)), len(self.running()) - len(self.full)
         if done.returncode != 0:
             assert done.returncode == 1 and 2 * with_space <= wanted, done
@@ -105,7 +105,7 @@ class Operator:
         revoked = {name for name, state in states(helper).items() if state == "revoked"}
         if labels := [label for label in sorted(self.pins) if self.owners[label] in running.keys() | revoked]:
             label = self.random.choice(labels)
-            running.get(self.owners[label], helper).kad("pin", "rm", label, *self.authority)
+            running.get(self.owners[label], helper).kad("file", "pin", "rm", label, *self.authority)
             del self.pins[label]
             self.removed.add(label)
 
@@ -146,7 +146,7 @@ class Operator:
     def leave(self) -> None:
         self.settle()
         machine = self.random.choice(self.homes())
-        machine.kad("leave")
+        machine.kad("admin", "leave")
         assert machine.daemon.wait(60) == 0
         self.discard(machine)
 
@@ -211,13 +211,13 @@ class Operator:
         self.wait_until_connected()
         self.members.wait_until_healthy()
         for machine in self.running():
-            labels = {pin["label"] for pin in machine.json("pin", "ls")["pins"]}
+            labels = {pin["label"] for pin in machine.json("file", "pin", "ls")["pins"]}
             assert not self.pins.keys() - labels and not self.removed & labels, machine.name
 
     def assert_readable(self, reader: Machine) -> None:
         backups = [(f"backup@{owner}", *self.secret, file) for owner, file in self.backups.items()]
         for *source, file in [*self.pins.values(), *backups]:
-            reader.kad("get", *source, "-o", "copy")
+            reader.kad("file", "get", *source, "-o", "copy")
             assert (reader.directory / "copy").read_bytes() == file.read_bytes(), file.name
 
 
@@ -242,7 +242,7 @@ def wall_clock_ahead(directory: Path, seconds: int) -> Iterator[None]:
 
 def return_later(operator: Operator, seconds: int) -> None:
     """All members return with clocks ahead, and run until each has deleted a file that was not pinned."""
-    unpinned = operator.server.json("put", str(operator.file(200_000)), "--ttl", "1h")["key"]
+    unpinned = operator.server.json("file", "put", str(operator.file(200_000)), "--ttl", "1h")["key"]
     operator.settle()
     before = {machine: used_bytes(machine) for machine in operator.running()}
     for machine in before:
@@ -259,7 +259,7 @@ def return_later(operator: Operator, seconds: int) -> None:
         "the space is free", lambda: all(used_bytes(machine) < used - 150_000 for machine, used in before.items()), 180
     )
     operator.settle()
-    assert operator.any().json("get", unpinned, "-o", "copy", check=False)["code"] == "not_found"
+    assert operator.any().json("file", "get", unpinned, "-o", "copy", check=False)["code"] == "not_found"
 
 
 @pytest.mark.parametrize("seed", range(int(FIRST_SEED), int(LAST_SEED or FIRST_SEED) + 1))

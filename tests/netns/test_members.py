@@ -96,7 +96,7 @@ def test_new_members_restore_a_folder_after_the_server_and_its_home_are_lost(
     with family("disaster", tmp_path, delay=25, home=kind, office=kind) as members:
         server, home, office = members.values()
         add_photo(home, "beach.jpg")
-        assert "copies   3\n" in home.kad("put", "photos", "--name", "photos", *SECRET)
+        assert "copies   3\n" in home.kad("file", "put", "photos", "--name", "photos", *SECRET)
         first = photos(home)
         shutil.copy(server.data / "authority.key", office.directory)
         shutil.copy(home.directory / "photos.secret", office.directory)
@@ -115,10 +115,10 @@ def test_new_members_restore_a_folder_after_the_server_and_its_home_are_lost(
         seconds = until("home has both peers", lambda: len(home.json("peers")["peers"]) == 2)
         print(f"\n{kind} NATs, {address} address: the new home has met both members after {seconds:.1f} s")
 
-        home.kad("get", "photos", *SECRET, "--extract", "photos")
+        home.kad("file", "get", "photos", *SECRET, "--extract", "photos")
         assert photos(home) == first
         add_photo(home, "mountain.jpg")
-        assert "copies   3\n" in home.kad("put", "photos", "--name", "photos", *SECRET)
+        assert "copies   3\n" in home.kad("file", "put", "photos", "--name", "photos", *SECRET)
         members.wait_until_healthy()
-        office.kad("get", "photos", *SECRET, "--extract", "photos")
+        office.kad("file", "get", "photos", *SECRET, "--extract", "photos")
         assert photos(office) == photos(home)

@@ -47,13 +47,13 @@ def chunk_keys(content: bytes) -> list[bytes]:
 
 async def put(internet: Internet, home: Home, content: bytes, *options: str, **more) -> dict:
     return await internet.command(
-        home, "put", internet.file("put", content), *options, seconds=GENEROUS_SECONDS, **more
+        home, "file", "put", internet.file("put", content), *options, seconds=GENEROUS_SECONDS, **more
     )
 
 
 async def is_readable(internet: Internet, home: Home, stored: dict, content: bytes) -> bool:
     path = internet.directory / f"got-{time.monotonic_ns()}"
-    got = await internet.command(home, "get", stored["key"], "-o", str(path), seconds=GENEROUS_SECONDS)
+    got = await internet.command(home, "file", "get", stored["key"], "-o", str(path), seconds=GENEROUS_SECONDS)
     return got["status"] == 0 and path.read_bytes() == content
 
 
@@ -164,7 +164,9 @@ async def test_a_flood_from_60_address_groups_removes_nothing_and_locks_no_sende
         hostile[0].expiries.clear()
         pinned, pinned_at = await put(internet, home, content, *ttl), time.monotonic()
         assert pinned["status"] == 0, pinned
-        await asyncio.to_thread(home.client.namespace.output, program("kad-node"), "pin", "add", pinned["key"], *data)
+        await asyncio.to_thread(
+            home.client.namespace.output, program("kad-node"), "file", "pin", "add", pinned["key"], *data
+        )
         early = await sender("66.1.0.1")
         await early.store([Immutable(os.urandom(30)) for _ in range(20)])
         assert len(early.unexpired()) == 20

@@ -24,11 +24,13 @@ def test_a_revoked_member_is_cut_off_and_its_pins_remain(kind: str, tmp_path: Pa
     with family("revoke", tmp_path, delay=25, home=kind, laptop=kind, cloud="open") as members:
         server, home, laptop, cloud = members.values()
         (laptop.directory / "notes").write_text("remains")
-        key = laptop.json("put", "notes")["key"]
+        key = laptop.json("file", "put", "notes")["key"]
         set_up_ssh(home, laptop)
         home.kad("service", "add", "ssh", "22")
         cloud.kill()
-        ssh = laptop.spawn("bin/ssh", "-oProxyCommand=kad-node connect ssh@home", "home", "echo open >&2; sleep 99")
+        ssh = laptop.spawn(
+            "bin/ssh", "-oProxyCommand=kad-node service connect ssh@home", "home", "echo open >&2; sleep 99"
+        )
         assert ssh.errors.wait(lambda line: line == "open", TIMEOUT_SECONDS), ssh.said()
 
         began = time.monotonic()
@@ -42,7 +44,7 @@ def test_a_revoked_member_is_cut_off_and_its_pins_remain(kind: str, tmp_path: Pa
         learned = until("cloud knows the revocation", lambda: states(cloud)["laptop"] == "revoked")
         print(f"\n{kind} NATs: ssh was cut within {cut:.1f} s; the returning member knew after {learned:.1f} s")
         assert cut < 10
-        assert cloud.kad("get", key) == "remains"
+        assert cloud.kad("file", "get", key) == "remains"
 
         # The laptop forgets its revocation, and only the returning member can refuse it.
         home.kill()
@@ -50,5 +52,5 @@ def test_a_revoked_member_is_cut_off_and_its_pins_remain(kind: str, tmp_path: Pa
         shutil.rmtree(laptop.data)
         laptop.start("--join", "member.join", "--bootstrap", f"{cloud.client.address}:{PORT}")
         until("laptop knows its revocation", lambda: states(laptop) == {"laptop": "revoked"})
-        assert laptop.run(program("kad-node"), "get", key, check=False).returncode == 1
-        assert key in [pin["key"] for pin in cloud.json("pin", "ls")["pins"]]
+        assert laptop.run(program("kad-node"), "file", "get", key, check=False).returncode == 1
+        assert key in [pin["key"] for pin in cloud.json("file", "pin", "ls")["pins"]]

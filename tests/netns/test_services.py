@@ -33,7 +33,7 @@ OPEN = 0x27
 
 
 def forward(machine: Machine, service: str, port: int) -> Process:
-    process = machine.spawn(program("kad-node"), "forward", service, str(port), "--json")
+    process = machine.spawn(program("kad-node"), "service", "forward", service, str(port), "--json")
     assert process.first_line()["warning"] is None
     return process
 
@@ -61,7 +61,7 @@ def members(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         # The shell of a session must not read the start-up files of the user that runs the tests.
         options += [f"-oSetEnv=HOME={home.directory}"]
         (laptop.directory / "config").write_text(
-            f"ProxyCommand {program('kad-node')} connect ssh@%h\nIdentityFile {key}\n"
+            f"ProxyCommand {program('kad-node')} service connect ssh@%h\nIdentityFile {key}\n"
             "StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel ERROR\nBatchMode yes\n"
         )
         with home.spawn(shutil.which("sshd"), "-De", "-f/dev/null", "-h", str(key), *options):
@@ -231,7 +231,7 @@ async def test_strangers_do_not_keep_an_admitted_peer_out(router: str, subnets: 
         strangers = asyncio.gather(*map(stranger, range(STRANGERS)))
         await asyncio.sleep(10)
         # Each attempt is a new process, which needs a new path.
-        command = ["connect", f"ssh@{provider.id}", "--identity", key, "--bootstrap", internet.bootstrap[0]]
+        command = ["service", "connect", f"ssh@{provider.id}", "--identity", key, "--bootstrap", internet.bootstrap[0]]
         shown = [await internet.shown(home, *command) for _ in range(20)]
         is_over = True
         await strangers

@@ -134,10 +134,10 @@ def put(internet: Internet, home: Home, size: int) -> tuple[dict, float, int]:
     with random_file(size) as files:
         held, before, began = internet.stored_bytes(), home.sent(), time.monotonic()
         timeout = 60 + 400 * size * 8 / home.line.up
-        stored = ask(home.client.namespace, internet.bootstrap, "put", str(files.sent), seconds=timeout)
+        stored = ask(home.client.namespace, internet.bootstrap, "file", "put", str(files.sent), seconds=timeout)
         took, sent = time.monotonic() - began, home.sent() - before
         assert stored["status"] == 0, stored
-        get = ["get", stored["key"], "-o", str(files.received)]
+        get = ["file", "get", stored["key"], "-o", str(files.received)]
         fetched = ask(internet.lab.internet, internet.bootstrap, *get, seconds=GENEROUS_SECONDS)
         assert fetched["status"] == 0 and files.are_alike(), f"another node cannot get the file: {fetched}"
     assert stored["copies"] >= min(COPIES if stored["chunks"] == 1 else COPIES_OF_CHUNK, len(internet.daemons)), stored
@@ -187,7 +187,7 @@ def test_files_are_stored_at_line_rate_without_losing_contacts(chosen: Choice, s
 
 @dataclass
 class Pipe:
-    """`connect ID < file` on one side, `listen > file` on the other."""
+    """`service connect ID < file` on one side, `service listen > file` on the other."""
 
     sender: Home
     receiver: Home
@@ -199,11 +199,11 @@ class Pipe:
         key, id = keys.new(self.receiver.client.namespace)
         known = ["--network", NETWORK, *(word for peer in network.bootstrap for word in ("--bootstrap", peer))]
         with random_file(size) as files, files.sent.open("rb") as source, files.received.open("wb") as sink:
-            listen = [program("kad-node"), "listen", *known, "--identity", key, "--from", "anyone"]
+            listen = [program("kad-node"), "service", "listen", *known, "--identity", key, "--from", "anyone"]
             to, nothing = self.receiver.client.namespace, subprocess.DEVNULL
             with Process(to, *listen, log=LOG, stdin=nothing, stdout=sink) as listener:
                 wait_until_ready(listener)
-                connect = [program("kad-node"), "connect", id, *known, "--json"]
+                connect = [program("kad-node"), "service", "connect", id, *known, "--json"]
                 with Process(self.sender.client.namespace, *connect, stdin=source, stdout=nothing) as connector:
                     slowest = 16 * size * 8 / min(self.sender_rate(), 500_000)
                     until("a byte arrives", lambda: files.arrived() > 0 or connector.process.poll() is not None, 60)
@@ -307,8 +307,8 @@ def test_transfers_in_a_terminal_end_by_themselves(keys: Keys) -> None:
         # The terminals of users who type `listen > photos.tar` and `tar c photos | connect ID`.
         (keyboard, input), (screen, output) = pty.openpty(), pty.openpty()
         listen, connect = (
-            [program("kad-node"), "listen", *known, "--identity", key, "--from", "anyone"],
-            [program("kad-node"), "connect", id, *known],
+            [program("kad-node"), "service", "listen", *known, "--identity", key, "--from", "anyone"],
+            [program("kad-node"), "service", "connect", id, *known],
         )
         with files.received.open("wb") as sink, subprocess.Popen(["cat", files.sent], stdout=subprocess.PIPE) as tar:
             with Process(b.client.namespace, *listen, log=LOG, stdin=input, stdout=sink) as listener:

@@ -105,7 +105,7 @@ def test_members_behind_symmetric_nats_see_records_names_and_providers_within_a_
         (home.directory / "news").write_text("news")
         cases = [
             ("record watch state@home", "record put state news"),
-            ("record watch docs", "put news --name docs"),
+            ("record watch docs", "file put news --name docs"),
             ("providers --watch printers", "provide printers"),
         ]
         watches = [laptop.spawn(program("kad-node"), *watch.split(), "--json") for watch, _ in cases]

@@ -63,7 +63,7 @@ def test_the_compose_file_forms_a_network_without_privileges_on_a_read_only_root
             "the node has both peers", lambda: len(json.loads(one.run(*inside, "peers", "--json").stdout)["peers"]) == 2
         )
         one.run(*inside, "status", "--wait")
-        stored = json.loads(one.run("sh", "-c", 'echo hello | "$@"', "-", *inside, "put", "-", "--json").stdout)
+        stored = json.loads(one.run("sh", "-c", 'echo hello | "$@"', "-", *inside, "file", "put", "-", "--json").stdout)
         one.stop()
         three.run(*inside, "status", "--alive")
-        assert three.run(*inside, "get", stored["key"]).stdout == "hello\n"
+        assert three.run(*inside, "file", "get", stored["key"]).stdout == "hello\n"

@@ -21,19 +21,19 @@ def test_a_running_node_joins_with_its_files_and_keeps_reporting_to_systemd(tmp_
         assert b"EXTEND_TIMEOUT_USEC" in reports_before(b"READY=1")[0]
         assert [systemd.recv(100) for _ in range(2)] == [b"WATCHDOG=1"] * 2
         (home.directory / "notes").write_text("from before")
-        key = home.json("put", "notes")["key"]
+        key = home.json("file", "put", "notes")["key"]
 
         # The second file is that of a member that was revoked and added again.
         for file in ("../first.join", "../second.join"):
             added = server.json("member", "add", "home", "--inherit", "--out", file)
-            home.kad("network", "join", file)
+            home.kad("member", "join", file)
             assert b"STOPPING=1" not in reports_before(b"READY=1")
             assert added["id"] in home.kad("status", "--alive", "--json")
-            assert home.kad("get", key) == "from before"
+            assert home.kad("file", "get", key) == "from before"
             server.kad("member", "revoke", "home")
 
         server.kad("member", "add", "other", "--out", "../other.join")
-        join_as_other = (kad_node, "network", "join", "../other.join")
+        join_as_other = (kad_node, "member", "join", "../other.join")
         assert home.run(*join_as_other, check=False).returncode == 2
         home.stop()
         reports_before(b"STOPPING=1")

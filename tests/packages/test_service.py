@@ -31,7 +31,7 @@ def test_the_walk_through_of_members_works_word_for_word(tmp_path: Path) -> None
         for system in systems.values():
             system.upload(package)
             # The new group does not apply to this login.
-            assert "hint: join the group" in system.run(INSTALL + "! kad-node put .profile")
+            assert "hint: join the group" in system.run(INSTALL + "! kad-node file put .profile")
         for name, commands in (block for block in BLOCKS if block[0] in systems):
             if f"{name}.join" in commands:
                 systems[name].run(f"cat >{name}.join", server.run(f"cat {name}.join", status=None).encode())
@@ -42,10 +42,10 @@ def test_the_walk_through_of_members_works_word_for_word(tmp_path: Path) -> None
         print(f"the walk-through took {time.monotonic() - began:.0f} s")
 
         assert server.run("sudo kad-node member ls").count("online") == 3
-        assert "network join home.join" in home.run("kad-node run --join home.join", status=2)
+        assert "member join home.join" in home.run("kad-node run --join home.join", status=2)
         assert "system service" in home.run("sudo kad-node run --data /var/lib/kad-node", status=2)
-        assert "already" in server.run("kad-node network join home.join", status=2)
-        assert "already" in server.run("sudo kad-node network new other", status=2)
+        assert "already" in server.run("kad-node member join home.join", status=2)
+        assert "already" in server.run("sudo kad-node member init other", status=2)
         assert server.run("sudo find /var/lib/kad-node ! -user kad-node") == ""
         server.run("cat /var/lib/kad-node/member.json", status=1)
         server.run("sudo systemctl reload kad-node; sudo journalctl -u kad-node -o cat")
@@ -53,7 +53,7 @@ def test_the_walk_through_of_members_works_word_for_word(tmp_path: Path) -> None
         # A sandbox with another home does not reach the service.
         server.run("HOME=/tmp kad-node status --alive", status=3)
 
-        assert "systemctl disable" in office.run("kad-node leave")
+        assert "systemctl disable" in office.run("kad-node admin leave")
         office.run("sudo dpkg -i kad-node_*.deb")
         assert office.run(f"{SHOW} ActiveState") == "inactive"
         assert "systemctl start" in office.run("kad-node status", status=3)
@@ -69,7 +69,7 @@ def test_mdns_port_mapping_and_tokens_work_in_the_sandbox(tmp_path: Path) -> Non
             system.upload(build("deb", tmp_path))
             system.run(INSTALL)
             system.run("sudo tee /etc/kad-node.toml", b'network = "house"\napi = "127.0.0.1:4080"\n')
-            system.run("sudo systemctl restart kad-node; kad-node token")
+            system.run("sudo systemctl restart kad-node; kad-node admin token")
             neighbour.start("--network", "house", "--no-port-mapping")
             until("the system has a peer", lambda: system.json("peers")["peers"])
 
@@ -94,12 +94,14 @@ def test_a_member_keeps_its_id_and_pins_through_upgrade_reboot_and_sigstop(tmp_p
             home.upload(build("deb", tmp_path))
             home.upload(server.directory / "home.join")
             home.run(INSTALL)
-            home.run("kad-node network join home.join; kad-node status --wait; kad-node put .profile --name notes")
+            home.run("kad-node member join home.join; kad-node status --wait; kad-node file put .profile --name notes")
             # From here on, only its own disk can give the member its pins.
             server.stop()
 
             def check() -> None:
-                found = home.run("kad-node status --alive --json; kad-node pin ls; kad-node get notes | cmp - .profile")
+                found = home.run(
+                    "kad-node status --alive --json; kad-node file pin ls; kad-node file get notes | cmp - .profile"
+                )
                 assert member["id"] in found and "notes" in found
 
             rating = home.run("systemd-analyze security kad-node | tail -n 1")
@@ -136,6 +138,6 @@ def test_a_store_may_open_for_longer_than_the_timeout_and_the_watchdog(tmp_path:
         system.run("sudo cp slow.so /opt; cd /etc/systemd/system; sudo mkdir kad-node.service.d")
         system.run("sudo tee /etc/systemd/system/kad-node.service.d/slow.conf", settings)
         system.run(INSTALL)
-        system.run("kad-node network new family; sleep 12")
+        system.run("kad-node member init family; sleep 12")
         assert system.run("sudo journalctl -u kad-node").count("the store was delayed") == 2
         assert system.run(f"{SHOW} NRestarts") == "0"

@@ -36,7 +36,7 @@ def small_files(testbed: Testbed, _: Options) -> Table:
     with testbed.network() as network:
         empty = disk_usage(network.directory)
         node = network.nodes[0]
-        files = [network.run(node.machine, put, "put", "--encrypt", path, *node.entry)[-1] for path in paths]
+        files = [network.run(node.machine, put, "file", "put", "--encrypt", path, *node.entry)[-1] for path in paths]
         stored = network.wait_for_copies(SMALL_FILES * SMALL_BYTES)
         on_disk = disk_usage(network.directory) - empty
         for path, file in zip(paths, files):
@@ -50,14 +50,14 @@ def small_files(testbed: Testbed, _: Options) -> Table:
 
 
 def large_store(testbed: Testbed, options: Options) -> Table:
-    """Fills one node with pinned files, leaves it idle, removes the pins, runs `gc`, and waits for the space."""
+    """Fills one node with pinned files, leaves it idle, removes the pins, runs `file gc`, and waits for the space."""
     size, put, keys = options.store_size, Usage(), []
     with testbed.network(1) as network:
         (node,), empty = network.nodes, disk_usage(network.directory)
         with including([node.process]) as fill:
             for _ in range(LARGE_FILES):
                 with testbed.random_file(size // LARGE_FILES) as original:
-                    keys.append(network.run(node.machine, put, "put", original, *node.entry)[-1]["key"])
+                    keys.append(network.run(node.machine, put, "file", "put", original, *node.entry)[-1]["key"])
                     network.get(testbed.client, keys[-1], original, Usage())
         stored, full = node.wait_for_records(size), disk_usage(network.directory)
 
@@ -65,8 +65,8 @@ def large_store(testbed: Testbed, options: Options) -> Table:
             time.sleep(IDLE_SECONDS)
 
         removal = time.monotonic()
-        network.run(node.machine, Usage(), "pin", "rm", *keys, *node.entry)
-        network.run(node.machine, Usage(), "gc", *node.entry)
+        network.run(node.machine, Usage(), "file", "pin", "rm", *keys, *node.entry)
+        network.run(node.machine, Usage(), "file", "gc", *node.entry)
 
         def returned_percent() -> float:
             return max(0, 100 * (full - disk_usage(network.directory)) / (full - empty))

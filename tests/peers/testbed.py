@@ -147,7 +147,7 @@ class Testbed:
         `client` and stores nothing."""
         with self.network(0) as network:
             data = ["--data", network.directory / "node0"]
-            network.run(self.servers[0], Usage(), "network", "new", "speed", "--member", "first", *data)
+            network.run(self.servers[0], Usage(), "member", "init", "speed", "--member", "first", *data)
             network.add_node(self.servers[0], [])
             others = [*self.servers[1:], *(self.add_machine() for _ in range(further)), client]
             for number, machine in enumerate(others):
@@ -264,18 +264,20 @@ class Network:
 
     def put(self, client: Machine, original: Path, usage: Usage, *options: object) -> str:
         """Stores a file, and returns its key."""
-        return self.run(client, usage, "put", original, *self.entry, *options)[-1]["key"]
+        return self.run(client, usage, "file", "put", original, *self.entry, *options)[-1]["key"]
 
     def get(self, client: Machine, key: str, original: Path, usage: Usage, entry: list | None = None) -> None:
         """Fetches a file and verifies it. The default `entry` is the entry of the network."""
         copy = original.with_name("fetched")
-        self.run(client, usage, "get", key, "--output", copy, *(entry or self.entry))
+        self.run(client, usage, "file", "get", key, "--output", copy, *(entry or self.entry))
         verify(original, copy)
 
     def tunnel(self, client: Machine) -> Process:
         node = self.nodes[0]
         added = self.run(node.machine, Usage(), "service", "add", "sink", TARGET_PORT, "--allow=anyone", *node.entry)
-        forward = client.start(self.program, "forward", added[-1]["address"], TUNNEL_PORT, "--json", *self.entry)
+        forward = client.start(
+            self.program, "service", "forward", added[-1]["address"], TUNNEL_PORT, "--json", *self.entry
+        )
         forward.first_line()
         return forward
 

@@ -207,7 +207,7 @@ def _fastest_rate(testbed: Testbed, round_trip: int) -> int:
 
 
 def _tunnels(testbed: Testbed, network: Network, ssh: OpenSsh, client: Machine, original: Path) -> tuple[Usage, Usage]:
-    """The cost of one stream through `forward`, and through `ssh -L`."""
+    """The cost of one stream through `service forward`, and through `ssh -L`."""
     with network.tunnel(client) as process, including([process, *network.processes]) as ours:
         testbed.stream(client, original, ours)
     with ssh.tunnel(client) as process, including([process, *ssh.daemons]) as theirs:
@@ -221,7 +221,7 @@ def _small_values(testbed: Testbed, network: Network, machine: Machine, entry: l
     while len(puts) < MIN_SAMPLES or (len(puts) < MAX_SAMPLES and time.monotonic() < deadline):
         put, get = Usage(), Usage()
         with testbed.random_file(SMALL_BYTES) as original:
-            key = network.run(machine, put, "put", original, *entry)[-1]["key"]
+            key = network.run(machine, put, "file", "put", original, *entry)[-1]["key"]
             network.get(machine, key, original, get, entry)
         puts.append(put.seconds)
         gets.append(get.seconds)

@@ -98,7 +98,8 @@ async def test_directories_have_the_key_of_the_command_and_keep_odd_names(a, b, 
     (tree / "sub").mkdir(parents=True)
     for name in names:
         (tree / "sub" / name).write_bytes(os.fsencode(name))
-    assert (await a.files.put_path(tree)).key == json.loads(command("put", tree, "--json", "--data", a.data))["key"]
+    printed = json.loads(command("file", "put", tree, "--json", "--data", a.data))
+    assert (await a.files.put_path(tree)).key == printed["key"]
     stored = await a.files.put_path(tree, encrypt=True, ttl=3600)
     assert [entry.name for entry in await b.files.ls(stored.reference, "sub")] == names
     for name in names:
@@ -146,7 +147,7 @@ async def test_pins_and_names_are_added_listed_and_removed(a, b, monkeypatch):
 async def test_a_pair_is_read_watched_and_deleted_through_another_node(a, b):
     with pytest.raises(kad.NotFound):
         await b.get("city/ü")
-    version = json.loads(command("kv", "put", "city/ü", "Paris", "--json", "--data", str(a.data)))["version"]
+    version = json.loads(command("put", "city/ü", "Paris", "--json", "--data", str(a.data)))["version"]
     pair = await b.get("city/ü")
     assert (pair.value, pair.version, pair.writer) == (b"Paris", version, a.id)
     changes = a.watch("city/ü".encode())
@@ -331,7 +332,7 @@ async def test_an_old_connection_closes_cleanly_among_many_new_connections(a):
 
 
 async def test_members_join_and_connect_by_name(tmp_path):
-    command("network", "new", "family", "--member", "server", "--data", tmp_path / "server")
+    command("member", "init", "family", "--member", "server", "--data", tmp_path / "server")
     async with Node.start(tmp_path / "server", listen=LOOPBACK) as server:
         (tmp_path / "join").write_text(command("member", "add", "home", "--data", server.data))
         async with Node.start(join=tmp_path / "join") as home:
@@ -351,7 +352,7 @@ async def test_attach_finds_the_node_of_the_command_and_a_url(tmp_path, monkeypa
     async with Node.start(base / "kad-node", options=["--api", address]) as node:
         async with Node.attach() as attached:
             assert attached.id == node.id
-        assert (await Node.attach(f"http://{address}", token=command("token"))).id == node.id
+        assert (await Node.attach(f"http://{address}", token=command("admin", "token"))).id == node.id
         with pytest.raises(kad.Forbidden):
             await Node.attach(f"http://{address}", token="wrong")
         monkeypatch.setenv("KAD_DATA", str(tmp_path))

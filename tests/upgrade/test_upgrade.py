@@ -140,7 +140,7 @@ def use_new_formats(network: Network) -> str:
 def test_a_rolling_upgrade_fails_no_operation_and_loses_nothing(old: str, new: str) -> None:
     version = run(new, "--version").stdout.split()[1].decode()
     with Network(old) as network, Network(old) as outside:
-        run(old, "network", "new", "family", "--member", "member-0", "--data", network.next_directory())
+        run(old, "member", "init", "family", "--member", "member-0", "--data", network.next_directory())
         network.start()
         nodes, target = network.nodes, outside.start().metrics
         while len(nodes) < MEMBERS:

@@ -114,7 +114,7 @@ class Url:
         if parts.scheme != "http" or not self._host or parts.path.rstrip("/") not in ("", "/v1"):
             raise malformed
         if not token:
-            raise invalid("a URL needs a token", "pass the output of 'kad-node token' as token=")
+            raise invalid("a URL needs a token", "pass the output of 'kad-node admin token' as token=")
         self.headers = {"Host": parts.netloc, "Authorization": f"Bearer {token.strip()}"}
 
     async def connect(self) -> socket.socket:

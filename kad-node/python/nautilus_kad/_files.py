@@ -108,9 +108,9 @@ class Files:
     ) -> StoredFile:
         """Stores a file or a directory of any size, with the options of `put`. The default label is its name.
 
-        The program packs a directory, which so gets the same key as with `kad-node put`. A node that is attached by
+        The program packs a directory, which gets the same key as with `kad-node file put`. A node that is attached by
         URL takes a directory only as a ZIP file. Without encryption, the program's key files, secret files, tokens and
-        join files are refused, or skipped in a directory. `exclude` has the patterns of `kad-node put --exclude`.
+        join files are refused, or skipped in a directory. `exclude` has the patterns of `kad-node file put --exclude`.
 
         Raises:
             PartialTree: If entries were unreadable or have changed. The other entries are stored.
@@ -133,7 +133,7 @@ class Files:
             query["ttl"] = f"{ttl}s"
         patterns = [exclude] if isinstance(exclude, str) else list(exclude)
         arguments = flags(**query, exclude=patterns, secret_file=secret is not None and "/dev/stdin")
-        result = await run_command("put", data, [*arguments, str(path)], secret or "")
+        result = await run_command("file put", data, [*arguments, str(path)], secret or "")
         stored = parse(StoredFile, result)
         if secret:
             stored = replace(stored, secret=secret, reference=f"{stored.key}#{secret}")
@@ -191,14 +191,16 @@ class Files:
     async def extract(self, reference: str, destination: StrPath, *, path: str = "") -> None:
         """Restores a directory, or its subdirectory `path`, as `destination`, which must be new or empty.
 
-        The program does this, with the checks of `kad-node get --extract`. It cannot for a node attached by URL.
+        The program does this, with the checks of `kad-node file get --extract`. It cannot for a node attached by URL.
 
         Raises:
             PartialTree: If entries were left out, for example because their chunks are lost. The others are restored.
         """
         data = self._client.directory("extract a directory", "download() fetches it as a ZIP file").path
         file, _, inner = f"{reference}/{path}/".partition("/")
-        result = await run_command("get", data, ["-", *flags(extract=Path(destination))], f"{file.strip()}/{inner}")
+        result = await run_command(
+            "file get", data, ["-", *flags(extract=Path(destination))], f"{file.strip()}/{inner}"
+        )
         check_tree(result["problems"], None)
 
     async def ls(self, reference: str, path: str = "") -> list[Entry]:

@@ -127,7 +127,7 @@ class Node(Pairs, Records, Bans):
         Args:
             node: A data directory, or `http://HOST:PORT` of `kad-node run --api`. By default the node that the command
                 uses: in `KAD_DATA`, or else the user's own node, or else the system service.
-            token: The output of `kad-node token`, for a URL.
+            token: The output of `kad-node admin token`, for a URL.
 
         Raises:
             NotRunning: If no node runs there.

@@ -62,7 +62,7 @@ async def run_command(command: str, data: Path, arguments: Sequence[str], stdin:
     """Runs a command for the node in `data`, and returns its JSON. Secrets belong in `stdin`, which is private."""
     process = await asyncio.create_subprocess_exec(
         program(),
-        command,
+        *command.split(),
         *flags(json=True, data=data),
         *arguments,
         stdin=subprocess.PIPE,

@@ -113,7 +113,7 @@ impl Access {
             }
             _ => Err(
                 Problem::new(Code::Unauthorized, "the token is missing or wrong").with_hint(
-                    "send 'Authorization: Bearer TOKEN'; 'kad-node token' prints the token",
+                    "send 'Authorization: Bearer TOKEN'; 'kad-node admin token' prints the token",
                 ),
             ),
         }

@@ -16,8 +16,7 @@ use crate::{CopyCount, JoinError, NodeError};
 
 pub(super) const STORE_REMEDY: &str = "make space on its disk, or replace the disk";
 
-const LOCAL_SPACE_REMEDY: &str =
-    "raise --max-storage, make space on the disk, or run 'kad-node pin rm' and then 'kad-node gc'";
+const LOCAL_SPACE_REMEDY: &str = "raise --max-storage, make space on the disk, or run 'kad-node file pin rm' and then 'kad-node file gc'";
 
 /// The hint for an empty input that would replace a version with content.
 pub const EMPTY_REMEDY: &str = "check the source, such as a disk that is not mounted; to store it \
@@ -221,7 +220,7 @@ impl From<PutFileError> for Problem {
             | PutFileError::Pin(source) => Self::caused_by(source, detail),
             PutFileError::NoSpace { .. } => Self::new(Code::NoSpace, detail).with_hint(
                 "raise --max-storage on the full nodes, make space on their disks, or run \
-                 'kad-node gc' there to delete what was unpinned; outside a network of members, \
+                 'kad-node file gc' there to delete what was unpinned; outside a network of members, \
                  unpinned chunks stay until they expire, by default within 24 hours; with --local, \
                  or outside a network of members, a pin also needs a full copy on this node",
             ),
@@ -295,17 +294,17 @@ impl From<PinError> for Problem {
         match error {
             PinError::LabelTooLong | PinError::Keep => Self::invalid(error),
             PinError::NotAMirror(_) => Self::new(Code::Conflict, error)
-                .with_hint("leave out --keep, or give it to 'kad-node put'"),
+                .with_hint("leave out --keep, or give it to 'kad-node file put'"),
             PinError::NotPinned => {
-                Self::new(Code::NotPinned, error).with_hint("'kad-node pin ls' lists the pins")
+                Self::new(Code::NotPinned, error).with_hint("'kad-node file pin ls' lists the pins")
             }
             PinError::CurrentVersion(ref name) => Self::new(Code::Conflict, &error)
-                .with_hint(format!("'kad-node pin rm {name}' removes all versions")),
+                .with_hint(format!("'kad-node file pin rm {name}' removes all versions")),
             PinError::UnknownName(ref name) if name.owner().is_none() => Self::new(Code::NotFound, &error)
                 .with_hint(format!("a name of another node is {name}@OWNER_ID")),
             PinError::UnknownName(_) => Self::new(Code::NotFound, error),
             PinError::UnknownSharedName(_) => Self::new(Code::NotFound, error)
-                .with_hint("'kad-node pin ls' lists the names, and with --removed the removed names"),
+                .with_hint("'kad-node file pin ls' lists the names, and with --removed the removed names"),
             PinError::NotAName(_) => Self::new(Code::WrongKind, error)
                 .with_hint("use another name, or 'kad-node record get' to read the record"),
             PinError::OtherSecret(_) => Self::new(Code::WrongSecret, error).with_hint(
@@ -314,7 +313,7 @@ impl From<PinError> for Problem {
             ),
             PinError::UnknownSecret { ref name, .. } => Self::new(Code::Incomplete, &error).with_hint(format!(
                 "start the nodes that hold it; if it is lost for good, use another name, or remove \
-                 all versions with 'kad-node pin rm {name}'"
+                 all versions with 'kad-node file pin rm {name}'"
             )),
             PinError::NotOwner(_) => Self::new(Code::NotOwner, error),
             PinError::OtherOwner(_) => Self::new(Code::NotOwner, error).with_hint(
@@ -346,7 +345,7 @@ impl From<PinError> for Problem {
             PinError::Put(error) => error.into(),
             PinError::Get(error) => error.into(),
             PinError::Incomplete(error) => Self::from(error).with_hint(
-                "the node keeps trying; start the nodes that hold the file, or run 'kad-node pin \
+                "the node keeps trying; start the nodes that hold the file, or run 'kad-node file pin \
                  rm KEY'",
             ),
             PinError::Node(error) => error.into(),
@@ -394,7 +393,7 @@ fn remedy(count: &CopyCount) -> String {
             "raise --max-storage on the full nodes, make space on their disks, or add a node",
             "see 'kad-node status' on the failing nodes",
             "check the deny lists and clocks of the nodes",
-            "start the unreachable nodes, or run 'kad-node forget ID' (among members: 'member \
+            "start the unreachable nodes, or run 'kad-node admin forget ID' (among members: 'member \
              revoke NAME') for one that is gone for good",
         ],
         Some(_) => [

@@ -379,7 +379,7 @@ fn document() -> Value {
         "info": {
             "title": "Nautilus KAD",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "The API of a node. Over TCP it needs the token that `kad-node token` prints.",
+            "description": "The API of a node. Over TCP it needs the token that `kad-node admin token` prints.",
         },
         "security": [{ "token": [] }],
         "paths": paths,

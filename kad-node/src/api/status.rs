@@ -15,8 +15,8 @@ use super::types::{
 use crate::{DiskSpace, Node, NodeError, NodeStats, QuicAddress, StorageStats};
 
 /// What the status says about a node that belongs to no network.
-pub const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, run 'kad-node network \
-     new NAME', and then 'kad-node member add NAME'; to join a network, run 'kad-node network join \
+pub const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, run 'kad-node member \
+     init NAME', and then 'kad-node member add NAME'; to join a network, run 'kad-node member join \
      FILE'";
 
 /// Clocks that differ by more seconds get a warning. Records of a clock ten minutes ahead are
@@ -153,7 +153,7 @@ fn space_warning(storage: &StorageStats) -> Option<String> {
     }
     let waiting = ByteSize(storage.expired_bytes).display().si();
     Some(format!(
-        "{warning}; 'kad-node gc' frees {waiting} that wait for deletion"
+        "{warning}; 'kad-node file gc' frees {waiting} that wait for deletion"
     ))
 }
 

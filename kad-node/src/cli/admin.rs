@@ -1,6 +1,63 @@
-//! The commands that an operator rarely needs.
+//! `admin`: the commands that an operator rarely needs.
 
-pub(crate) mod crawl;
-pub(crate) mod leave;
-pub(crate) mod store;
+mod crawl;
+mod key;
+mod leave;
+mod store;
 pub(crate) mod token;
+
+use clap_complete::Shell;
+use serde_json::json;
+
+use crate::cli::output::{CommandResult, Output};
+use crate::cli::signals::interruptible;
+use crate::cli::{command, daemon};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Make or show a key file
+    #[command(subcommand)]
+    Key(key::Command),
+    /// Print the token for the HTTP API on TCP
+    Token(token::Args),
+    /// Hand all records of a running node over to the other nodes, and stop it for good
+    Leave(leave::LeaveArgs),
+    /// Stop counting a machine that is gone for good
+    Forget(leave::ForgetArgs),
+    /// Copy a store to or from PostgreSQL, or sweep its bucket
+    #[command(subcommand)]
+    Store(store::Command),
+    /// Crawl the network and report its size, latency and dead contacts
+    Crawl(crawl::Args),
+    /// Print a completion script for a shell
+    #[command(after_help = "\
+Example:
+  kad-node admin completions bash > /usr/share/bash-completion/completions/kad-node")]
+    Completions {
+        /// Name of the shell
+        shell: Shell,
+    },
+}
+
+pub(crate) async fn execute(command: Command) -> CommandResult {
+    match command {
+        Command::Key(command) => key::execute(command),
+        Command::Token(args) => token::execute(&args),
+        Command::Leave(args) => interruptible(leave::leave(args)).await,
+        Command::Forget(args) => interruptible(leave::forget(args)).await,
+        Command::Store(command) => interruptible(store::execute(command)).await,
+        // A crawl handles signals itself, as it prints its partial result.
+        Command::Crawl(args) => crawl::execute(args).await,
+        Command::Completions { shell } => Ok(completions(shell)),
+    }
+}
+
+fn completions(shell: Shell) -> Output {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut command(), daemon::name(), &mut script);
+    let script = String::from_utf8_lossy(&script);
+    Output::new(
+        json!({ "shell": shell.to_string(), "script": script }),
+        script.trim_end().to_owned(),
+    )
+}

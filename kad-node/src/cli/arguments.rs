@@ -35,22 +35,6 @@ pub(crate) struct NetworkArgs {
     /// Name of the network [default: nautilus]
     #[arg(long, value_name = "NAME", env = "KAD_NETWORK", hide_env_values = true)]
     network: Option<String>,
-    /// Whose machines the peers are; a data directory records it [default: own for members; private at
-    /// private addresses, with a network name, a bootstrap node or a listening address; else open]
-    #[arg(long, value_enum, value_name = "KIND")]
-    network_kind: Option<KindSetting>,
-    /// Copies of each chunk of a file, or one on each node of a smaller network; give all nodes the
-    /// same number [default: 5; 3 for members]
-    #[arg(long, value_name = "N", value_parser = parse_count)]
-    copies: Option<usize>,
-    /// Parity of new files: 20+5 adds 5 parity chunks to every 20, and any 20 of the 25 restore the
-    /// data; or none [default: 20+5, none for members, or that of the running node]
-    #[arg(long, value_name = "DATA+PARITY", value_parser = parse_parity)]
-    pub(crate) parity: Option<Parity>,
-    /// Use private addresses that peers at public addresses return; such peers can then direct
-    /// packets at your local network
-    #[arg(long)]
-    allow_private_addresses: bool,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
 }
@@ -59,22 +43,29 @@ pub(crate) struct NetworkArgs {
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Network")]
 pub(crate) struct JoinArgs {
-    /// Bootstrap node, or mainline:PUBLIC_KEY of a node started with --mainline; repeat the flag
-    /// for more than one [default: KAD_BOOTSTRAP]
+    /// Bootstrap node, or mainline:PUBLIC_KEY of a node started with --mainline; repeatable
+    /// [default: KAD_BOOTSTRAP]
     #[arg(long, value_name = "[ID@]HOST:PORT", value_delimiter = ',')]
     bootstrap: Vec<Bootstrap>,
-    /// Find nodes through BitTorrent's Mainline DHT, without bootstrap nodes. Corporate firewalls
-    /// may flag this as BitTorrent traffic, and the name of a network without members is enough to
-    /// find and join it
+    /// Find nodes through BitTorrent's Mainline DHT. Firewalls may flag this as BitTorrent traffic,
+    /// and the name of a network without members is enough to find and join it
     #[arg(long)]
     mainline: bool,
-    /// Node of the Mainline DHT to ask first; repeat the flag for more than one [default:
-    /// dht.libtorrent.org and other public nodes]
+    /// Node of the Mainline DHT to ask first; repeatable [default: dht.libtorrent.org and
+    /// other public nodes]
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     mainline_entry: Vec<Peer>,
     /// Disable mDNS discovery on the local network
     #[arg(long)]
     no_mdns: bool,
+    /// Whose machines the peers are [default: own for members; private at
+    /// private addresses, with a network name, a bootstrap node or a listening address; else open]
+    #[arg(long, value_enum, value_name = "KIND", hide_possible_values = true)]
+    pub(crate) network_kind: Option<KindSetting>,
+    /// Use private addresses that peers at public addresses return; such peers can then direct
+    /// packets at your local network
+    #[arg(long)]
+    allow_private_addresses: bool,
     #[command(flatten)]
     pub(crate) network: NetworkArgs,
 }
@@ -89,6 +80,20 @@ pub(crate) struct PeerArgs {
     /// [default: the running node, or a new key]
     #[arg(long, value_name = "FILE")]
     pub(crate) identity: Option<PathBuf>,
+}
+
+/// The redundancy of new files, for the commands that store chunks.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Redundancy of files")]
+pub(crate) struct ChunkArgs {
+    /// Copies of each chunk of a file, or one on each node of a smaller network; give all nodes the
+    /// same number [default: 5; 3 for members]
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    copies: Option<usize>,
+    /// Parity of new files: 20+5 adds 5 parity chunks to every 20, and any 20 of the 25 restore the
+    /// data; or none [default: 20+5, none for members, or that of the running node]
+    #[arg(long, value_name = "DATA+PARITY", value_parser = parse_parity)]
+    pub(crate) parity: Option<Parity>,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -131,8 +136,11 @@ impl NetworkArgs {
 
     fn apply(&self, settings: &mut Settings) {
         settings.network = self.network.clone().or_else(|| settings.network.take());
-        settings.network_kind = self.network_kind.or(settings.network_kind);
-        settings.allow_private_addresses |= self.allow_private_addresses;
+    }
+}
+
+impl ChunkArgs {
+    pub(crate) fn apply(&self, settings: &mut Settings) {
         settings.copies = self.copies.or(settings.copies);
         settings.parity = self.parity.or(settings.parity);
     }
@@ -142,6 +150,19 @@ impl JoinArgs {
     /// Whether the command line says how to find the first peer.
     pub(crate) fn has_bootstrap_flag(&self) -> bool {
         self.mainline || !self.bootstrap.is_empty()
+    }
+
+    /// The first given flag that only affects a node which the command itself starts.
+    pub(crate) const fn startup_flag(&self) -> Option<&'static str> {
+        if self.no_mdns {
+            Some("--no-mdns")
+        } else if self.network_kind.is_some() {
+            Some("--network-kind")
+        } else if self.allow_private_addresses {
+            Some("--allow-private-addresses")
+        } else {
+            None
+        }
     }
 
     /// The bootstrap nodes of the flag, or else of `KAD_BOOTSTRAP`.
@@ -166,6 +187,9 @@ impl JoinArgs {
         settings.mainline |= self.mainline;
         settings.mainline_entry = given_or(&self.mainline_entry, &settings.mainline_entry);
         settings.mdns &= !self.no_mdns;
+        settings.network_kind = self.network_kind.or(settings.network_kind);
+        settings.allow_private_addresses |= self.allow_private_addresses;
+
         let is_key = |peer: &Bootstrap| matches!(peer, Bootstrap::Mainline(_));
         if !self.mainline_entry.is_empty()
             && !settings.mainline

@@ -63,7 +63,7 @@ impl<'a> ExternalStore<'a> {
             ),
             (Some(_), _) if settings.identity.is_none() && settings.membership.is_none() => (
                 "--store needs --identity or --join, because a store belongs to one node id",
-                "make a key file with 'kad-node key new', or give the file 'key' of a data \
+                "make a key file with 'kad-node admin key new', or give the file 'key' of a data \
                  directory",
             ),
             (Some(_), _) if settings.max_storage.is_none() => (
@@ -143,7 +143,7 @@ pub(crate) fn mark_used_by(data: &Path) {
         tracing::warn!("the records and pins in {RECORDS_FILE} are not used with a custom backend");
     } else if has_embedded_store {
         tracing::warn!(
-            "the records and pins in {RECORDS_FILE} are not used with --store; 'kad-node store \
+            "the records and pins in {RECORDS_FILE} are not used with --store; 'kad-node admin store \
              copy' moves them"
         );
     }

@@ -1,12 +1,15 @@
-//! What commands read: a file, a directory as an archive, or standard input.
+//! What commands read: a value, a file, a directory as an archive, or standard input.
 
+use std::ffi::OsString;
 use std::fs::Metadata;
 use std::io;
+use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use glob::{MatchOptions, Pattern};
+use kad_core::record::MAX_MUTABLE_VALUE;
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
@@ -14,6 +17,31 @@ use crate::api::types::Code;
 use crate::cli::failure::Failure;
 use crate::cli::output::warn;
 use crate::files::directory::{Archive, PackError, PackOptions, Report, Totals};
+
+/// The value of a pair or a signed record. It has no default: an unset shell variable would
+/// otherwise replace a stored value with the empty standard input of a cron job.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ValueArg {
+    /// The value, of at most 64 KiB; - is standard input
+    #[arg(value_name = "VALUE|-", allow_negative_numbers = true, help_heading = None)]
+    value: OsString,
+}
+
+impl ValueArg {
+    pub(crate) async fn read(self) -> Result<Vec<u8>, Failure> {
+        if self.value == "-" {
+            let input = Input::open(Path::new("-")).await?;
+            return input.read_all(MAX_MUTABLE_VALUE).await;
+        }
+
+        // The node would close the connection before it has read a longer value.
+        if self.value.len() > MAX_MUTABLE_VALUE {
+            let message = format!("the value has more than the limit of {MAX_MUTABLE_VALUE} bytes");
+            return Err(Failure::new(Code::TooLarge, message));
+        }
+        Ok(self.value.into_vec())
+    }
+}
 
 pub(crate) struct Input {
     pub(crate) reader: Box<dyn AsyncRead + Send + Unpin>,

@@ -1,19 +1,17 @@
-//! `kv`: values under keys that their writers choose.
+//! `put`, `get`, `rm` and `watch`: values under keys that their writers choose.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt as _;
-use std::path::Path;
 use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
-use kad_core::record::{MAX_KEY, MAX_MUTABLE_VALUE};
+use kad_core::record::MAX_KEY;
 
 use crate::api::types::{Code, Lifetime, WriteQuery, Written};
 use crate::cli::arguments::{CopiesArgs, JoinArgs};
 use crate::cli::client::segment;
-use crate::cli::failure::Failure;
 use crate::cli::format::Columns;
-use crate::cli::input::Input;
+use crate::cli::input::ValueArg;
+use crate::cli::location::{Location, Target};
 use crate::cli::output::{CommandResult, warn};
 use crate::cli::parse::parse_duration;
 use crate::cli::session::Session;
@@ -21,34 +19,33 @@ use crate::cli::signed;
 use crate::cli::untrusted::Untrusted;
 use crate::cli::versions::{self, WatchArgs};
 
-pub(crate) const HELP: &str = "\
-Any node may write or delete any key, and the last write wins. For a value that only its owner can change, use \
-'kad-node record'.";
-
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Store a value under a key
+    /// Store a value under a key (STORE)
     #[command(after_help = "\
 Examples:
-  kad-node kv put city Paris
-  kad-node kv put session/42 - --ttl 1h < session.json
+  kad-node put city Paris
+  kad-node put session/42 - --ttl 1h < session.json
 
-Without --ttl, the running node renews the value until a node overwrites or deletes it.")]
+Without --ttl, the running node renews the value until a node overwrites or deletes it.
+
+Any node may write or delete any key, and the last write wins. For a value that only its owner can change, use \
+'kad-node record put'. For a file, use 'kad-node file put'.")]
     Put(PutArgs),
-    /// Print the value of a key
-    #[command(after_help = "Examples:\n  kad-node kv get city\n  kad-node kv get city --json")]
+    /// Print the value of a key (FIND_VALUE)
+    #[command(after_help = "Example:\n  kad-node get city")]
     Get(KeyArgs),
+    /// Delete the value of a key
+    #[command(after_help = "Example:\n  kad-node rm city")]
+    Rm(KeyArgs),
     /// Print the value of a key, and then each change, deletion and expiry
-    #[command(after_help = "Example:\n  kad-node kv watch city")]
+    #[command(after_help = "Example:\n  kad-node watch city")]
     Watch {
         #[command(flatten)]
         watch: WatchArgs,
         #[command(flatten)]
         pair: KeyArgs,
     },
-    /// Delete the value of a key
-    #[command(after_help = "Example:\n  kad-node kv rm city")]
-    Rm(KeyArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -74,9 +71,8 @@ pub(crate) struct PutArgs {
     copies: CopiesArgs,
     #[command(flatten)]
     pair: KeyArgs,
-    /// The value, of at most 64 KiB; - is standard input
-    #[arg(value_name = "VALUE|-", default_value = "-", allow_negative_numbers = true, help_heading = None)]
-    value: OsString,
+    #[command(flatten)]
+    value: ValueArg,
 }
 
 fn check_key(key: OsString) -> Result<OsString, String> {
@@ -91,17 +87,11 @@ fn check_key(key: OsString) -> Result<OsString, String> {
 pub(crate) async fn execute(command: Command) -> CommandResult {
     match command {
         Command::Put(args) => put(args).await.map_err(|failure| match failure.code() {
-            Some(Code::TooLarge) => {
-                failure.with_hint("store larger data with 'kad-node put', and its key as the value")
-            }
+            Some(Code::TooLarge) => failure
+                .with_hint("store larger data with 'kad-node file put', and its key as the value"),
             _ => failure,
         }),
-        Command::Get(pair) => {
-            let session = Session::open(&pair.join).await?;
-            session
-                .run(async |client| versions::print(client.get(pair.url()).send().await?).await)
-                .await
-        }
+        Command::Get(pair) => get(&pair).await,
         Command::Watch { watch, pair } => {
             let url = format!("/v1/watch/kv/{}", segment(pair.key.as_encoded_bytes()));
             let session = Session::open(&pair.join).await?;
@@ -115,19 +105,7 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
 
 async fn put(args: PutArgs) -> CommandResult {
     let session = Session::open(&args.pair.join).await?;
-    let value = if args.value == "-" {
-        Input::open(Path::new("-"))
-            .await?
-            .read_all(MAX_MUTABLE_VALUE)
-            .await?
-    } else {
-        args.value.into_vec()
-    };
-    // The node would close the connection before it has read a longer value.
-    if value.len() > MAX_MUTABLE_VALUE {
-        let message = format!("the value has more than the limit of {MAX_MUTABLE_VALUE} bytes");
-        return Err(Failure::new(Code::TooLarge, message));
-    }
+    let value = args.value.read().await?;
     let query = WriteQuery {
         ttl: args.ttl.map(Lifetime),
         renew: args.renew,
@@ -151,6 +129,19 @@ async fn put(args: PutArgs) -> CommandResult {
     .await
 }
 
+async fn get(pair: &KeyArgs) -> CommandResult {
+    let session = Session::open(&pair.join).await?;
+    let printed = session
+        .run(async |client| versions::print(client.get(pair.url()).send().await?).await)
+        .await;
+    printed.map_err(|failure| match failure.code() {
+        Some(Code::NotFound) if pair.looks_like_file() => {
+            failure.with_hint("to fetch a file, use 'kad-node file get'")
+        }
+        _ => failure,
+    })
+}
+
 async fn remove(pair: &KeyArgs) -> CommandResult {
     let describe = |written: &Written| {
         if written.previous.is_none() {
@@ -165,6 +156,15 @@ async fn remove(pair: &KeyArgs) -> CommandResult {
 impl KeyArgs {
     fn url(&self) -> String {
         format!("/v1/kv/{}", segment(self.key.as_encoded_bytes()))
+    }
+
+    /// Whether the key has the form of a file reference: 64 hexadecimal digits, or a name
+    /// with its owner.
+    fn looks_like_file(&self) -> bool {
+        Location::parse(self.key.as_encoded_bytes()).is_ok_and(|location| match location.target {
+            Target::Key(_) => true,
+            Target::Name(name) => name.owner().is_some(),
+        })
     }
 
     fn shown(&self) -> Untrusted<'_> {

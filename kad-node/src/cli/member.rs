@@ -1,7 +1,7 @@
-//! `member add`, `member ls`, `member revoke` and `member restore`.
+//! `member`: a network that admits only its members.
 
 pub(crate) mod files;
-pub(crate) mod network;
+mod network;
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
@@ -34,6 +34,8 @@ use crate::{Key, Peer};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    #[command(flatten)]
+    Network(network::Command),
     /// Add a member, and print the file with which its machine joins
     #[command(after_help = "\
 Examples:
@@ -42,7 +44,7 @@ Examples:
   kad-node member add home --inherit > home.join
   kad-node member add server2 --address 192.0.2.8:4000 --authority authority.key > server2.join
 
-Copy the file to the new machine, and run 'kad-node network join FILE' there. It contains the member's private key.")]
+Copy the file to the new machine, and run 'kad-node member join FILE' there. It contains the member's private key.")]
     Add(AddArgs),
     /// List the members: which are online, with path, round trip, version and free space
     #[command(after_help = "Example:\n  kad-node member ls")]
@@ -53,7 +55,8 @@ Examples:
   kad-node member revoke office
   kad-node member revoke laptop --force
 
-Its pins and names remain, and its name can be given again. To retire a working machine, run 'kad-node leave' on it first.
+Its pins and names remain, and its name can be given again. To retire a working machine, run 'kad-node admin leave' \
+on it first.
 
 Before a member that holds copies is revoked, the other members read their copies of all pinned files. The command \
 fails if they lack a chunk.")]
@@ -113,7 +116,7 @@ pub(crate) struct AddArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AuthorityArgs {
-    /// Key file that 'kad-node network new' wrote [default: authority.key in the data directory;
+    /// Key file that 'kad-node member init' wrote [default: authority.key in the data directory;
     /// with the system service, in ~/.local/share/kad-node]
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
@@ -123,6 +126,7 @@ pub(crate) struct AuthorityArgs {
 
 pub(crate) async fn execute(command: Command) -> CommandResult {
     let result = match command {
+        Command::Network(command) => network::execute(command).await,
         Command::Add(args) => match &args.out {
             Some(path) => args.add_to_file(path).await,
             None => args.add_to_stdout().await,
@@ -158,7 +162,7 @@ impl AuthorityArgs {
                 // A node that is not a member has the better explanation.
                 client.get("/v1/members").send().await?;
                 Err(Failure::new(Code::LocalFile, error).with_hint(
-                    "give the key file that 'kad-node network new' wrote with --authority FILE",
+                    "give the key file that 'kad-node member init' wrote with --authority FILE",
                 ))
             }
         }
@@ -233,7 +237,7 @@ fn instructions(file: &JoinFile) -> String {
     };
     format!(
         "added {}; {contact}; copy its join file, which is secret, to that machine, and run \
-         'kad-node network join FILE' there",
+         'kad-node member join FILE' there",
         file.certificate().name()
     )
 }
@@ -282,7 +286,7 @@ async fn restore(member: &MemberName, query: RecoverQuery, args: &AuthorityArgs)
     if recovered.later.iter().any(|pin| pin.since.0 < query.at.0) {
         warn(
             "some later pins have an earlier date; if this node was offline at that date, repeat the \
-             command on a member that was online, before any 'kad-node gc'",
+             command on a member that was online, before any 'kad-node file gc'",
         );
     }
     let mut text = format!(
@@ -302,7 +306,7 @@ async fn restore(member: &MemberName, query: RecoverQuery, args: &AuthorityArgs)
     }
     if !recovered.later_removed.is_empty() {
         text += &format!(
-            "\ndid not restore {} added and removed since; check them before 'kad-node gc', and repeat \
+            "\ndid not restore {} added and removed since; check them before 'kad-node file gc', and repeat \
              the command with a later time if need be:\n{}",
             counted(recovered.later_removed.len() as u64, "pin"),
             pin_list::table(&recovered.later_removed)

@@ -124,7 +124,7 @@ pub(crate) fn parse_short(text: &str, max_bytes: usize) -> Result<String, String
 pub(crate) fn parse_key(text: &str) -> Result<Key, String> {
     without_secret(text)
         .parse()
-        .map_err(|e| format!("{e}, as 'kad-node put' prints"))
+        .map_err(|e| format!("{e}, as 'kad-node file put' prints"))
 }
 
 /// A key, or any other text as a topic.

@@ -1,17 +1,15 @@
 //! `record`: small signed values that their owner can update (BEP 44).
 
 use std::fmt::{self, Display};
-use std::path::PathBuf;
 use std::str::FromStr;
 
 use axum::http::header::IF_MATCH;
-use kad_core::raw::MAX_MUTABLE_VALUE;
 
 use crate::api::types::{Code, Written};
 use crate::cli::arguments::JoinArgs;
 use crate::cli::client::Client;
 use crate::cli::file::resolve::check_owner;
-use crate::cli::input::Input;
+use crate::cli::input::ValueArg;
 use crate::cli::location::Target;
 use crate::cli::output::{CommandResult, warn};
 use crate::cli::session::Session;
@@ -23,18 +21,17 @@ use crate::members::NameOrId;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Write a new version of a record, which the running node renews
-    #[command(
-        after_help = "Examples:\n  kad-node record put profile profile.json\n  echo idle | \
-            kad-node record put state --expected 0"
-    )]
+    #[command(after_help = "\
+Examples:
+  kad-node record put state idle --expected 0
+  kad-node record put profile - < profile.json")]
     Put {
         #[command(flatten)]
         lifetime: LifetimeArgs,
         #[command(flatten)]
         record: WriteArgs,
-        /// File with the new value; - is standard input
-        #[arg(value_name = "FILE|-", default_value = "-", help_heading = None)]
-        file: PathBuf,
+        #[command(flatten)]
+        value: ValueArg,
     },
     /// Print the latest value of a record
     #[command(
@@ -113,8 +110,8 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
         Command::Put {
             lifetime,
             record,
-            file,
-        } => record.put(Input::open(&file).await?, &lifetime).await,
+            value,
+        } => record.put(value, &lifetime).await,
         Command::Get(record) => record.with_url(get).await,
         Command::Watch { watch, record } => {
             record
@@ -126,10 +123,10 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
 }
 
 impl WriteArgs {
-    async fn put(&self, input: Input, lifetime: &LifetimeArgs) -> CommandResult {
+    async fn put(&self, value: ValueArg, lifetime: &LifetimeArgs) -> CommandResult {
         let session = self.signer.open().await?;
         let writing = async {
-            let value = input.read_all(MAX_MUTABLE_VALUE).await?;
+            let value = value.read().await?;
             signed::write(
                 session,
                 |client| {
@@ -145,7 +142,7 @@ impl WriteArgs {
         };
         writing.await.map_err(|failure| match failure.code() {
             Some(Code::TooLarge) => {
-                failure.with_hint("store larger data with 'kad-node put --name NAME'")
+                failure.with_hint("store larger data with 'kad-node file put --name NAME'")
             }
             _ => failure,
         })

@@ -44,7 +44,7 @@ use crate::{Backend, DenyList, JoinError, Node, SpawnError};
 /// no more.
 const OPEN_FILES: u16 = 10_240;
 
-/// The time for the response to `leave`, `network new` or `network join`, before the node begins to
+/// The time for the response to `leave`, `member init` or `member join`, before the node begins to
 /// stop.
 const RESPONSE_DELAY: Duration = Duration::from_millis(200);
 

@@ -1,7 +1,7 @@
-//! `service`: adds, lists and removes services.
+//! `service`: ports that peers reach by name, and pipes between two nodes.
 
-pub(crate) mod connect;
-pub(crate) mod forward;
+mod connect;
+mod forward;
 mod path_log;
 mod pipe;
 
@@ -17,6 +17,7 @@ use crate::cli::format::Columns;
 use crate::cli::output::{CommandResult, Output, notice, warn};
 use crate::cli::parse::parse_duration;
 use crate::cli::session::running_node;
+use crate::cli::signals::interruptible;
 use crate::services::{Allowed, MAX_CONNECTIONS, ServiceAddress, Target};
 
 #[derive(Debug, Subcommand)]
@@ -34,6 +35,19 @@ pub(crate) enum Command {
         #[command(flatten)]
         node: NodeArgs,
     },
+    /// Forward a local TCP port to a service, like `ssh -L`
+    Forward(forward::ForwardArgs),
+    /// Connect standard input and output to a service or a listening peer
+    Connect(connect::ConnectArgs),
+    /// Wait for one peer to connect, then exchange standard input and output
+    Listen(connect::ListenArgs),
+}
+
+impl Command {
+    /// Whether standard output carries the data of a peer, and so cannot carry the result.
+    pub(crate) const fn is_pipe(&self) -> bool {
+        matches!(self, Self::Connect(_) | Self::Listen(_))
+    }
 }
 
 #[derive(Debug, Args)]
@@ -43,9 +57,9 @@ Examples:
   kad-node service add api 8000 --shared
   kad-node service add ssh@server 22
 
-A name belongs to the member that adds it first. Another member adds it as NAME@MEMBER, with its own name, and callers then \
-write that in full. Adding a service again replaces all its settings, and ends the connections of peers that are no longer \
-admitted.")]
+A name belongs to the member that adds it first. Another member adds it as NAME@MEMBER, with its own name, and \
+callers then write that in full. Adding a service again replaces all its settings, and ends the connections of peers \
+that are no longer admitted.")]
 pub(crate) struct AddArgs {
     /// Name of the service, or NAME@MEMBER to leave the name itself to other members
     name: ServiceAddress,
@@ -72,23 +86,18 @@ pub(crate) struct AddArgs {
 
 pub(crate) async fn execute(command: Command) -> CommandResult {
     match command {
-        Command::Add(args) => add(args).await,
-        Command::Ls(node) => list(&node).await,
-        Command::Rm { name, node } => {
-            let removed: ChangedService = running_node(&node)?
-                .delete(format!("/v1/services/{name}"))
-                .json()
-                .await?;
-            Ok(Output::new(
-                &removed,
-                format!("removed {}", removed.address),
-            ))
-        }
+        Command::Add(args) => interruptible(add(args)).await,
+        Command::Ls(node) => interruptible(list(&node)).await,
+        Command::Rm { name, node } => interruptible(remove(&name, &node)).await,
+        // These commands handle signals themselves, so that their peer is notified.
+        Command::Forward(args) => forward::forward(args).await,
+        Command::Connect(args) => connect::connect(args).await,
+        Command::Listen(args) => connect::listen(args).await,
     }
 }
 
 /// The value of the parameter `allow`.
-pub(crate) fn allow_list(peers: &[Allowed]) -> Option<String> {
+fn allow_list(peers: &[Allowed]) -> Option<String> {
     peers
         .iter()
         .map(ToString::to_string)
@@ -114,6 +123,17 @@ async fn add(args: AddArgs) -> CommandResult {
     Ok(Output::new(
         &added,
         format!("added {} for {peers}", added.address),
+    ))
+}
+
+async fn remove(name: &ServiceAddress, node: &NodeArgs) -> CommandResult {
+    let removed: ChangedService = running_node(node)?
+        .delete(format!("/v1/services/{name}"))
+        .json()
+        .await?;
+    Ok(Output::new(
+        &removed,
+        format!("removed {}", removed.address),
     ))
 }
 

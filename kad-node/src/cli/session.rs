@@ -52,6 +52,8 @@ pub(crate) struct Session {
     /// `None` for a temporary node.
     daemon: Option<Client>,
     signer: Option<Keypair>,
+    /// A given flag that has no effect on a running node.
+    startup_flag: Option<&'static str>,
 }
 
 /// The client of a command that needs a running node.
@@ -78,6 +80,7 @@ pub(crate) async fn with_peer_node(
     if let (Some(daemon), None, Role::Caller | Role::Listener { addresses: [], .. }) =
         (&session.daemon, &args.identity, &role)
     {
+        session.check_no_startup_flag()?;
         return work(daemon, &mut signals).await;
     }
     let settings = signals.interruptible(session.into_settings()).await?;
@@ -111,7 +114,14 @@ pub(crate) async fn with_peer_node(
 
 impl Session {
     pub(crate) async fn open(args: &JoinArgs) -> Result<Self, Failure> {
-        let mut settings = args.settings()?;
+        Self::open_with(args, args.settings()?).await
+    }
+
+    /// Like [`open`](Self::open), with settings to which the command has applied further flags.
+    pub(crate) async fn open_with(
+        args: &JoinArgs,
+        mut settings: Settings,
+    ) -> Result<Self, Failure> {
         let node = &args.network.node;
         let data = match node.directory(&settings) {
             _ if args.has_bootstrap_flag() && node.data.is_some() => {
@@ -133,6 +143,7 @@ impl Session {
                 settings,
                 daemon: None,
                 signer: None,
+                startup_flag: None,
             });
         };
         let daemon = Client::Daemon(data.clone());
@@ -147,11 +158,13 @@ impl Session {
         }
         if let Some(saved) = SavedSettings::read(&data)? {
             saved.apply_to_command(&mut settings, &data)?;
+            settings.network_kind = args.network_kind.or(settings.network_kind);
         }
         Ok(Self {
             settings,
             daemon: Some(daemon),
             signer: None,
+            startup_flag: args.startup_flag(),
         })
     }
 
@@ -167,13 +180,14 @@ impl Session {
                 settings: session.into_settings().await?,
                 daemon: None,
                 signer,
+                startup_flag: None,
             }),
             None if session.daemon.is_some() => Ok(session),
             None => Err(Failure::usage(
                 "this write must be signed, and a temporary node has no lasting key",
             )
             .with_hint("use a running node ('kad-node run'), which signs and renews it")
-            .with_hint("or give --sign-with FILE, with a key file from 'kad-node key new'")),
+            .with_hint("or give --sign-with FILE, with a key file from 'kad-node admin key new'")),
         }
     }
 
@@ -192,7 +206,7 @@ impl Session {
             {
                 let message = "this command needs a temporary node, which a network of members \
                                does not admit";
-                let hint = "members use 'member ls' instead of 'crawl', and their own key instead \
+                let hint = "members use 'member ls' instead of 'admin crawl', and their own key instead \
                             of --sign-with or --identity";
                 return Err(Failure::usage(message).with_hint(hint));
             }
@@ -232,12 +246,25 @@ impl Session {
         }
     }
 
+    /// Fails for a flag that the running node would ignore.
+    fn check_no_startup_flag(&self) -> Result<(), Failure> {
+        let Some(flag) = self.startup_flag else {
+            return Ok(());
+        };
+        Err(
+            Failure::usage(format!("{flag} has no effect on the running node"))
+                .with_hint("give it to 'kad-node run'")
+                .with_hint("or use a temporary node with --bootstrap HOST:PORT"),
+        )
+    }
+
     /// Runs `work` with the API of the chosen node.
     pub(crate) async fn run(
         self,
         work: impl AsyncFnOnce(&Client) -> CommandResult,
     ) -> CommandResult {
         if let Some(daemon) = &self.daemon {
+            self.check_no_startup_flag()?;
             return work(daemon).await;
         }
         let options = ApiOptions::default().temporary(true).signer(self.signer);

@@ -1,6 +1,7 @@
 //! The signals that end a command.
 
 use futures::future::OptionFuture;
+use futures::future::{FutureExt as _, LocalBoxFuture};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::cli::failure::Failure;
@@ -72,4 +73,13 @@ fn is_hangup_ignored() -> bool {
     // SIGHUP is number 1, the lowest bit.
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
         .is_some_and(|mask| mask & 1 == 1)
+}
+
+/// Runs `work` until it ends, or until SIGINT, SIGTERM or SIGHUP cancels it.
+pub(crate) fn interruptible<'a, T: 'a>(
+    work: impl Future<Output = Result<T, Failure>> + 'a,
+) -> LocalBoxFuture<'a, Result<T, Failure>> {
+    // The box keeps large futures off the stack.
+    let work = work.boxed_local();
+    async { Signals::new()?.interruptible(work).await }.boxed_local()
 }

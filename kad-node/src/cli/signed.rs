@@ -15,7 +15,7 @@ use crate::cli::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SignerArgs {
-    /// Sign with this key file from 'kad-node key new'; nothing is renewed then [default: the key
+    /// Sign with this key file from 'kad-node admin key new'; nothing is renewed then [default: the key
     /// of the running node]
     #[arg(long, value_name = "FILE")]
     sign_with: Option<PathBuf>,

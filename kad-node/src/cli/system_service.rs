@@ -47,7 +47,7 @@ pub(crate) fn refuse_run(join_file: Option<&Path>) -> Failure {
     Failure::usage("the node of this machine is a system service")
         .with_hint(match join_file {
             Some(file) => format!(
-                "make it a member with 'kad-node network join {}'",
+                "make it a member with 'kad-node member join {}'",
                 file.display()
             ),
             None => format!(

@@ -40,7 +40,8 @@ fn a_bootstrap_name_works_like_its_address() {
         found.contains(&second.id) && found.contains(&third.id)
     });
     for through in [&bootstrap, &format!("--data={}", path(&data[0]))] {
-        let stored = run_with_input(&["put", "--json", through, "-"], through.as_bytes()).json();
+        let stored =
+            run_with_input(&["file", "put", "--json", through, "-"], through.as_bytes()).json();
         assert_eq!(stored["copies"], 3, "{through}");
     }
 }
@@ -88,10 +89,10 @@ async fn peers_list_and_reach_a_node_at_its_external_address() {
         assert!(found.to_string().contains(&external), "{found}");
         published.push(daemon);
     }
-    let stored = run_with_input(&["put", "--json", &bootstrap, "-"], b"hello").json();
+    let stored = run_with_input(&["file", "put", "--json", &bootstrap, "-"], b"hello").json();
     assert_eq!(stored["copies"], 3);
     assert_eq!(
-        run(&["get", &text(&stored["key"]), &bootstrap]).stdout,
+        run(&["file", "get", &text(&stored["key"]), &bootstrap]).stdout,
         b"hello"
     );
 }

@@ -24,7 +24,7 @@ fn one_bootstrap_node_that_works_is_enough() {
         daemon.address
     );
     assert_eq!(
-        run_with_input(&["put", &both, "--json", "-"], b"x").json()["copies"],
+        run_with_input(&["file", "put", &both, "--json", "-"], b"x").json()["copies"],
         1
     );
 }
@@ -36,14 +36,14 @@ fn a_client_reaches_a_daemon_over_ipv6() {
     }
     let daemon = Daemon::start_at::<&str>("[::1]:0", &[]);
     let put = run_with_input(
-        &["put", "--bootstrap", &daemon.address, "--json", "-"],
+        &["file", "put", "--bootstrap", &daemon.address, "--json", "-"],
         b"six",
     )
     .json();
     assert_eq!(put["copies"], 1);
     let key = put["key"].as_str().unwrap().to_owned();
     assert_eq!(
-        run(&["get", &key, "--bootstrap", &daemon.address]).text(),
+        run(&["file", "get", &key, "--bootstrap", &daemon.address]).text(),
         "six"
     );
 }
@@ -154,18 +154,22 @@ fn a_daemon_reads_its_config_file() {
         "--json",
         "-",
     ];
-    let put = run_with_input(&[&["put"], client.as_slice()].concat(), b"0123456789").json();
+    let put = run_with_input(
+        &[&["file", "put"], client.as_slice()].concat(),
+        b"0123456789",
+    )
+    .json();
     assert_eq!(put["copies"], 1);
-    let wide = [&["put", "--parity", "32+8"], client.as_slice()].concat();
+    let wide = [&["file", "put", "--parity", "32+8"], client.as_slice()].concat();
     let large = run_with_input(&wide, &[7; 1001]).failure(2);
     assert!(
         large.contains("32+8; choose a code with fewer chunks"),
         "{large}"
     );
-    let plain = [&["put", "--parity", "none"], client.as_slice()].concat();
+    let plain = [&["file", "put", "--parity", "none"], client.as_slice()].concat();
     assert_eq!(run_with_input(&plain, &[7; 1001]).json()["chunks"], 2);
     let key = dir.path().join("key");
-    run(&["key", "new", "--out", path(&key)]).text();
+    run(&["admin", "key", "new", "--out", path(&key)]).text();
     let mutable = ["record", "put", "a", "--sign-with", path(&key)];
     let sentence = run_with_input(&[mutable.as_slice(), &client].concat(), &[0; 1001]).failure(2);
     assert!(sentence.contains("1000 bytes"), "{sentence}");
@@ -182,7 +186,7 @@ fn signals_end_a_command_quietly() {
         silent.set_read_timeout(Some(DEADLINE)).unwrap();
         let at = silent.local_addr().unwrap().to_string();
         let child = kad_node()
-            .args(["get", &"00".repeat(32), "--bootstrap", &at])
+            .args(["file", "get", &"00".repeat(32), "--bootstrap", &at])
             .spawn()
             .unwrap();
         // Its first datagram shows that it catches signals.
@@ -204,9 +208,9 @@ fn signals_end_a_command_quietly() {
 fn signals_end_a_command_that_waits_for_the_network_at_once() {
     let id = "00".repeat(32);
     for arguments in [
-        &["connect", &id][..],
-        &["listen"],
-        &["forward", &format!("web@{id}"), "0"],
+        &["service", "connect", &id][..],
+        &["service", "listen"],
+        &["service", "forward", &format!("web@{id}"), "0"],
     ] {
         for (signal, code) in [(Signal::SIGINT, 130), (Signal::SIGTERM, 143)] {
             let silent = UdpSocket::bind("127.0.0.1:0").unwrap();

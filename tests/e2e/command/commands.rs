@@ -15,7 +15,7 @@ use crate::command::process::{
 
 /// Makes a key file, and returns its id and public key.
 fn new_key(file: &Path) -> (String, String) {
-    let made = run(&["key", "new", "--json", "--out", path(file)]).json();
+    let made = run(&["admin", "key", "new", "--json", "--out", path(file)]).json();
     (text(&made["id"]), text(&made["public_key"]))
 }
 
@@ -23,7 +23,7 @@ fn new_key(file: &Path) -> (String, String) {
 fn a_key_file_is_never_overwritten_and_its_secret_never_printed() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("my.key");
-    let made = run(&["key", "new", "--json", "--out", path(&file)]).json();
+    let made = run(&["admin", "key", "new", "--json", "--out", path(&file)]).json();
     assert_eq!(made["file"], path(&file));
     assert_eq!(
         fs::metadata(&file).unwrap().permissions().mode() & 0o777,
@@ -31,12 +31,15 @@ fn a_key_file_is_never_overwritten_and_its_secret_never_printed() {
     );
     let secret = fs::read_to_string(&file).unwrap();
 
-    assert_eq!(run(&["key", "show", "--json", path(&file)]).json(), made);
-    let shown = run(&["key", "show", path(&file)]).text();
+    assert_eq!(
+        run(&["admin", "key", "show", "--json", path(&file)]).json(),
+        made
+    );
+    let shown = run(&["admin", "key", "show", path(&file)]).text();
     assert!(shown.contains(&text(&made["id"])) && shown.contains(&text(&made["public_key"])));
     assert!(!shown.contains(secret.trim().trim_start_matches(kad_node::secrets::PREFIX)));
 
-    let sentence = run(&["key", "new", "--json", "--out", path(&file)]).failure(2);
+    let sentence = run(&["admin", "key", "new", "--json", "--out", path(&file)]).failure(2);
     assert!(sentence.contains("never overwritten"), "{sentence}");
     assert_eq!(fs::read_to_string(&file).unwrap(), secret);
 }
@@ -47,14 +50,14 @@ fn the_default_key_file_is_kad_key() {
     let made = finish(
         kad_node()
             .current_dir(dir.path())
-            .args(["key", "new", "--json"]),
+            .args(["admin", "key", "new", "--json"]),
     )
     .json();
     assert_eq!(made["file"], "kad.key");
     let shown = finish(
         kad_node()
             .current_dir(dir.path())
-            .args(["key", "show", "--json"]),
+            .args(["admin", "key", "show", "--json"]),
     )
     .json();
     assert_eq!(shown, made);
@@ -72,6 +75,7 @@ fn a_stored_value_is_fetched_by_its_key() {
     let at = daemons[0].address.as_str();
 
     let put = run(&[
+        "file",
         "put",
         "--json",
         "--bootstrap",
@@ -106,6 +110,7 @@ fn a_stored_value_is_fetched_by_its_key() {
 
     let from = daemons[2].address.as_str();
     let got = run(&[
+        "file",
         "get",
         &key,
         "--json",
@@ -121,7 +126,7 @@ fn a_stored_value_is_fetched_by_its_key() {
     assert_eq!(fs::read(&output).unwrap(), bytes);
 
     for output in [&[][..], &["-o", "-"]] {
-        let piped = run(&[&["get", &key, "--bootstrap", from], output].concat());
+        let piped = run(&[&["file", "get", &key, "--bootstrap", from], output].concat());
         assert_eq!(
             (piped.status.code(), piped.stdout == bytes),
             (Some(0), true)
@@ -138,6 +143,7 @@ fn a_file_larger_than_a_record_is_stored_in_chunks() {
     fs::write(&input, &bytes).unwrap();
     let daemons = Daemon::network(3);
     let put = run(&[
+        "file",
         "put",
         path(&input),
         "--bootstrap",
@@ -156,6 +162,7 @@ fn a_file_larger_than_a_record_is_stored_in_chunks() {
     let key = text(&put["key"]);
     let from = daemons[1].address.as_str();
     let got = run(&[
+        "file",
         "get",
         &key,
         "--bootstrap",
@@ -167,7 +174,7 @@ fn a_file_larger_than_a_record_is_stored_in_chunks() {
     .json();
     assert_eq!(got["bytes"], 1_500_000);
     assert!(fs::read(&output).unwrap() == bytes);
-    let piped = run(&["get", &key, "--bootstrap", from]);
+    let piped = run(&["file", "get", &key, "--bootstrap", from]);
     assert!(piped.status.success() && piped.stdout == bytes);
 }
 
@@ -175,7 +182,7 @@ fn a_file_larger_than_a_record_is_stored_in_chunks() {
 fn put_stores_standard_input_and_says_when_it_expires() {
     let daemon = Daemon::start::<&str>(&[]);
     let report = run_with_input(
-        &["put", "--bootstrap", &daemon.address, "-"],
+        &["file", "put", "--bootstrap", &daemon.address, "-"],
         b"from a pipe",
     )
     .text();
@@ -196,6 +203,7 @@ fn a_missing_key_is_an_error_and_the_output_file_stays() {
     let daemon = Daemon::start::<&str>(&[]);
     let key = "ab".repeat(32);
     let arguments = [
+        "file",
         "get",
         &key,
         "--bootstrap",
@@ -214,6 +222,7 @@ fn a_missing_key_is_an_error_and_the_output_file_stays() {
 fn too_few_replicas_give_exit_status_1() {
     let daemon = Daemon::start::<&str>(&[]);
     let arguments = [
+        "file",
         "put",
         "--json",
         "--min-copies",
@@ -473,7 +482,7 @@ fn nodes_are_found_listed_and_pinged() {
     );
     assert!(run(&["lookup", &"00".repeat(32), &at, "--json"]).json()["node"].is_null());
     assert!(
-        run(&["get", &daemons[2].id, &at])
+        run(&["file", "get", &daemons[2].id, &at])
             .failure(1)
             .contains("this is the id of a node")
     );
@@ -521,17 +530,19 @@ fn nodes_are_found_listed_and_pinged() {
 fn help_and_completions_are_printed() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         assert!(
-            run(&["completions", shell]).text().contains("providers"),
+            run(&["admin", "completions", shell])
+                .text()
+                .contains("providers"),
             "{shell}"
         );
     }
     assert_eq!(
-        run(&["completions", "bash", "--json"]).json()["shell"],
+        run(&["admin", "completions", "bash", "--json"]).json()["shell"],
         "bash"
     );
     let help = run(&["--help"]).text();
     assert!(help.lines().next().unwrap().contains("Kademlia"), "{help}");
     assert!(help.contains("Exit status"));
-    assert!(run(&["put", "--help"]).text().contains("Example"));
+    assert!(run(&["file", "put", "--help"]).text().contains("Example"));
     assert!(run(&["--version"]).text().starts_with("kad-node "));
 }

@@ -1,4 +1,4 @@
-//! `crawl`.
+//! `admin crawl`.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::process::Child;
@@ -35,7 +35,7 @@ fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
             .iter_mut()
             .for_each(|daemon| daemon.wait_for_contact(&victim.id));
         victim.kill();
-        let crawl = run(&["crawl", "--json", "--bootstrap", &entry_point]).json();
+        let crawl = run(&["admin", "crawl", "--json", "--bootstrap", &entry_point]).json();
 
         assert_eq!(number(&crawl["reachable"]), 5, "{crawl}");
         // The command is a client, which does not count.
@@ -60,7 +60,7 @@ fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
         break;
     }
 
-    let table = run(&["crawl", "--bootstrap", &alive[1].address]).text();
+    let table = run(&["admin", "crawl", "--bootstrap", &alive[1].address]).text();
     assert!(
         table.contains("size of the network") && table.contains("round trips"),
         "{table}"
@@ -68,6 +68,7 @@ fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
     assert!(!table.contains('\u{1b}'), "{table}");
 
     let few = run(&[
+        "admin",
         "crawl",
         "--json",
         "--max-nodes=2",
@@ -135,7 +136,7 @@ fn check_figures(crawl: &Value) {
 
 #[test]
 fn too_many_parallel_requests_are_refused() {
-    let sentence = run(&["crawl", "--parallel", "129", "--json"]).failure(2);
+    let sentence = run(&["admin", "crawl", "--parallel", "129", "--json"]).failure(2);
     assert!(sentence.contains("1 to 128"), "{sentence}");
 }
 
@@ -200,7 +201,7 @@ async fn a_crawl_ends_after(signal: Signal, code: i32) {
     let (started, has_started) = tokio::sync::oneshot::channel();
     // With one request at a time, two attempts for each of 20 dead nodes take many seconds.
     let child = kad_node()
-        .args(["crawl", "--json", "--parallel=1", &entry_point])
+        .args(["admin", "crawl", "--json", "--parallel=1", &entry_point])
         .spawn()
         .unwrap();
     let ended = tokio::select! {
@@ -233,7 +234,7 @@ fn an_interrupt_before_the_crawl_begins_prints_nothing() {
     let silent = UdpSocket::bind(LOOPBACK).unwrap();
     let entry_point = format!("--bootstrap={}", silent.local_addr().unwrap());
     let child = kad_node()
-        .args(["crawl", "--json", &entry_point])
+        .args(["admin", "crawl", "--json", &entry_point])
         .spawn()
         .unwrap();
     // Its first datagram shows that it catches signals.

@@ -30,7 +30,7 @@ fn at_home(home: &Path, arguments: &[&str]) -> Command {
 fn run_and_put_need_no_flag_and_a_stopped_node_is_not_replaced() {
     let home = tempfile::tempdir().unwrap();
     let command = |arguments: &[&str]| at_home(home.path(), arguments);
-    let early = command(&["put", "--json", "-"]).spawn().unwrap();
+    let early = command(&["file", "put", "--json", "-"]).spawn().unwrap();
     let daemon = Daemon::spawn(&mut command(&["run"]));
     assert_eq!(outcome(early).json()["pinned"], true);
     assert_eq!(
@@ -39,13 +39,14 @@ fn run_and_put_need_no_flag_and_a_stopped_node_is_not_replaced() {
     );
     let other = Daemon::start::<&str>(&[]);
     assert_eq!(
-        finish(command(&["put", "--json", "-"]).env("KAD_BOOTSTRAP", &other.address)).json()["pinned"],
+        finish(command(&["file", "put", "--json", "-"]).env("KAD_BOOTSTRAP", &other.address))
+            .json()["pinned"],
         false
     );
 
     daemon.stop(Signal::SIGTERM);
     assert_eq!(
-        finish(&mut command(&["put", "--json", "-"])).problem(1),
+        finish(&mut command(&["file", "put", "--json", "-"])).problem(1),
         "not_running"
     );
     let again = Daemon::spawn(&mut command(&["run"]));
@@ -81,7 +82,10 @@ fn a_directory_remembers_its_network_and_refuses_another() {
         assert_eq!([&stored["wanted"], &stored["parity"]], [2, 1]);
         assert!(daemon.address.starts_with("127.0.0.1:"));
         daemon.run(&["ping", &first.address]).text();
-        assert_eq!(daemon.run(&["crawl", "--json"]).json()["reachable"], 2);
+        assert_eq!(
+            daemon.run(&["admin", "crawl", "--json"]).json()["reachable"],
+            2
+        );
         daemon.stop(Signal::SIGTERM);
     };
     fs::write(&config, "a typo").unwrap();
@@ -113,7 +117,7 @@ fn a_directory_that_has_lost_its_key_keeps_its_files_once_its_store_is_reassigne
     let error = finish(kad_node().args(["run", "--data", path(dir.path())])).failure(2);
     assert!(error.contains("--reassign-store"), "{error}");
     let daemon = Daemon::start_in(dir.path(), &["--reassign-store"]);
-    assert_eq!(daemon.run(&["get", &key]).text(), "pinned");
+    assert_eq!(daemon.run(&["file", "get", &key]).text(), "pinned");
 }
 
 #[test]
@@ -132,8 +136,8 @@ fn the_config_file_selects_the_node_of_each_command_also_in_a_long_path() {
     let ask =
         |command: &[&str]| run(&[command, &["--json", "--config", path(&config)]].concat()).json();
     assert_eq!(
-        ask(&["put", "-"])["key"],
-        ask(&["pin", "ls"])["pins"][0]["key"]
+        ask(&["file", "put", "-"])["key"],
+        ask(&["file", "pin", "ls"])["pins"][0]["key"]
     );
     assert_eq!(ask(&["status", "--alive"])["id"], daemon.id);
     assert_eq!(ask(&["peers"])["peers"][0]["id"], first.id);
@@ -170,8 +174,8 @@ fn root_leaves_no_file_in_the_directory_of_another_user() {
         &["run", "--data", data][..],
         // The default directory is in a home that sudo has passed on.
         &["run"],
-        &["store", "copy", path(source.path()), data],
-        &["network", "new", "family", "--data", data],
+        &["admin", "store", "copy", path(source.path()), data],
+        &["member", "init", "family", "--data", data],
     ] {
         let error = finish(&mut at_home(foreign.path(), arguments)).failure(2);
         assert!(error.contains("sudo -u "), "{error}");
@@ -208,7 +212,10 @@ fn the_socket_of_another_user_is_refused() {
     fs::create_dir(&own).unwrap();
     fs::set_permissions(&own, Permissions::from_mode(0o700)).unwrap();
     symlink(foreign.join("api.sock"), own.join("api.sock")).unwrap();
-    for arguments in [&["put", "-"][..], &["put", "-", "--data", path(&own)]] {
+    for arguments in [
+        &["file", "put", "-"][..],
+        &["file", "put", "-", "--data", path(&own)],
+    ] {
         assert!(
             finish(&mut at_home(home.path(), arguments))
                 .failure(2)
@@ -252,7 +259,7 @@ fn silent_and_malformed_clients_delay_no_command_and_no_scrape() {
 fn tokens_are_private_and_outlast_a_restart_and_a_public_gateway_serves_only_pins() {
     let dir = tempfile::tempdir().unwrap();
     assert!(
-        run(&["token", "--data", path(dir.path())])
+        run(&["admin", "token", "--data", path(dir.path())])
             .failure(1)
             .contains("--api")
     );
@@ -268,7 +275,8 @@ fn tokens_are_private_and_outlast_a_restart_and_a_public_gateway_serves_only_pin
             ],
         );
         let [full, read] = tokens.get_or_insert_with(|| {
-            [&["token"][..], &["token", "--read-only"]].map(|command| daemon.run(command).text())
+            [&["admin", "token"][..], &["admin", "token", "--read-only"]]
+                .map(|command| daemon.run(command).text())
         });
         let status = |listener: &str, request: &str, token: &str| {
             let headers = format!("Host: node.test\r\nAuthorization: Bearer {}", token.trim());

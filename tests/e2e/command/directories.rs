@@ -1,4 +1,4 @@
-//! Directories and names: `put DIR`, `get --extract`, `ls`, `put --name` and `pin add --follow`.
+//! Directories and names with `file put`, `file get`, `file ls` and `file pin add --follow`.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -57,7 +57,7 @@ fn a_tree_has_one_key_and_one_pin_and_returns_with_its_modes_times_and_links() {
         text(
             &finish(
                 daemon
-                    .command(&["put", "--json", "."])
+                    .command(&["file", "put", "--json", "."])
                     .args(more)
                     .current_dir(&tree),
             )
@@ -72,6 +72,7 @@ fn a_tree_has_one_key_and_one_pin_and_returns_with_its_modes_times_and_links() {
         for part in ["", "sub"] {
             let copy = tempfile::tempdir().unwrap();
             let get = [
+                "file",
                 "get",
                 &format!("{reference}/{part}"),
                 "--extract",
@@ -82,13 +83,13 @@ fn a_tree_has_one_key_and_one_pin_and_returns_with_its_modes_times_and_links() {
             assert!(run(&get).failure(2).contains("not an empty directory"));
             assert!(snapshot(copy.path()) == snapshot(&tree.join(part)));
         }
-        let get = |part: &str| daemon.run(&["get", &format!("{reference}/{part}")]);
+        let get = |part: &str| daemon.run(&["file", "get", &format!("{reference}/{part}")]);
         assert!(get("sub/private").bytes() == noise(1, 600_000));
         assert_eq!(get("run").text(), "");
         assert!(get("sub").failure(2).contains("--extract"));
         assert!(get("link").failure(2).contains("symbolic link"));
         assert!(get("../x").failure(1).contains("is not in the directory"));
-        let listed = daemon.run(&["ls", &reference]).text();
+        let listed = daemon.run(&["file", "ls", &reference]).text();
         assert!(
             listed.contains("link@\n-rwxr-xr-x        0 B  2001-09-09 01:46:41 UTC  run\nd"),
             "{listed}"
@@ -121,21 +122,26 @@ fn files_with_any_name_are_restored_and_listed_without_control_characters() {
         fs::write(tree.join(&name), name.as_bytes()).unwrap();
     }
     let daemon = Daemon::with_data(&data, None);
-    let key = text(&daemon.run(&["put", "--json", path(&tree)]).json()["key"]);
+    let key = text(&daemon.run(&["file", "put", "--json", path(&tree)]).json()["key"]);
     assert_eq!(
         daemon
-            .run(&["get", "--json", &key, "--extract", path(&copy)])
+            .run(&["file", "get", "--json", &key, "--extract", path(&copy)])
             .json()["files"],
         1008
     );
     assert!(snapshot(&copy) == snapshot(&tree));
     for name in odd {
         assert_eq!(
-            finish(daemon.command(&["get"]).arg(Path::new(&key).join(&name))).bytes(),
+            finish(
+                daemon
+                    .command(&["file", "get"])
+                    .arg(Path::new(&key).join(&name))
+            )
+            .bytes(),
             name.as_bytes()
         );
     }
-    let listed = daemon.run(&["ls", &key]).text();
+    let listed = daemon.run(&["file", "ls", &key]).text();
     assert_eq!(listed.lines().count(), 1008);
     assert!(!listed.lines().any(|line| line.contains(char::is_control)));
 }
@@ -148,9 +154,10 @@ fn an_archive_with_path_traversal_is_refused_and_the_entry_is_named() {
     fs::write(tree.join("12345678"), "planted").unwrap();
     symlink(dir.path(), tree.join("link")).unwrap();
     let daemon = Daemon::with_data(&data, None);
-    let key = text(&daemon.run(&["put", "--json", path(&tree)]).json()["key"]);
+    let key = text(&daemon.run(&["file", "put", "--json", path(&tree)]).json()["key"]);
     let extract = |archive: &[u8]| {
         daemon.run(&[
+            "file",
             "get",
             &text(&daemon.put(archive, &[])["key"]),
             "--extract",
@@ -158,7 +165,7 @@ fn an_archive_with_path_traversal_is_refused_and_the_entry_is_named() {
         ])
     };
     for name in ["../plant", "link/new"] {
-        let mut archive = daemon.run(&["get", &key]).bytes();
+        let mut archive = daemon.run(&["file", "get", &key]).bytes();
         while let Some(at) = archive.windows(8).position(|bytes| bytes == b"12345678") {
             archive[at..at + 8].copy_from_slice(name.as_bytes());
         }
@@ -181,7 +188,7 @@ fn a_name_keeps_its_versions_and_a_follower_serves_it_without_its_owner() {
     for version in 1..=4 {
         assert_eq!(owner.put(&[version], &["--name=docs"])["version"], version);
     }
-    let listed = owner.run(&["pin", "ls", "--json", "docs"]).json();
+    let listed = owner.run(&["file", "pin", "ls", "--json", "docs"]).json();
     let versions: Vec<_> = listed["pins"]
         .as_array()
         .unwrap()
@@ -191,23 +198,25 @@ fn a_name_keeps_its_versions_and_a_follower_serves_it_without_its_owner() {
     assert_eq!(versions, [4, 3, 2, 1]);
     let name = format!("docs@{}", owner.id);
     let at = owner.bootstrap();
-    assert_eq!(run(&["get", &name, &at]).bytes(), [4]);
+    assert_eq!(run(&["file", "get", &name, &at]).bytes(), [4]);
     assert!(
-        run(&["get", "docs", &at])
+        run(&["file", "get", "docs", &at])
             .failure(2)
             .contains("docs@OWNER_ID")
     );
 
     assert!(
         owner
-            .run(&["pin", "add", "--follow", "--keep=1", &name])
+            .run(&["file", "pin", "add", "--follow", "--keep=1", &name])
             .failure(2)
             .contains("is not a mirrored name")
     );
     let mirror = Daemon::start_in(&dir.path().join("mirror"), &["--mode=client", &at]);
     assert_eq!(
         mirror
-            .run(&["pin", "add", "--json", "--follow", "--keep=1", &name])
+            .run(&[
+                "file", "pin", "add", "--json", "--follow", "--keep=1", &name
+            ])
             .json()["version"],
         4
     );
@@ -229,18 +238,20 @@ fn a_name_keeps_its_versions_and_a_follower_serves_it_without_its_owner() {
         || matches!(&mirror.pins()[..], [pin] if pin["version"] == 5),
     );
     assert_eq!(
-        owner.run(&["pin", "rm", "--json", "docs"]).json()["pins"],
+        owner.run(&["file", "pin", "rm", "--json", "docs"]).json()["pins"],
         2
     );
     owner.stop(Signal::SIGTERM);
     assert!(
         mirror
-            .run(&["get", &name])
+            .run(&["file", "get", &name])
             .failure(2)
             .contains("--secret-file")
     );
     assert_eq!(
-        mirror.run(&["get", &format!("{name}#{secret}")]).text(),
+        mirror
+            .run(&["file", "get", &format!("{name}#{secret}")])
+            .text(),
         "hidden"
     );
 }
@@ -250,7 +261,7 @@ fn the_data_directory_of_a_node_is_not_published_with_its_parent() {
     let home = tempfile::tempdir().unwrap();
     let data = home.path().join("node");
     let daemon = Daemon::with_data(&data, None);
-    let stored = daemon.run(&["put", path(home.path()), "--name=home"]);
+    let stored = daemon.run(&["file", "put", path(home.path()), "--name=home"]);
     assert!(
         stored
             .stderr
@@ -260,13 +271,13 @@ fn the_data_directory_of_a_node_is_not_published_with_its_parent() {
     );
     assert!(
         daemon
-            .run(&["get", "home/node/key"])
+            .run(&["file", "get", "home/node/key"])
             .stderr
             .contains("is not in the directory")
     );
     assert!(
         daemon
-            .run(&["put", path(&data)])
+            .run(&["file", "put", path(&data)])
             .stderr
             .contains("contains its private key")
     );
@@ -298,9 +309,16 @@ fn only_an_encrypted_put_stores_a_file_with_a_secret() {
     ]
     .map(|name| root.join(name));
     let [.., key, secret, laptop, phone] = &written;
-    run(&["key", "new", "--out", path(key)]).text();
+    run(&["admin", "key", "new", "--out", path(key)]).text();
     standalone
-        .run(&["put", "--json", path(&home), "--secret-file", path(secret)])
+        .run(&[
+            "file",
+            "put",
+            "--json",
+            path(&home),
+            "--secret-file",
+            path(secret),
+        ])
         .last_json();
     server
         .run(&["member", "add", "--quiet", "laptop", "--out", path(laptop)])
@@ -311,31 +329,33 @@ fn only_an_encrypted_put_stores_a_file_with_a_secret() {
         fs::copy(file, home.join(number.to_string())).unwrap();
     }
 
-    let plain = standalone.run(&["put", path(&home), "--name=plain"]);
+    let plain = standalone.run(&["file", "put", path(&home), "--name=plain"]);
     assert!(plain.status.success(), "{plain:?}");
     assert_eq!(
-        standalone.run(&["get", "plain/hash"]).text(),
+        standalone.run(&["file", "get", "plain/hash"]).text(),
         "5e".repeat(32)
     );
     let with_secret = format!("--secret-file={}", path(secret));
     standalone
-        .run(&["put", path(&home), "--name=encrypted", &with_secret])
+        .run(&["file", "put", path(&home), "--name=encrypted", &with_secret])
         .text();
     for (number, file) in written.iter().enumerate() {
         let skipped = format!("home/{number} is skipped: it is a file with a secret");
         assert!(plain.stderr.contains(&skipped), "{file:?}: {plain:?}");
-        let absent = standalone.run(&["get", &format!("plain/{number}")]);
+        let absent = standalone.run(&["file", "get", &format!("plain/{number}")]);
         assert!(
             absent.stderr.contains("is not in the directory"),
             "{file:?}"
         );
-        let stored = standalone.run(&["get", &format!("encrypted/{number}"), &with_secret]);
+        let stored = standalone.run(&["file", "get", &format!("encrypted/{number}"), &with_secret]);
         assert_eq!(stored.bytes(), fs::read(file).unwrap());
 
-        let refused = standalone.run(&["put", path(file)]).failure(2);
+        let refused = standalone.run(&["file", "put", path(file)]).failure(2);
         assert!(refused.contains("--encrypt"), "{file:?}: {refused}");
     }
-    standalone.run(&["put", path(key), "--encrypt"]).text();
+    standalone
+        .run(&["file", "put", path(key), "--encrypt"])
+        .text();
 }
 
 #[test]
@@ -346,7 +366,7 @@ fn one_secret_file_reads_all_versions_of_a_name_and_no_version_is_stored_without
     std::fs::create_dir(&folder).unwrap();
     std::fs::write(folder.join("note"), "private").unwrap();
     let put = |options: &[&str]| {
-        daemon.run(&[&["put", path(&folder), "--name=backup"], options].concat())
+        daemon.run(&[&["file", "put", path(&folder), "--name=backup"], options].concat())
     };
     let with_saved = format!("--secret-file={}", path(&saved));
 
@@ -365,6 +385,7 @@ fn one_secret_file_reads_all_versions_of_a_name_and_no_version_is_stored_without
         assert_eq!(
             daemon
                 .run(&[
+                    "file",
                     "get",
                     &format!("{}/note", text(&version["key"])),
                     &with_saved
@@ -375,7 +396,7 @@ fn one_secret_file_reads_all_versions_of_a_name_and_no_version_is_stored_without
     }
     assert!(
         daemon
-            .run(&["ls", "backup", &with_saved])
+            .run(&["file", "ls", "backup", &with_saved])
             .text()
             .contains("note")
     );

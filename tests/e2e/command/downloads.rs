@@ -43,6 +43,7 @@ fn relay(data: &Path, cuts: bool) -> TempDir {
 fn stalled_get(relay: &TempDir, reference: &str, target: &Path, count: usize) -> Child {
     let child = kad_node()
         .args([
+            "file",
             "get",
             reference,
             "-o",
@@ -69,7 +70,7 @@ fn a_download_continues_whenever_the_node_cuts_its_response() {
     let daemon = Daemon::with_data(data.path(), None);
     let key = text(&daemon.put(&content, &[])["key"]);
     let relay = relay(data.path(), true);
-    assert!(run(&["get", &key, "--data", path(relay.path())]).bytes() == content);
+    assert!(run(&["file", "get", &key, "--data", path(relay.path())]).bytes() == content);
 }
 
 #[test]
@@ -100,7 +101,7 @@ fn a_download_resumes_after_kill_9_and_is_correct_even_if_its_partial_file_was_d
         }
         assert_eq!(
             daemon
-                .run(&["get", "--json", &reference, "-o", path(&target)])
+                .run(&["file", "get", "--json", &reference, "-o", path(&target)])
                 .json()["resumed_bytes"],
             resumed
         );
@@ -140,7 +141,7 @@ fn a_planted_partial_file_is_refused() {
         planted.unwrap();
         assert!(
             daemon
-                .run(&["get", &reference, "-o", path(&target)])
+                .run(&["file", "get", &reference, "-o", path(&target)])
                 .failure(2)
                 .contains(path(&part))
         );

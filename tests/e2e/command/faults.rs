@@ -35,7 +35,7 @@ fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
     let dir = tempfile::tempdir().unwrap();
     let mut daemon = Daemon::with_data(dir.path(), None);
     let at = format!("--bootstrap={}", daemon.address);
-    let put = |bytes: &[u8]| run_with_input(&["put", "--json", &at, "-"], bytes);
+    let put = |bytes: &[u8]| run_with_input(&["file", "put", "--json", &at, "-"], bytes);
     let before = text(&put(b"before").json()["key"]);
     let stores = || run(&["ping", "--json", &daemon.address]).json()["stores"].clone();
     assert_eq!(stores(), json!(true));
@@ -43,7 +43,7 @@ fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
     limit_files(&daemon, "2000000");
     let large = tempfile::NamedTempFile::new().unwrap();
     fs::write(&large, noise(1, 4_000_000)).unwrap();
-    let refused = run(&["put", &at, path(large.path())]);
+    let refused = run(&["file", "put", &at, path(large.path())]);
     assert_eq!(refused.status.code(), Some(1));
     assert!(
         refused.stderr.contains("1 node fails or is overloaded"),
@@ -61,7 +61,7 @@ fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
     assert!(String::from_utf8_lossy(&status.stdout).contains("cannot access the disk"));
     let alive = run(&["status", "--alive", "--data", path(dir.path())]);
     assert!(alive.failure(3).contains("cannot access the disk"));
-    assert_eq!(run(&["get", &at, &before]).text(), "before");
+    assert_eq!(run(&["file", "get", &at, &before]).text(), "before");
 
     limit_files(&daemon, "unlimited");
     until("it stores again", || put(b"after").status.success());
@@ -77,7 +77,7 @@ fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
     let daemon = Daemon::with_data(dir.path(), None);
     let at = format!("--bootstrap={}", daemon.address);
     assert_eq!(
-        run(&["get", &at, &before]).text(),
+        run(&["file", "get", &at, &before]).text(),
         "before",
         "an acknowledged record was lost"
     );
@@ -115,8 +115,8 @@ fn stores_and_serves_with_its_log_at(stderr: Stdio) {
     let first: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
     let at = format!("--bootstrap={}", text(&first["addresses"][0]));
     let content = noise(1, 1_000_000);
-    let key = text(&run_with_input(&["put", "--json", &at, "-"], &content).json()["key"]);
-    assert!(run(&["get", &at, &key]).stdout == content);
+    let key = text(&run_with_input(&["file", "put", "--json", &at, "-"], &content).json()["key"]);
+    assert!(run(&["file", "get", &at, &key]).stdout == content);
     let pid = nix::unistd::Pid::from_raw(i32::try_from(child.id()).unwrap());
     nix::sys::signal::kill(pid, Signal::SIGTERM).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(0));

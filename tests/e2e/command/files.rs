@@ -30,6 +30,7 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
     let at = format!("--bootstrap={}", daemon.address);
 
     let put = finish(kad_node().env("RUST_LOG", "trace").args([
+        "file",
         "put",
         "--json",
         "--encrypt",
@@ -51,7 +52,7 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
         put.stderr
     );
 
-    let get = ["get", "--json", &at, "-o", path(&output)];
+    let get = ["file", "get", "--json", &at, "-o", path(&output)];
     let got = finish(
         kad_node()
             .env("RUST_LOG", "trace")
@@ -66,12 +67,12 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
     assert!(fs::read(&output).unwrap() == bytes);
     // Some editors begin a file with a byte order mark.
     let saved = format!("\u{feff}{reference}\r\n");
-    let piped = run_with_input(&["get", &at, "-"], saved.as_bytes());
+    let piped = run_with_input(&["file", "get", &at, "-"], saved.as_bytes());
     assert!(piped.status.success() && piped.stdout == bytes);
 
     fs::write(&output, "what was there before").unwrap();
     let other = "5e".repeat(32);
-    let plain = text(&run(&["put", "--json", &at, path(&input)]).json()["key"]);
+    let plain = text(&run(&["file", "put", "--json", &at, path(&input)]).json()["key"]);
     for (name, expected_text) in [
         (key.to_owned(), "its secret is missing; give KEY#SECRET"),
         (format!("{key}#{other}"), "does not belong to this file"),
@@ -96,7 +97,7 @@ fn standard_input_can_be_encrypted_and_its_holder_stores_no_plaintext() {
     let at = format!("--bootstrap={}", daemon.address);
     let plaintext = b"a word that is nowhere else";
     let report = run_with_input(
-        &["put", "--data", path(dir.path()), "--encrypt", "-"],
+        &["file", "put", "--data", path(dir.path()), "--encrypt", "-"],
         plaintext,
     )
     .text();
@@ -105,9 +106,9 @@ fn standard_input_can_be_encrypted_and_its_holder_stores_no_plaintext() {
         .next()
         .and_then(|line| line.strip_prefix("key      "))
         .unwrap();
-    assert_eq!(run(&["get", &at, key]).text().as_bytes(), plaintext);
+    assert_eq!(run(&["file", "get", &at, key]).text().as_bytes(), plaintext);
     assert!(report.contains("27 B in 1 chunk"), "{report}");
-    assert_eq!(daemon.run(&["get", key]).bytes(), plaintext);
+    assert_eq!(daemon.run(&["file", "get", key]).bytes(), plaintext);
     assert!(daemon.logged(&key[65..]).is_empty());
     daemon.stop(Signal::SIGTERM);
     let (_, secret) = key.split_once('#').unwrap();
@@ -163,7 +164,16 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
 
     let daemon = Daemon::with_data(&data, None);
     let at = format!("--bootstrap={}", daemon.address);
-    let put = run(&["put", "--json", "--parity", "4+2", &at, path(&input)]).json();
+    let put = run(&[
+        "file",
+        "put",
+        "--json",
+        "--parity",
+        "4+2",
+        &at,
+        path(&input),
+    ])
+    .json();
     assert_eq!(
         (put["chunks"].as_u64(), put["parity"].as_u64()),
         (Some(4), Some(2))
@@ -173,20 +183,20 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
 
     let (daemon, at) = without(daemon, &chunks[1..3]);
     let get = |at: &str, more: &[&str]| {
-        let arguments = ["get", &key, at, "-o", path(&output), "--json"];
+        let arguments = ["file", "get", &key, at, "-o", path(&output), "--json"];
         run(&[arguments.as_slice(), more].concat())
     };
     get(&at, &[]).json();
     assert!(fs::read(&output).unwrap() == bytes);
     let are_stored = || {
         [1, 2].map(|lost| {
-            run(&["get", &chunks[lost].to_string(), &at])
+            run(&["file", "get", &chunks[lost].to_string(), &at])
                 .status
                 .success()
         })
     };
     assert_eq!(are_stored(), [false; 2]);
-    daemon.run(&["pin", "add", &key]).text();
+    daemon.run(&["file", "pin", "add", &key]).text();
     assert_eq!(are_stored(), [true; 2], "pinning has restored the chunks");
 
     fs::write(&output, "what was there before").unwrap();
@@ -222,7 +232,7 @@ fn put_warns_if_a_file_changes_while_it_is_read() {
         }
     });
     until("it warns", || {
-        run(&["put", &at, path(&busy)])
+        run(&["file", "put", &at, path(&busy)])
             .stderr
             .contains("busy changed while it was read")
     });
@@ -234,13 +244,13 @@ fn an_interrupted_download_leaves_one_partial_file_and_the_next_attempt_complete
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
     let content = noise(1, 8_000_000);
-    let put = run_with_input(&["put", "-", &at, "--json"], &content).json();
+    let put = run_with_input(&["file", "put", "-", &at, "--json"], &content).json();
     let key = text(&put["key"]);
     let out = dir.path().join("film");
     let part = dir.path().join(format!("film.{}.part", &key[..16]));
 
     let child = kad_node()
-        .args(["get", &key, &at, "-o", path(&out)])
+        .args(["file", "get", &key, &at, "-o", path(&out)])
         .spawn()
         .unwrap();
     until("the partial file grows", || {
@@ -261,7 +271,7 @@ fn an_interrupted_download_leaves_one_partial_file_and_the_next_attempt_complete
     assert_eq!(left, [part]);
 
     daemon.signal(Signal::SIGCONT);
-    run(&["get", &key, &at, "-o", path(&out)]).text();
+    run(&["file", "get", &key, &at, "-o", path(&out)]).text();
     assert!(fs::read(&out).unwrap() == content);
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }

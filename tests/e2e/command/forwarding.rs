@@ -1,4 +1,4 @@
-//! `service`, `forward`, and `connect` to a service, outside a network of members.
+//! `service add`, `service forward`, and `service connect` to a service, outside a network of members.
 
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -73,7 +73,7 @@ fn a_service_serves_its_allowed_peer_and_refuses_others_with_the_reason() {
     thread::scope(|scope| {
         for n in 0..8 {
             let at = &forwarding.at;
-            let mut connect = laptop.command(&["connect", &web]);
+            let mut connect = laptop.command(&["service", "connect", &web]);
             scope.spawn(move || {
                 let question = noise(n as u64, 100_000 * n);
                 let answer: Vec<_> = question.iter().rev().copied().collect();
@@ -84,10 +84,10 @@ fn a_service_serves_its_allowed_peer_and_refuses_others_with_the_reason() {
         }
     });
     assert_eq!(
-        feed(&mut home.command(&["connect", "web"]), b"drawer").bytes(),
+        feed(&mut home.command(&["service", "connect", "web"]), b"drawer").bytes(),
         b"reward"
     );
-    let stranger = run(&["connect", &web, &laptop.bootstrap()]).failure(1);
+    let stranger = run(&["service", "connect", &web, &laptop.bootstrap()]).failure(1);
     assert!(
         stranger.contains("does not admit") && stranger.contains("--allow"),
         "{stranger}"
@@ -96,7 +96,7 @@ fn a_service_serves_its_allowed_peer_and_refuses_others_with_the_reason() {
     // An announcement alone leads nowhere, and a service needs a list of peers.
     assert!(
         laptop
-            .run(&["forward", "web", "0"])
+            .run(&["service", "forward", "web", "0"])
             .failure(2)
             .contains("web@ID")
     );
@@ -120,13 +120,17 @@ fn a_service_serves_its_allowed_peer_and_refuses_others_with_the_reason() {
     ])
     .text();
     assert_eq!(
-        run_with_input(&["connect", &web, "-q", &laptop.bootstrap()], b"drawer").bytes(),
+        run_with_input(
+            &["service", "connect", &web, "-q", &laptop.bootstrap()],
+            b"drawer"
+        )
+        .bytes(),
         b"reward"
     );
     home.run(&["service", "rm", "web"]).text();
     assert!(
         laptop
-            .run(&["connect", &web])
+            .run(&["service", "connect", &web])
             .failure(1)
             .contains("service add")
     );
@@ -145,7 +149,7 @@ fn an_upgrade_reaches_a_unix_socket_and_a_token_reaches_only_this_machine() {
     });
     let (home, laptop, web) = with_service(dir.path(), socket.to_str().unwrap());
     let api = text(&laptop.started["api"]);
-    let token = laptop.run(&["token"]).text();
+    let token = laptop.run(&["admin", "token"]).text();
     let headers = format!("Host: localhost\r\nAuthorization: Bearer {}", token.trim());
     let mut stream = TcpStream::connect(&api).unwrap();
     let upgrade = "Connection: Upgrade\r\nUpgrade: kad-tunnel";
@@ -198,7 +202,7 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// A `kad-node forward` of one port. Killed when dropped.
+/// A `kad-node service forward` of one port. Killed when dropped.
 struct Forwarding {
     child: KillOnDrop,
     stdout: BufReader<ChildStdout>,
@@ -209,7 +213,7 @@ struct Forwarding {
 impl Forwarding {
     fn start(daemon: &Daemon, service: &str) -> Self {
         let mut child = daemon
-            .command(&["forward", service, "0", "--json"])
+            .command(&["service", "forward", service, "0", "--json"])
             .stderr(Stdio::inherit())
             .spawn()
             .unwrap();
@@ -284,7 +288,7 @@ fn a_connection_that_is_reset_at_one_end_is_reset_at_the_other() {
 
     // A pipe cannot be reset, so the exit status reports it.
     let connecting = laptop
-        .command(&["connect", &web])
+        .command(&["service", "connect", &web])
         .stdin(Stdio::piped())
         .spawn()
         .unwrap();

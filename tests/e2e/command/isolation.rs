@@ -35,9 +35,9 @@ fn only_the_owner_can_read_a_data_directory_and_an_exposed_key_gives_a_warning()
         assert_eq!(mode(file), 0o600, "{}", file.display());
     }
     let key = data.join("key");
-    run(&["key", "show", path(&key)]).text();
+    run(&["admin", "key", "show", path(&key)]).text();
     fs::set_permissions(&key, Permissions::from_mode(0o644)).unwrap();
-    let shown = run(&["key", "show", path(&key)]);
+    let shown = run(&["admin", "key", "show", path(&key)]);
     assert!(
         shown.status.success() && shown.stderr.contains("chmod 600"),
         "{shown:?}"
@@ -51,27 +51,36 @@ fn fetched_files_keep_the_mode_of_the_replaced_file_and_decrypted_ones_are_priva
     let at = format!("--bootstrap={}", daemon.address);
     let file = dir.path().join("file");
     fs::write(&file, "to be kept").unwrap();
-    let plain = run(&["put", &at, path(&file)]).text();
+    let plain = run(&["file", "put", &at, path(&file)]).text();
     assert!(
         plain.contains("not encrypted") && plain.contains("--encrypt"),
         "{plain}"
     );
     let plain = plain.split_whitespace().nth(1).unwrap();
-    let encrypted = run(&["put", &at, "--json", "--encrypt", path(&file)]).json();
+    let encrypted = run(&["file", "put", &at, "--json", "--encrypt", path(&file)]).json();
     assert!(encrypted["secret"].is_string());
     let encrypted = text(&encrypted["reference"]);
 
     let copy = dir.path().join("copy");
-    run(&["get", &at, &encrypted, "-o", path(&copy)]).text();
+    run(&["file", "get", &at, &encrypted, "-o", path(&copy)]).text();
     assert_eq!(mode(&copy), 0o600);
     for kept in [0o640, 0o600] {
         fs::set_permissions(&copy, Permissions::from_mode(kept)).unwrap();
-        run(&["get", &at, plain, "-o", path(&copy)]).text();
+        run(&["file", "get", &at, plain, "-o", path(&copy)]).text();
         assert_eq!(mode(&copy), kept);
-        run(&["get", &at, &encrypted, "-o", path(&copy)]).text();
+        run(&["file", "get", &at, &encrypted, "-o", path(&copy)]).text();
         assert_eq!(mode(&copy), 0o600);
     }
-    let refused = run(&["get", &at, plain, "--max-bytes", "9", "-o", path(&copy)]);
+    let refused = run(&[
+        "file",
+        "get",
+        &at,
+        plain,
+        "--max-bytes",
+        "9",
+        "-o",
+        path(&copy),
+    ]);
     assert!(
         refused.stderr.contains("10 bytes") && refused.stderr.contains("--max-bytes"),
         "{refused:?}"
@@ -121,12 +130,12 @@ async fn an_endless_file_is_refused_before_anything_is_written() {
     let at = format!("--bootstrap={}", daemon.address);
     let file = dir.path().join("file");
     let copy = dir.path().join("copy");
-    let refused = run(&["get", &at, &key, "-o", path(&copy)]).failure(2);
+    let refused = run(&["file", "get", &at, &key, "-o", path(&copy)]).failure(2);
     assert!(refused.contains(&bytes.to_string()), "{refused}");
     // As with > file in a shell.
     let output = fs::File::create(&file).unwrap();
     let refused = kad_node()
-        .args(["get", &at, &key])
+        .args(["file", "get", &at, &key])
         .stdout(output)
         .output()
         .unwrap();

@@ -1,20 +1,20 @@
-//! The command `kv`, with running nodes and with temporary nodes.
+//! `put`, `get`, `rm` and `watch`, with running nodes and with temporary nodes.
 
 use std::process::Stdio;
 
 use nix::sys::signal::Signal;
 
-use crate::command::process::{Daemon, feed, noise, read_lines, run, text};
+use crate::command::process::{Daemon, feed, finish, noise, path, read_lines, run, text};
 
 #[test]
 fn a_value_is_written_read_watched_and_deleted_through_any_node() {
     let root = tempfile::tempdir().unwrap();
     let first = Daemon::with_data(&root.path().join("first"), None);
-    first.run(&["kv", "get", "city"]).failure(1);
-    first.run(&["kv", "put", "city", "Paris"]).text();
+    first.run(&["get", "city"]).failure(1);
+    first.run(&["put", "city", "Paris"]).text();
     let second = Daemon::with_data(&root.path().join("second"), Some(&first));
-    assert_eq!(second.run(&["kv", "get", "city"]).bytes(), b"Paris");
-    let read = run(&["kv", "get", "city", "--json", &second.bootstrap()]).json();
+    assert_eq!(second.run(&["get", "city"]).bytes(), b"Paris");
+    let read = run(&["get", "city", "--json", &second.bootstrap()]).json();
     assert_eq!(text(&read["writer"]), first.id);
     assert_eq!(first.pins()[0]["kind"], "pair");
     let lookup = second.run(&["lookup", "city", "--json"]).json();
@@ -26,7 +26,7 @@ fn a_value_is_written_read_watched_and_deleted_through_any_node() {
             .contains(&read["writer"])
     );
 
-    let mut watch = first.command(&["kv", "watch", "city", "--count=5"]);
+    let mut watch = first.command(&["watch", "city", "--count=5"]);
     let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
     let lines = read_lines(watch.stdout.take().unwrap());
     let expect = |part: &str| {
@@ -36,20 +36,20 @@ fn a_value_is_written_read_watched_and_deleted_through_any_node() {
         assert!(line.contains(part), "{line}");
     };
     expect("\"Paris\", 5 bytes, written by");
-    run(&["kv", "put", "city", "Rome", "--ttl=3s", &second.bootstrap()]).text();
+    run(&["put", "city", "Rome", "--ttl=3s", &second.bootstrap()]).text();
     expect("\"Rome\"");
     expect("expired");
     assert!(
         first.pins().is_empty(),
         "the overwritten value is not renewed"
     );
-    second.run(&["kv", "put", "city", "-1"]).text();
+    second.run(&["put", "city", "-1"]).text();
     expect("\"-1\"");
-    first.run(&["kv", "rm", "city"]).text();
+    first.run(&["rm", "city"]).text();
     expect("deleted");
     assert!(watch.wait().unwrap().success());
-    second.run(&["kv", "get", "city"]).failure(1);
-    let again = second.run(&["kv", "rm", "city", "--json"]);
+    second.run(&["get", "city"]).failure(1);
+    let again = second.run(&["rm", "city", "--json"]);
     assert_eq!(again.status.code(), Some(0), "{again:?}");
     assert_eq!(again.stderr, "warning: the key had no value\n");
     assert!(again.last_json()["previous"].is_null());
@@ -61,9 +61,9 @@ fn a_write_that_takes_longer_than_its_lifetime_says_so() {
     let writer = Daemon::with_data(&root.path().join("writer"), None);
     let holder = Daemon::with_data(&root.path().join("holder"), Some(&writer));
     let frozen = Daemon::with_data(&root.path().join("frozen"), Some(&holder));
-    frozen.run(&["kv", "put", "city", "Paris"]).text();
+    frozen.run(&["put", "city", "Paris"]).text();
     frozen.signal(Signal::SIGSTOP);
-    let written = writer.run(&["kv", "put", "city", "Rome", "--ttl=1s"]);
+    let written = writer.run(&["put", "city", "Rome", "--ttl=1s"]);
     assert!(
         written.stderr.contains("give a longer --ttl"),
         "{written:?}"
@@ -76,23 +76,83 @@ fn any_key_and_any_bytes_up_to_the_limits_are_stored() {
     let node = Daemon::with_data(root.path(), None);
     let value = noise(1, 65_536);
     for key in ["a/b/../c/", "..", "100% #?", "München", &"k".repeat(1024)] {
-        feed(&mut node.command(&["kv", "put", key]), &value).text();
-        assert_eq!(node.run(&["kv", "get", key]).bytes(), value, "{key}");
+        feed(&mut node.command(&["put", key, "-"]), &value).text();
+        assert_eq!(node.run(&["get", key]).bytes(), value, "{key}");
     }
-    let error = feed(
-        &mut node.command(&["kv", "put", "key", "-"]),
-        &noise(1, 65_537),
-    )
-    .failure(2);
+    let error = feed(&mut node.command(&["put", "key", "-"]), &noise(1, 65_537)).failure(2);
     assert!(error.contains("limit of 65536 bytes"), "{error}");
-    let error = node
-        .run(&["kv", "put", "key", "value", "--ttl=8d"])
-        .failure(2);
+    let error = node.run(&["put", "key", "value", "--ttl=8d"]).failure(2);
     assert!(error.contains("at most 7 days"), "{error}");
     for key in ["", &"k".repeat(1025)] {
-        let refused = node.run(&["kv", "put", key, "value"]);
+        let refused = node.run(&["put", key, "value"]);
         assert_eq!(refused.status.code(), Some(2), "{refused:?}");
     }
+}
+
+#[test]
+fn a_missing_value_is_refused_and_changes_nothing() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Daemon::with_data(root.path(), None);
+    for group in [&[][..], &["record"]] {
+        let command = |arguments: &[&str]| node.command(&[group, arguments].concat());
+        finish(&mut command(&["put", "city", "Paris"])).text();
+
+        // The shell removes an unset variable from `put city $UNSET`.
+        for input in [&b""[..], b"Rome"] {
+            let refused = feed(&mut command(&["put", "city"]), input);
+            assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+            assert_eq!(finish(&mut command(&["get", "city"])).bytes(), b"Paris");
+        }
+
+        feed(&mut command(&["put", "city", "-"]), b"Rome").text();
+        assert_eq!(finish(&mut command(&["get", "city"])).bytes(), b"Rome");
+    }
+}
+
+#[test]
+fn commands_for_pairs_and_for_files_name_each_other() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Daemon::with_data(&root.path().join("node"), None);
+    let notes = root.path().join("notes.txt");
+    std::fs::write(&notes, "to be kept").unwrap();
+
+    let error = node.run(&["put", path(&notes), "--json"]).failure(2);
+    assert!(error.contains("'kad-node file put FILE'"), "{error}");
+    assert!(node.pins().is_empty());
+
+    let stored = node.put(b"a file", &["--name=docs"]);
+    for reference in [text(&stored["key"]), format!("docs@{}/a", node.id)] {
+        let error = node.run(&["get", &reference]).failure(1);
+        assert!(error.contains("'kad-node file get'"), "{error}");
+    }
+    let error = node.run(&["get", "city"]).failure(1);
+    assert!(!error.contains("file"), "{error}");
+
+    node.run(&["put", "city", "Paris"]).text();
+    let error = node.run(&["file", "get", "city"]).failure(1);
+    assert!(error.contains("'kad-node get city'"), "{error}");
+}
+
+#[test]
+fn a_flag_without_an_effect_is_refused() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Daemon::with_data(root.path(), None);
+    let bootstrap = node.bootstrap();
+    for flag in ["--copies=1", "--parity=none"] {
+        let error = run(&["put", "city", "Paris", flag, &bootstrap]).failure(2);
+        assert!(error.contains("unexpected argument"), "{error}");
+    }
+    for flag in [
+        "--no-mdns",
+        "--network-kind=open",
+        "--allow-private-addresses",
+    ] {
+        let error = node.run(&["put", "city", "Paris", flag]).failure(2);
+        assert!(error.contains("no effect on the running node"), "{error}");
+    }
+    node.run(&["get", "city"]).failure(1);
+
+    run(&["put", "city", "Paris", "--no-mdns", &bootstrap]).text();
 }
 
 /// Replaces each of five daemons by a new id, without a `leave`, and writes after each replacement.
@@ -108,7 +168,7 @@ fn replace_each_daemon(times: usize) {
     let end = 5 + 5 * times;
     for number in 5..end {
         daemons[number % 4]
-            .run(&["kv", "put", &number.to_string(), "value"])
+            .run(&["put", &number.to_string(), "value"])
             .text();
         let signal = [Signal::SIGKILL, Signal::SIGTERM][number % 2];
         let oldest = daemons.remove(0);
@@ -120,7 +180,7 @@ fn replace_each_daemon(times: usize) {
     for number in 5..end {
         assert_eq!(
             daemons[number % 5]
-                .run(&["kv", "get", &number.to_string()])
+                .run(&["get", &number.to_string()])
                 .bytes(),
             b"value"
         );

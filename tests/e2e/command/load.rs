@@ -38,6 +38,7 @@ fn pauses_of_all_servers_fail_no_put() {
         let file = machines.file(8_000_000);
         let mut command = kad_node();
         command.args([
+            "file",
             "put",
             "--json",
             path(&file),

@@ -256,7 +256,7 @@ impl Machines {
         let machine = &self.all[index];
         let is_small = self.all.iter().any(|other| other.limit > machine.limit);
         command
-            .args(["put", "--json", "--data", path(&machine.data)])
+            .args(["file", "put", "--json", "--data", path(&machine.data)])
             .args(is_small.then_some("--ttl=24h"));
         command
     }
@@ -302,7 +302,7 @@ impl Machines {
         assert!(!self.acknowledged.is_empty());
         for (key, file) in &self.acknowledged {
             assert!(
-                self.all[index].run(&["get", key]).bytes() == fs::read(file).unwrap(),
+                self.all[index].run(&["file", "get", key]).bytes() == fs::read(file).unwrap(),
                 "{key} differs"
             );
         }

@@ -40,7 +40,7 @@ fn nodes_keep_their_data_when_they_create_or_join_a_network_and_names_replace_id
     home.stop(Signal::SIGKILL);
 
     let created = server
-        .run(&["network", "new", "family", "--member", "server"])
+        .run(&["member", "init", "family", "--member", "server"])
         .text();
     assert!(created.contains("Keep a copy"), "{created}");
     assert_eq!(member(&server, "server")["id"], server.id);
@@ -52,7 +52,7 @@ fn nodes_keep_their_data_when_they_create_or_join_a_network_and_names_replace_id
         member(&laptop, "home")["state"] == "online"
     });
     for (key, name) in keys.iter().zip(["server", "home"]) {
-        assert_eq!(laptop.run(&["get", key]).text(), name);
+        assert_eq!(laptop.run(&["file", "get", key]).text(), name);
         assert_eq!(
             laptop
                 .run(&["record", "get", &format!("motd@{name}")])
@@ -85,7 +85,7 @@ fn nodes_keep_their_data_when_they_create_or_join_a_network_and_names_replace_id
     assert_eq!([&stored["wanted"], &stored["parity"]], [2, 0]);
     assert!(
         server
-            .run(&["forget", "home"])
+            .run(&["admin", "forget", "home"])
             .failure(1)
             .contains("home still answers")
     );
@@ -133,7 +133,7 @@ fn a_revocation_reaches_an_offline_member_after_the_authority_has_left() {
 
     let again = off.add_member(root, "stolen", &[&authority, "--inherit"]);
     assert_ne!(again.id, stolen.id);
-    assert_eq!(again.run(&["get", &key]).text(), "remains");
+    assert_eq!(again.run(&["file", "get", &key]).text(), "remains");
 }
 
 #[test]
@@ -164,11 +164,11 @@ fn mistakes_are_refused_and_change_nothing() {
     let authority = file("server/authority.key");
     let key = fs::read_to_string(&authority).unwrap();
     for (command, expected) in [
-        (&["network", "new", "second"][..], "already a member"),
+        (&["member", "init", "second"][..], "already a member"),
         (
             &[
-                "network",
-                "new",
+                "member",
+                "init",
                 "second",
                 "--member=a",
                 "--data",
@@ -186,7 +186,7 @@ fn mistakes_are_refused_and_change_nothing() {
         ),
         (&["member", "revoke", "server"], "itself"),
         (&["member", "revoke", "new"], "no member is named new"),
-        (&["crawl"], "member ls"),
+        (&["admin", "crawl"], "member ls"),
         (
             &["run", "--data", &file("home"), "--mode=client"],
             "client mode",
@@ -239,14 +239,14 @@ fn joining_fails_with_a_file_that_is_in_use_or_revoked() {
     assert!(home.run(&["status", "--wait"]).status.success());
 
     let other = Daemon::start_in(&root.join("other"), &[]);
-    let reused = other.run(&["network", "join", path(&new)]);
+    let reused = other.run(&["member", "join", path(&new)]);
     assert!(
         !reused.status.success() && reused.stderr.contains("one machine only"),
         "{}",
         reused.stderr
     );
 
-    let join_again = || run(&["network", "join", path(&old), "--data", path(&data)]).failure(2);
+    let join_again = || run(&["member", "join", path(&old), "--data", path(&data)]).failure(2);
     assert!(join_again().contains("revoked"));
     let id = home.id.clone();
     home.stop(Signal::SIGTERM);
@@ -268,9 +268,12 @@ fn the_first_member_on_an_empty_disk_accepts_no_version_before_it_has_met_a_memb
     let data = root.join("new");
     let join = format!("--join={}", root.join("server/member.json").display());
     let server = Daemon::start_in(&data, &[&join]);
-    let refused = feed(&mut server.command(&["put", "-", "--name=docs"]), b"new");
+    let refused = feed(
+        &mut server.command(&["file", "put", "-", "--name=docs"]),
+        b"new",
+    );
     assert!(!refused.status.success());
-    let listed = server.run(&["pin", "ls", "--json"]);
+    let listed = server.run(&["file", "pin", "ls", "--json"]);
     assert!(listed.status.success(), "{listed:?}");
     assert!(
         listed.stderr.contains("no other member answers"),

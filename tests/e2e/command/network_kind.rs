@@ -43,8 +43,8 @@ fn the_kind_of_network_is_recorded_and_only_the_setting_changes_it() {
 fn a_public_bootstrap_node_makes_a_network_open_unless_it_has_members() {
     let dir = tempfile::tempdir().unwrap();
     run(&[
-        "network",
-        "new",
+        "member",
+        "init",
         "family",
         "--member=server",
         "--data",
@@ -74,9 +74,13 @@ fn a_node_without_a_network_serves_only_its_own_commands_until_it_gets_one() {
         "{shown}"
     );
     let key = text(
-        &run_with_input(&[&["put", "--json", "-"], &data[..]].concat(), b"hello").json()["key"],
+        &run_with_input(
+            &[&["file", "put", "--json", "-"], &data[..]].concat(),
+            b"hello",
+        )
+        .json()["key"],
     );
-    let crawl = run(&[&["crawl", "--json"], &data[..]].concat());
+    let crawl = run(&[&["admin", "crawl", "--json"], &data[..]].concat());
     assert_eq!(
         crawl.status.code(),
         Some(0),
@@ -90,7 +94,7 @@ fn a_node_without_a_network_serves_only_its_own_commands_until_it_gets_one() {
     member.wait_for_contact(&second.id);
     assert_eq!(status(dir.path())["network_kind"], "private");
     assert_eq!(
-        run(&["get", &key, "--bootstrap", &second.address]).stdout,
+        run(&["file", "get", &key, "--bootstrap", &second.address]).stdout,
         b"hello"
     );
     member.stop(Signal::SIGTERM);
@@ -117,7 +121,7 @@ fn max_storage_limits_the_store_as_a_flag_and_as_a_config_key() {
         let daemon = Daemon::start(&options);
         let put = |seed| {
             run_with_input(
-                &["put", "--bootstrap", &daemon.address, "-"],
+                &["file", "put", "--bootstrap", &daemon.address, "-"],
                 &noise(seed, 200_000),
             )
         };

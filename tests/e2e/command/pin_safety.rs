@@ -66,6 +66,7 @@ fn keep_drops_old_versions_only_after_a_complete_put_with_all_copies() {
     let put = |content: &[u8], options: &[&str]| {
         let tree = tree(root, content);
         let arguments = [
+            "file",
             "put",
             path(&tree),
             "--name",
@@ -102,14 +103,17 @@ fn keep_drops_old_versions_only_after_a_complete_put_with_all_copies() {
     let short = put(b"5", &["--exclude", "d*"]);
     assert!(short.status.success() && short.stderr.contains("--keep has dropped no version"));
     assert_eq!(versions(&home.pins().into()), [5, 4]);
-    let listed = home.run(&["pin", "ls"]).text();
+    let listed = home.run(&["file", "pin", "ls"]).text();
     assert!(listed.contains("too few copies  2 of 3  home"), "{listed}");
 
-    let removed = home.run(&["pin", "ls", "--removed", "--json"]).json();
+    let removed = home
+        .run(&["file", "pin", "ls", "--removed", "--json"])
+        .json();
     assert_eq!(versions(&removed["pins"]), [3, 2, 1]);
-    home.run(&["pin", "add", &text(&first["key"])]).text();
+    home.run(&["file", "pin", "add", &text(&first["key"])])
+        .text();
     assert_eq!(versions(&home.pins().into()), [5, 4, 1]);
-    let collected = home.run(&["gc"]).text();
+    let collected = home.run(&["file", "gc"]).text();
     assert!(
         collected.contains("can no longer restore 2 removed pins"),
         "{collected}"
@@ -121,12 +125,23 @@ fn an_empty_mount_point_creates_no_new_version() {
     let root = tempfile::tempdir().unwrap();
     let node = Daemon::with_data(&root.path().join("node"), None);
     let tree = tree(root.path(), b"photo");
-    let put = ["put", path(&tree), "--name", "photos", "--keep", "1"];
+    let put = [
+        "file",
+        "put",
+        path(&tree),
+        "--name",
+        "photos",
+        "--keep",
+        "1",
+    ];
     node.run(&put).text();
     fs::remove_file(tree.join("file")).unwrap();
     fs::create_dir(tree.join("mount point")).unwrap();
     assert!(node.run(&put).failure(1).contains("--allow-empty"));
-    let from_stdin = feed(&mut node.command(&["put", "-", "--name", "photos"]), b"");
+    let from_stdin = feed(
+        &mut node.command(&["file", "put", "-", "--name", "photos"]),
+        b"",
+    );
     assert!(from_stdin.failure(1).contains("--allow-empty"));
     assert_eq!(versions(&node.pins().into()), [1]);
 
@@ -144,18 +159,19 @@ fn a_lost_chunk_is_named_by_each_command_and_costs_only_its_files() {
     for (number, photo) in photos.iter().enumerate() {
         fs::write(tree.join(format!("photo {number}")), photo).unwrap();
     }
-    a.run(&["put", path(&tree), "--name", "photos"]).text();
+    a.run(&["file", "put", path(&tree), "--name", "photos"])
+        .text();
 
     damage(&root.join("a"), &photos[0][CHUNK..]);
-    let repaired = b.run(&["pin", "verify", "photos"]).text();
+    let repaired = b.run(&["file", "pin", "verify", "photos"]).text();
     assert!(repaired.contains("1 damaged, 1 restored"), "{repaired}");
 
     for member in ["a", "b"] {
         damage(&root.join(member), &photos[1][CHUNK..]);
     }
-    let verified = a.run(&["pin", "verify"]);
+    let verified = a.run(&["file", "pin", "verify"]);
     assert!(verified.status.code() == Some(1) && stdout(&verified).contains("unreadable"));
-    assert!(b.run(&["pin", "ls"]).text().contains("unreadable"));
+    assert!(b.run(&["file", "pin", "ls"]).text().contains("unreadable"));
     let status = stdout(&b.run(&["status"]));
     assert!(
         status.contains("unreadable, as chunks are missing: photos@a version 1"),
@@ -168,13 +184,13 @@ fn a_lost_chunk_is_named_by_each_command_and_costs_only_its_files() {
     );
 
     let copy = root.join("copy");
-    let extracted = b.run(&["get", "photos", "--extract", path(&copy)]);
+    let extracted = b.run(&["file", "get", "photos", "--extract", path(&copy)]);
     assert!(extracted.status.code() == Some(1) && extracted.stderr.contains("photo 1"));
     for (number, photo) in photos.iter().enumerate() {
         let restored = fs::read(copy.join(format!("photo {number}"))).ok();
         assert!(restored.as_ref() == (number != 1).then_some(photo));
     }
-    b.run(&["leave", "--force"]);
+    b.run(&["admin", "leave", "--force"]);
     assert_eq!(b.wait().0, Some(0));
     a.run(&["member", "revoke", "b", "--force"]).text();
 }
@@ -210,7 +226,7 @@ fn a_stolen_member_can_remove_only_its_own_pins_and_one_command_restores_them() 
     thread::sleep(Duration::from_millis(1100));
 
     for target in ["notes", "site", "site@server", &key] {
-        laptop.run(&["pin", "rm", target]).failure(2);
+        laptop.run(&["file", "pin", "rm", target]).failure(2);
     }
     laptop.put(b"forged", &["--name", "docs", "--keep", "1"]);
     let restore = ["member", "restore", "laptop", "--at", &before];
@@ -225,7 +241,7 @@ fn a_stolen_member_can_remove_only_its_own_pins_and_one_command_restores_them() 
         restored.contains("restored 1 removed pin\nkept 1 later pin"),
         "{restored}"
     );
-    assert_eq!(server.run(&["get", "docs"]).text(), "real");
+    assert_eq!(server.run(&["file", "get", "docs"]).text(), "real");
     server
         .run(&[&restore[..], &["--remove-later"]].concat())
         .text();
@@ -237,10 +253,17 @@ fn a_stolen_member_can_remove_only_its_own_pins_and_one_command_restores_them() 
             .failure(2)
             .contains("--inherit")
     );
-    server.run(&["pin", "rm", "docs@laptop"]).failure(2);
+    server.run(&["file", "pin", "rm", "docs@laptop"]).failure(2);
     let authority = root.join("server/authority.key");
     server
-        .run(&["pin", "rm", "docs@laptop", "--authority", path(&authority)])
+        .run(&[
+            "file",
+            "pin",
+            "rm",
+            "docs@laptop",
+            "--authority",
+            path(&authority),
+        ])
         .text();
     assert_eq!(server.pins().len(), 2);
 }

@@ -1,4 +1,4 @@
-//! `pin add`, `pin ls` and `pin rm`, and the pins of `put`.
+//! `file pin add`, `ls` and `rm`, and the pins of `file put`.
 
 use std::fs;
 use std::io::Write as _;
@@ -15,7 +15,7 @@ use crate::command::process::{
 /// Stores data through a temporary node, and returns its key alone and with its secret.
 fn put(holder: &Daemon, bytes: &[u8], more: &[&str]) -> (String, String) {
     let report = run_with_input(
-        &[&["put", "--json", &holder.bootstrap(), "-"], more].concat(),
+        &[&["file", "put", "--json", &holder.bootstrap(), "-"], more].concat(),
         bytes,
     )
     .json();
@@ -38,7 +38,7 @@ fn pinned_files_survive_the_loss_of_all_other_holders_and_a_restart() {
     for (more, seed) in options.into_iter().zip(1..) {
         let bytes = noise(seed, 600_000);
         let (key, reference) = put(&holder, &bytes, more);
-        let pin = laptop.run(&["pin", "add", "--json", &key]).json();
+        let pin = laptop.run(&["file", "pin", "add", "--json", &key]).json();
         assert!(
             pin["state"] == "pinned" && pin["bytes"].as_u64() >= Some(600_000),
             "{pin}"
@@ -47,12 +47,12 @@ fn pinned_files_survive_the_loss_of_all_other_holders_and_a_restart() {
     }
     holder.kill();
     for (bytes, reference) in &files {
-        assert!(laptop.run(&["get", reference]).bytes() == *bytes);
+        assert!(laptop.run(&["file", "get", reference]).bytes() == *bytes);
     }
     assert_eq!(laptop.stop(Signal::SIGTERM).0, Some(0));
     let server = Daemon::start_in(dir.path(), &["--mode=server"]);
     for (bytes, reference) in &files {
-        assert!(run(&["get", &server.bootstrap(), reference]).bytes() == *bytes);
+        assert!(run(&["file", "get", &server.bootstrap(), reference]).bytes() == *bytes);
     }
 }
 
@@ -68,7 +68,7 @@ fn a_wiped_server_gets_an_encrypted_file_back_from_the_pin_of_a_client() {
     assert_ne!(laptop.run(&["status"]).status.code(), Some(0));
     let empty = Daemon::start_at::<&str>(&address, &[]);
     until("the server has the file again", || {
-        run(&["get", &reference, &empty.bootstrap()]).stdout == bytes
+        run(&["file", "get", &reference, &empty.bootstrap()]).stdout == bytes
     });
 }
 
@@ -84,13 +84,18 @@ fn a_pinned_file_is_republished_before_other_replicas_expire() {
         &dir.path().join("data"),
         &["--mode=client", "--config", path(&config), &at],
     );
-    let put = run_with_input(&["put", "--json", &at, "--ttl=10s", "-"], b"brief").json();
-    laptop.run(&["pin", "add", &text(&put["key"])]).text();
+    let put = run_with_input(&["file", "put", "--json", &at, "--ttl=10s", "-"], b"brief").json();
+    laptop
+        .run(&["file", "pin", "add", &text(&put["key"])])
+        .text();
     until("the first copy has expired", || {
         UnixTime::system() > expires(&put)
     });
     laptop.kill();
-    assert_eq!(run(&["get", &at, &text(&put["key"])]).text(), "brief");
+    assert_eq!(
+        run(&["file", "get", &at, &text(&put["key"])]).text(),
+        "brief"
+    );
 }
 
 #[test]
@@ -100,7 +105,7 @@ fn a_node_without_peers_pins_a_file_that_it_holds() {
     let (key, _) = put(&daemon, &noise(8, 600_000), &[]);
     for _ in 0..2 {
         assert_eq!(
-            daemon.run(&["pin", "add", &key]).text(),
+            daemon.run(&["file", "pin", "add", &key]).text(),
             format!("pinned {key} (600.00 kB)\n")
         );
     }
@@ -116,11 +121,18 @@ fn an_unfinished_download_of_a_pinned_file_continues_after_a_restart() {
     let holder = Daemon::start::<&str>(&[]);
     let start = || Daemon::start_in(dir.path(), &["--mode=client", &holder.bootstrap()]);
     let mut first = start();
-    first.run(&["pin", "add", "--background", &key]).text();
+    first
+        .run(&["file", "pin", "add", "--background", &key])
+        .text();
     until("the download fails", || {
         first.pins()[0]["state"] == "failed"
     });
-    assert!(first.run(&["pin", "ls"]).text().contains("was not found"));
+    assert!(
+        first
+            .run(&["file", "pin", "ls"])
+            .text()
+            .contains("was not found")
+    );
     let status = first.run(&["status", "--json"]);
     assert_eq!(
         (status.status.code(), &status.last_json()["incomplete_pins"]),
@@ -145,15 +157,15 @@ fn pinned_files_are_listed_with_their_copies_and_can_be_unpinned() {
     });
     // The secret is accepted, but not saved.
     let (_, reference) = put(&holders[0], b"secret", &["--encrypt"]);
-    laptop.run(&["pin", "add", &reference]).text();
-    let table = laptop.run(&["pin", "ls"]).text();
+    laptop.run(&["file", "pin", "add", &reference]).text();
+    let table = laptop.run(&["file", "pin", "ls"]).text();
     assert!(
         table.lines().count() == 4
             && table.contains("be\\x1bside")
             && !table.contains(&reference[65..]),
         "{table}"
     );
-    let table = laptop.run(&["pin", "ls", "large"]).text();
+    let table = laptop.run(&["file", "pin", "ls", "large"]).text();
     let row: Vec<_> = table
         .lines()
         .skip(1)
@@ -163,19 +175,21 @@ fn pinned_files_are_listed_with_their_copies_and_can_be_unpinned() {
     assert_eq!(row[8..], ["UTC", "large"]);
 
     let report = laptop
-        .run(&["pin", "rm", "--json", "large", &removed, &reference])
+        .run(&["file", "pin", "rm", "--json", "large", &removed, &reference])
         .json();
     assert_eq!(report["pins"], 2);
-    let collected = laptop.run(&["gc", "--json"]).json();
+    let collected = laptop.run(&["file", "gc", "--json"]).json();
     let freed = collected["freed_bytes"].as_u64().unwrap();
     assert!((400_000..500_000).contains(&freed), "{collected}");
     assert_eq!(
-        laptop.run(&["pin", "rm", "--json", &removed]).problem(1),
+        laptop
+            .run(&["file", "pin", "rm", "--json", &removed])
+            .problem(1),
         "not_pinned"
     );
     drop(holders);
     assert!(
-        laptop.run(&["get", &kept]).bytes() == beside,
+        laptop.run(&["file", "get", &kept]).bytes() == beside,
         "shared chunks stay"
     );
 }
@@ -187,9 +201,9 @@ fn gc_says_why_chunks_that_were_stored_with_peers_stay() {
     let laptop = Daemon::with_data(&dir.path().join("laptop"), Some(&holder));
     laptop.run(&["status", "--wait"]).text();
     laptop.put(b"notes", &["--label=notes"]);
-    laptop.run(&["pin", "rm", "notes"]).text();
+    laptop.run(&["file", "pin", "rm", "notes"]).text();
 
-    let collected = laptop.run(&["gc"]).text();
+    let collected = laptop.run(&["file", "gc"]).text();
 
     assert!(collected.starts_with("freed 0 B"), "{collected}");
     assert!(collected.contains("24 hours"), "{collected}");
@@ -198,7 +212,7 @@ fn gc_says_why_chunks_that_were_stored_with_peers_stay() {
 #[test]
 fn a_temporary_node_refuses_a_name_as_wrong_usage() {
     let holder = Daemon::start::<&str>(&[]);
-    let put = ["put", "-", "--name=notes", &holder.bootstrap()];
+    let put = ["file", "put", "-", "--name=notes", &holder.bootstrap()];
 
     let error = run_with_input(&put, b"notes").failure(2);
 
@@ -212,12 +226,14 @@ fn put_says_whether_it_pins_and_an_ambiguous_label_removes_nothing() {
     let file = dir.path().join("notes");
     let put = |content: &str, more: &[&str]| {
         fs::write(&file, content).unwrap();
-        daemon.run(&[&["put", path(&file)], more].concat()).text()
+        daemon
+            .run(&[&["file", "put", path(&file)], more].concat())
+            .text()
     };
     assert!(put("brief", &["--ttl=3h"]).contains("UTC (in 3 hours)"));
     assert!(
         daemon
-            .run(&["pin", "ls"])
+            .run(&["file", "pin", "ls"])
             .text()
             .contains("nothing is pinned")
     );
@@ -229,7 +245,9 @@ fn put_says_whether_it_pins_and_an_ambiguous_label_removes_nothing() {
         );
     }
     put("tuesday", &["--label=other"]);
-    let error = daemon.run(&["pin", "rm", "other", "notes"]).failure(2);
+    let error = daemon
+        .run(&["file", "pin", "rm", "other", "notes"])
+        .failure(2);
     assert_eq!(
         daemon
             .pins()
@@ -241,7 +259,7 @@ fn put_says_whether_it_pins_and_an_ambiguous_label_removes_nothing() {
     );
     assert!(
         daemon
-            .run(&["pin", "rm", "other"])
+            .run(&["file", "pin", "rm", "other"])
             .text()
             .starts_with("removed 1 pin\n")
     );
@@ -258,7 +276,8 @@ fn pin_add_fails_for_a_file_that_is_missing_or_too_large_and_for_a_record() {
         &dir.path().join("laptop"),
         &["--mode=client", "--max-storage=100kB", &holder.bootstrap()],
     );
-    let add = |arguments: &[&str]| laptop.run(&[&["pin", "add", "--json"], arguments].concat());
+    let add =
+        |arguments: &[&str]| laptop.run(&[&["file", "pin", "add", "--json"], arguments].concat());
     assert_eq!(add(&[&large]).problem(1), "no_space");
     assert_eq!(add(&[&"ab".repeat(32)]).problem(1), "not_found");
     for arguments in [&[record.as_str()][..], &[&record, "--background"]] {
@@ -287,14 +306,14 @@ fn a_slow_pin_delays_no_other_and_its_removal_ends_the_download() {
         ],
     );
     let slow = laptop
-        .command(&["pin", "add", "--json", &large])
+        .command(&["file", "pin", "add", "--json", &large])
         .spawn()
         .unwrap();
     until("the download runs", || {
         laptop.pins().iter().any(|pin| pin["state"] == "pinning")
     });
-    laptop.run(&["pin", "add", &small]).text();
-    laptop.run(&["pin", "rm", &large]).text();
+    laptop.run(&["file", "pin", "add", &small]).text();
+    laptop.run(&["file", "pin", "rm", &large]).text();
     assert_eq!(outcome(slow).problem(1), "not_pinned");
 }
 
@@ -310,7 +329,7 @@ fn kill_9_of_the_command_or_of_the_node_during_a_put_pins_nothing() {
     let before = (daemon.pins(), pinned(&daemon));
     for is_node_killed in [false, true] {
         let mut put = daemon
-            .command(&["put", "-", "--name=backup"])
+            .command(&["file", "put", "-", "--name=backup"])
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();
@@ -327,13 +346,13 @@ fn kill_9_of_the_command_or_of_the_node_during_a_put_pins_nothing() {
         until("the chunks are unpinned", || {
             (daemon.pins(), pinned(&daemon)) == before
         });
-        assert_eq!(daemon.run(&["get", "backup"]).text(), "first");
+        assert_eq!(daemon.run(&["file", "get", "backup"]).text(), "first");
     }
     daemon.put(&bytes, &["--name=backup"]);
     daemon.kill();
     assert!(
         Daemon::with_data(dir.path(), None)
-            .run(&["get", "backup"])
+            .run(&["file", "get", "backup"])
             .bytes()
             == bytes
     );
@@ -345,9 +364,9 @@ fn wrong_use_of_pin_is_explained_and_creates_nothing() {
     let key = "ab".repeat(32);
     let in_directory = |command: &[&str]| run(&[command, &["--data", path(dir.path())]].concat());
     for command in [
-        &["pin", "ls"][..],
-        &["pin", "rm", &key],
-        &["pin", "add", &key],
+        &["file", "pin", "ls"][..],
+        &["file", "pin", "rm", &key],
+        &["file", "pin", "add", &key],
     ] {
         assert!(run(command).failure(2).contains("--data"));
         assert!(
@@ -362,7 +381,7 @@ fn wrong_use_of_pin_is_explained_and_creates_nothing() {
         (&["docs/path"], "leave out the path"),
     ] {
         assert!(
-            in_directory(&[&["pin", "add"], arguments].concat())
+            in_directory(&[&["file", "pin", "add"], arguments].concat())
                 .failure(2)
                 .contains(reason)
         );

@@ -1,4 +1,4 @@
-//! `listen` and `connect`.
+//! `service listen` and `service connect`.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -25,7 +25,7 @@ use crate::command::process::{
 /// fail.
 const LISTENER_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// A `kad-node listen` that has printed its id. Killed when dropped.
+/// A `kad-node service listen` that has printed its id. Killed when dropped.
 struct Listening {
     child: Child,
     stdin: Option<ChildStdin>,
@@ -42,6 +42,7 @@ impl Listening {
     /// The arguments of the command that connects to it.
     fn connect_arguments<'a>(&'a self, daemon: &'a Daemon) -> [&'a str; 5] {
         [
+            "service",
             "connect",
             &self.peer,
             "--json",
@@ -61,7 +62,7 @@ impl Listening {
 
     fn spawn(command: &mut Command, daemon: &Daemon, arguments: &[&str]) -> Self {
         command
-            .args(["listen", "--json", "--listen", "127.0.0.1:0"])
+            .args(["service", "listen", "--json", "--listen", "127.0.0.1:0"])
             .args(["--bootstrap", &daemon.address])
             .args(arguments);
         Self::of(command)
@@ -162,7 +163,7 @@ fn a_command_under_nohup_survives_sighup() {
     let pid = Pid::from_raw(i32::try_from(listening.child.id()).unwrap());
     kill(pid, Signal::SIGHUP).unwrap();
     let at = format!("--bootstrap={}", daemon.address);
-    let connected = run_with_input(&["connect", &listening.peer, &at], b"still here");
+    let connected = run_with_input(&["service", "connect", &listening.peer, &at], b"still here");
     assert!(connected.status.success(), "{connected:?}");
     assert_eq!(listening.reads(10), b"still here");
 }
@@ -219,12 +220,12 @@ fn listen_and_connect_exchange_data_and_each_direction_ends_by_itself() {
 fn a_listener_with_keep_serves_several_peers_and_refuses_strangers() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("friend.key");
-    let friend = text(&run(&["key", "new", "--out", path(&key), "--json"]).json()["id"]);
+    let friend = text(&run(&["admin", "key", "new", "--out", path(&key), "--json"]).json()["id"]);
     let daemon = Daemon::start::<&str>(&[]);
     let mut listening = Listening::start(&daemon, &["--keep", "--from", &friend]);
     let id = listening.id.clone();
     let at = format!("--bootstrap={}", daemon.address);
-    let connect = ["connect", &id, &at, "--identity", path(&key)];
+    let connect = ["service", "connect", &id, &at, "--identity", path(&key)];
     drop(listening.stdin.take());
     for word in ["one", "two"] {
         let connected = run_with_input(&connect, word.as_bytes());
@@ -232,7 +233,7 @@ fn a_listener_with_keep_serves_several_peers_and_refuses_strangers() {
         assert_eq!(listening.reads(3), word.as_bytes());
         assert!(connected.stderr.contains("connected"));
     }
-    let stranger = run_with_input(&["connect", &id, &at, "--json"], b"three");
+    let stranger = run_with_input(&["service", "connect", &id, &at, "--json"], b"three");
     assert_eq!(stranger.status.code(), Some(1), "{}", stranger.stderr);
     let error = text(&object(&stranger.stderr)["hint"]);
     assert!(error.contains("--from"), "{error}");
@@ -244,21 +245,21 @@ fn a_one_way_transfer_in_a_terminal_ends_at_both_ends() {
     let daemon = Daemon::start::<&str>(&[]);
     let photos = noise(1, 2_000_000);
     let at = format!("--bootstrap={}", daemon.address);
-    // kad-node listen > photos.tar, and tar c photos | kad-node connect ID
+    // kad-node service listen > photos.tar, and tar c photos | kad-node service connect ID
     let received = dir.path().join("photos.tar");
     let terminal_input = openpty(None, None).unwrap();
     let output = File::create(&received).unwrap();
     let listening = Listening::between(&daemon, &[], terminal_input.slave.into(), output.into());
-    let connected = run_with_input(&["connect", &listening.peer, &at], &photos);
+    let connected = run_with_input(&["service", "connect", &listening.peer, &at], &photos);
     assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
     assert_eq!(listening.ends(), Some(0));
     assert!(fs::read(&received).unwrap() == photos);
 
-    // The other way: kad-node listen < photos.tar, and kad-node connect ID > copy.tar
+    // The other way: kad-node service listen < photos.tar, and kad-node service connect ID > copy.tar
     let input = File::open(&received).unwrap();
     let mut listening = Listening::between(&daemon, &[], input.into(), Stdio::null());
     let mut connecting = kad_node();
-    let connecting = connecting.args(["connect", &listening.peer, &at]);
+    let connecting = connecting.args(["service", "connect", &listening.peer, &at]);
     let terminal_input = openpty(None, None).unwrap();
     let connected = finish(connecting.stdin(terminal_input.slave));
     assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
@@ -275,7 +276,10 @@ fn a_full_output_fails_both_ends_of_a_pipe_with_the_reason() {
     // Less than the buffers on the way hold, and much more.
     for size in [1, 5_000_000] {
         let sends = |to: &Listening| {
-            let sent = piped(&["connect", &to.peer, "--json", &at], noise(1, size));
+            let sent = piped(
+                &["service", "connect", &to.peer, "--json", &at],
+                noise(1, size),
+            );
             assert_eq!(sent.status.code(), Some(1), "{}", sent.stderr);
             text(&object(&sent.stderr)["detail"])
         };
@@ -350,16 +354,20 @@ fn a_listener_admits_only_the_peer_that_has_its_invitation() {
         listening.id.clone(),
         format!("{}#{}", listening.id, "ab".repeat(32)),
     ] {
-        let error = piped(&["connect", &guess, &at], b"who are you".to_vec()).failure(1);
+        let error = piped(
+            &["service", "connect", &guess, &at],
+            b"who are you".to_vec(),
+        )
+        .failure(1);
         assert!(error.contains("give the invitation"), "{error}");
     }
     let cut = &listening.peer[..listening.peer.len() - 1];
-    let error = run(&["connect", cut, &at]).failure(2);
+    let error = run(&["service", "connect", cut, &at]).failure(2);
     assert!(
         error.contains("incomplete") && !error.contains(&cut[65..]),
         "{error}"
     );
-    let friend = run_with_input(&["connect", &listening.peer, &at], b"drawer");
+    let friend = run_with_input(&["service", "connect", &listening.peer, &at], b"drawer");
     assert_eq!(friend.status.code(), Some(0), "{}", friend.stderr);
     assert_eq!(listening.reads(6), b"drawer");
 }
@@ -369,11 +377,12 @@ fn pipes_go_through_running_nodes_also_within_one_node() {
     let dir = tempfile::tempdir().unwrap();
     let home = Daemon::with_data(&dir.path().join("home"), None);
     let laptop = Daemon::with_data(&dir.path().join("laptop"), Some(&home));
-    let mut listening = Listening::of(&mut home.command(&["listen", "--json", "--keep"]));
+    let mut listening =
+        Listening::of(&mut home.command(&["service", "listen", "--json", "--keep"]));
     assert_eq!(listening.id, home.id);
     for caller in [&laptop, &home] {
         let connected = feed(
-            &mut caller.command(&["connect", &listening.peer]),
+            &mut caller.command(&["service", "connect", &listening.peer]),
             b"drawer",
         );
         assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
@@ -421,7 +430,7 @@ async fn a_peer_that_opens_no_stream_does_not_block_a_listener() {
     };
     // The silent peer is the first in the queue.
     let at = format!("--bootstrap={}", daemon.address);
-    let arguments = ["connect".to_owned(), listening.peer.clone(), at];
+    let arguments = ["service", "connect".to_owned(), listening.peer.clone(), at];
     drop(listening.stdin.take());
     let friend = tokio::task::spawn_blocking(move || run_with_input(&arguments, b"drawer"));
     assert_eq!(listening.reads(6), b"drawer");
@@ -435,14 +444,14 @@ async fn a_peer_that_opens_no_stream_does_not_block_a_listener() {
 fn failed_connections_are_explained_with_a_remedy() {
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
-    let unknown = run_with_input(&["connect", &"ab".repeat(32), &at], b"");
+    let unknown = run_with_input(&["service", "connect", &"ab".repeat(32), &at], b"");
     assert_eq!(unknown.status.code(), Some(1));
     assert!(
         unknown.stderr.contains("not found") && unknown.stderr.contains("check the id"),
         "{}",
         unknown.stderr
     );
-    let not_listening = run_with_input(&["connect", &daemon.id, &at], b"");
+    let not_listening = run_with_input(&["service", "connect", &daemon.id, &at], b"");
     assert_eq!(not_listening.status.code(), Some(1));
     assert!(
         not_listening.stderr.contains("listens for"),
@@ -453,8 +462,8 @@ fn failed_connections_are_explained_with_a_remedy() {
         (vec!["service", "add", "22", "ssh"], "begins with a letter"),
         (vec!["service", "add", "ssh", "0"], "1 to 65535"),
         (vec!["service", "add", "ssh", "::1:22"], "in brackets"),
-        (vec!["forward", "web", "8080:80"], "IP:PORT"),
-        (vec!["connect", "web@"], "name of a member"),
+        (vec!["service", "forward", "web", "8080:80"], "IP:PORT"),
+        (vec!["service", "connect", "web@"], "name of a member"),
     ] {
         let refused = run(&arguments);
         assert_eq!(refused.status.code(), Some(2), "{}", refused.stderr);
@@ -462,7 +471,13 @@ fn failed_connections_are_explained_with_a_remedy() {
     }
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let spec = taken.local_addr().unwrap().port().to_string();
-    let busy = run(&["forward", &format!("web@{}", daemon.id), &spec, &at]);
+    let busy = run(&[
+        "service",
+        "forward",
+        &format!("web@{}", daemon.id),
+        &spec,
+        &at,
+    ]);
     assert_eq!(busy.status.code(), Some(2));
     assert!(
         busy.stderr.contains("another local port"),

@@ -9,7 +9,7 @@ use crate::command::process::{Daemon, feed, path, run, run_with_input};
 /// Stores a value through a daemon, and returns its key.
 fn put(daemon: &Daemon, value: &[u8]) -> String {
     let put = run_with_input(
-        &["put", "--bootstrap", &daemon.address, "--json", "-"],
+        &["file", "put", "--bootstrap", &daemon.address, "--json", "-"],
         value,
     )
     .json();
@@ -18,6 +18,7 @@ fn put(daemon: &Daemon, value: &[u8]) -> String {
 
 fn is_served(daemon: &Daemon, key: &str) -> bool {
     let found = run(&[
+        "file",
         "get",
         key,
         "--bootstrap",
@@ -35,7 +36,15 @@ fn denied_records_are_removed_refused_and_not_served() {
     let list = dir.path().join("denied");
     let data = dir.path().join("data");
     let owner = dir.path().join("owner");
-    let shown = run(&["key", "new", "--out", owner.to_str().unwrap(), "--json"]).json();
+    let shown = run(&[
+        "admin",
+        "key",
+        "new",
+        "--out",
+        owner.to_str().unwrap(),
+        "--json",
+    ])
+    .json();
     let publisher = shown["public_key"].as_str().unwrap();
     fs::write(&list, "# nobody yet\n").unwrap();
     let arguments = |list: &std::path::Path| {
@@ -54,6 +63,7 @@ fn denied_records_are_removed_refused_and_not_served() {
             "record",
             "put",
             "s",
+            "-",
             "--sign-with",
             key,
             "--bootstrap",
@@ -92,7 +102,7 @@ fn denied_records_are_removed_refused_and_not_served() {
     daemon.wait_for_log("the deny list was reloaded entries=2 removed=2");
     assert!(!is_served(&daemon, &unwanted) && !read(&bootstrap) && is_served(&daemon, &wanted));
     let refused = run_with_input(
-        &["put", "--bootstrap", &bootstrap, "--json", "-"],
+        &["file", "put", "--bootstrap", &bootstrap, "--json", "-"],
         b"unwanted",
     );
     assert!(
@@ -128,7 +138,11 @@ fn a_daemon_without_storage_routes_to_storing_nodes() {
     let mut idle = Daemon::start(&["--no-store", "--bootstrap", &storing.address]);
     idle.wait_for_log("joined the network");
     storing.wait_for_contact(&idle.id);
-    let put = run_with_input(&["put", "--bootstrap", &idle.address, "--json", "-"], b"x").json();
+    let put = run_with_input(
+        &["file", "put", "--bootstrap", &idle.address, "--json", "-"],
+        b"x",
+    )
+    .json();
     assert_eq!(put["copies"], 1, "{put}");
     let key = put["key"].as_str().unwrap();
     assert_eq!(
@@ -156,9 +170,9 @@ fn the_deny_list_of_a_node_applies_to_its_commands() {
         &["--deny", path(&list), &holder.bootstrap()],
     );
     for command in [
-        &["put", "-"][..],
-        &["get", &key, "-o", "/dev/null"],
-        &["pin", "add", &key],
+        &["file", "put", "-"][..],
+        &["file", "get", &key, "-o", "/dev/null"],
+        &["file", "pin", "add", &key],
     ] {
         assert_eq!(
             feed(daemon.command(command).arg("--json"), b"unwanted").problem(2),

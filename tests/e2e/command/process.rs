@@ -216,8 +216,8 @@ impl Daemon {
     /// `root/name`.
     pub(crate) fn first_member(root: &Path, name: &str) -> Self {
         run(&[
-            "network",
-            "new",
+            "member",
+            "init",
             "family",
             "--member",
             name,
@@ -332,11 +332,16 @@ impl Daemon {
 
     #[track_caller]
     pub(crate) fn put(&self, bytes: &[u8], options: &[&str]) -> Value {
-        feed(self.command(&["put", "--json", "-"]).args(options), bytes).json()
+        feed(
+            self.command(&["file", "put", "--json", "-"]).args(options),
+            bytes,
+        )
+        .json()
     }
 
     pub(crate) fn pins(&self) -> Vec<Value> {
-        serde_json::from_value(self.run(&["pin", "ls", "--json"]).json()["pins"].take()).unwrap()
+        serde_json::from_value(self.run(&["file", "pin", "ls", "--json"]).json()["pins"].take())
+            .unwrap()
     }
 
     /// Waits until it has a contact in its table.

@@ -29,11 +29,12 @@ fn unreadable_and_unwritable_files_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let none = dir.path().join("none");
     refused(
-        &["put", path(&none), "--bootstrap", "127.0.0.1:9"],
+        &["file", "put", path(&none), "--bootstrap", "127.0.0.1:9"],
         &[path(&none), "cannot be read"],
     );
     refused(
         &[
+            "file",
             "get",
             KEY,
             "-o",
@@ -46,6 +47,7 @@ fn unreadable_and_unwritable_files_are_refused() {
     let beyond = dir.path().join("none/out");
     refused(
         &[
+            "file",
             "get",
             KEY,
             "-o",
@@ -55,10 +57,16 @@ fn unreadable_and_unwritable_files_are_refused() {
         ],
         &["cannot be written"],
     );
-    refused(&["get", KEY, "--bootstrap", "127.0.0.1:9"], &["-o FILE"]);
-    refused(&["key", "show", path(&none)], &[path(&none), "key new"]);
     refused(
-        &["key", "new", "--out", path(&beyond)],
+        &["file", "get", KEY, "--bootstrap", "127.0.0.1:9"],
+        &["-o FILE"],
+    );
+    refused(
+        &["admin", "key", "show", path(&none)],
+        &[path(&none), "key new"],
+    );
+    refused(
+        &["admin", "key", "new", "--out", path(&beyond)],
         &["cannot be written"],
     );
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -66,15 +74,24 @@ fn unreadable_and_unwritable_files_are_refused() {
 
 #[test]
 fn invalid_arguments_are_refused() {
-    refused(&["get", "x y z", "-o", "out"], &["64 hexadecimal digits"]);
-    refused(&["get", &KEY[1..], "-o", "out"], &["64 hexadecimal digits"]);
     refused(
-        &["get", &format!("{KEY}#{}", &KEY[1..]), "-o", "out"],
+        &["file", "get", "x y z", "-o", "out"],
+        &["64 hexadecimal digits"],
+    );
+    refused(
+        &["file", "get", &KEY[1..], "-o", "out"],
+        &["64 hexadecimal digits"],
+    );
+    refused(
+        &["file", "get", &format!("{KEY}#{}", &KEY[1..]), "-o", "out"],
         &["a secret has 64", "64 hexadecimal digits"],
     );
-    refused(&["put", "-", "--parity", "10"], &["DATA+PARITY", "10+6"]);
     refused(
-        &["put", "-", "--parity", "10+129"],
+        &["file", "put", "-", "--parity", "10"],
+        &["DATA+PARITY", "10+6"],
+    );
+    refused(
+        &["file", "put", "-", "--parity", "10+129"],
         &["1 to 128 parity chunks"],
     );
     refused(
@@ -85,35 +102,44 @@ fn invalid_arguments_are_refused() {
         &["run", "--api", "127.0.0.1:0"],
         &["needs a data directory"],
     );
-    refused(&["put", "a", "b"], &["unexpected argument"]);
+    refused(&["file", "put", "a", "b"], &["unexpected argument"]);
     refused(&["lookup", ""], &["cannot be empty"]);
     refused(&["record", "get", "a@no"], &["64 hexadecimal digits"]);
-    refused(&["get", KEY, "--bootstrap", "host"], &["port is missing"]);
+    refused(
+        &["file", "get", KEY, "--bootstrap", "host"],
+        &["port is missing"],
+    );
     refused(&["ping", "::1:9"], &["brackets"]);
     refused(&["ping", KEY], &["without an address", "lookup"]);
     refused(
         &["ping", "nowhere.invalid:1"],
         &["cannot be resolved", "IP address"],
     );
-    refused(&["forward", "home:22", "2222"], &["name of a service"]);
-    refused(&["get", KEY, "--max-bytes", "much"], &["500GB"]);
     refused(
-        &["get", KEY, "--bootstrap", "mainline:key"],
+        &["service", "forward", "home:22", "2222"],
+        &["name of a service"],
+    );
+    refused(&["file", "get", KEY, "--max-bytes", "much"], &["500GB"]);
+    refused(
+        &["file", "get", KEY, "--bootstrap", "mainline:key"],
         &["64 hexadecimal digits"],
     );
     refused(
         &["run", "--mainline-entry", "192.0.2.7:6881"],
         &["add --mainline"],
     );
-    refused(&["put", "-", "--ttl", "soon"], &["24h"]);
-    refused(&["put", "-", "--ttl", "0s"], &["1s"]);
-    refused(&["put", "-", "--min-copies", "0"], &["1..=32"]);
-    refused(&["record", "put", &"s".repeat(65)], &["1 to 63"]);
+    refused(&["file", "put", "-", "--ttl", "soon"], &["24h"]);
+    refused(&["file", "put", "-", "--ttl", "0s"], &["1s"]);
+    refused(&["file", "put", "-", "--min-copies", "0"], &["1..=32"]);
+    refused(&["record", "put", &"s".repeat(65), "value"], &["1 to 63"]);
     refused(
         &["provide", KEY, "--payload", &"p".repeat(1025)],
         &["limit is 1024"],
     );
-    refused(&["record", "put", "a"], &["must be signed", "key new"]);
+    refused(
+        &["record", "put", "a", "value"],
+        &["must be signed", "key new"],
+    );
     refused(&["record", "rm", "a"], &["must be signed"]);
     refused(&["provide", KEY], &["must be signed"]);
     refused(
@@ -126,7 +152,7 @@ fn invalid_arguments_are_refused() {
 #[test]
 fn a_missing_or_unresolvable_bootstrap_node_is_reported() {
     refused(
-        &["put", "-"],
+        &["file", "put", "-"],
         &["no bootstrap node is known", "--bootstrap", "KAD_BOOTSTRAP"],
     );
     refused(
@@ -177,8 +203,8 @@ fn values_and_lifetimes_above_the_network_limits_are_refused() {
     let at = format!("--bootstrap={}", daemon.address);
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("k");
-    run(&["key", "new", "--out", path(&key)]).text();
-    let long = run_with_input(&["put", "-", "--ttl", "8d", &at, "--json"], b"x").failure(2);
+    run(&["admin", "key", "new", "--out", path(&key)]).text();
+    let long = run_with_input(&["file", "put", "-", "--ttl", "8d", &at, "--json"], b"x").failure(2);
     assert!(long.contains("--ttl"), "{long}");
     let large = vec![0; 65_537];
     let own = [
@@ -187,6 +213,7 @@ fn values_and_lifetimes_above_the_network_limits_are_refused() {
         "--sign-with",
         path(&key),
         "a",
+        "-",
         &at,
         "--json",
     ];
@@ -343,7 +370,7 @@ fn damaged_key_files_are_not_changed() {
             &["run", "--listen", "127.0.0.1:0", "--identity", path(&key)],
             &[path(&key), why],
         );
-        refused(&["key", "show", path(&key)], &[why]);
+        refused(&["admin", "key", "show", path(&key)], &[why]);
         let own = [
             "record",
             "rm",
@@ -400,5 +427,5 @@ fn a_node_with_one_half_of_its_store_does_not_start_and_changes_nothing() {
     }
     let daemon = Daemon::with_data(&data, None);
     let key = stored["key"].as_str().unwrap();
-    assert_eq!(daemon.run(&["get", key]).bytes(), content);
+    assert_eq!(daemon.run(&["file", "get", key]).bytes(), content);
 }

@@ -12,11 +12,13 @@ use crate::command::process::{
 fn a_running_node_renews_only_its_own_records_and_announcements() {
     let dir = tempfile::tempdir().unwrap();
     let [data, key] = ["data", "key"].map(|name| dir.path().join(name));
-    run(&["key", "new", "--out", path(&key)]).text();
+    run(&["admin", "key", "new", "--out", path(&key)]).text();
     let peer = Daemon::start::<&str>(&[]);
     let daemon = Daemon::with_data(&data, Some(&peer));
     assert_eq!(
-        daemon.run(&["record", "put", "--json", "default"]).json()["renewed"],
+        daemon
+            .run(&["record", "put", "--json", "default", ""])
+            .json()["renewed"],
         true
     );
     let write = |command: &[&str]| {
@@ -29,7 +31,7 @@ fn a_running_node_renews_only_its_own_records_and_announcements() {
         &["brief"],
         &["foreign", "--sign-with", path(&key)],
     ]
-    .map(|arguments| write(&[&["record", "put"], arguments].concat()));
+    .map(|arguments| write(&[&["record", "put"], arguments, &[""]].concat()));
     let announced = write(&["provide", "my service/1", "--renew"]);
     assert_eq!(
         announced["key"],
@@ -70,7 +72,7 @@ fn watches_continue_after_a_restart_of_the_node() {
     let dir = tempfile::tempdir().unwrap();
     let write = |daemon: &Daemon, value: &str| {
         feed(
-            &mut daemon.command(&["record", "put", "news"]),
+            &mut daemon.command(&["record", "put", "news", "-"]),
             value.as_bytes(),
         )
         .text();

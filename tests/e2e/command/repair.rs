@@ -139,7 +139,7 @@ async fn a_daemon_that_leaves_hands_its_records_over_to_the_next_closest() {
     let index = (1..network.machines.all.len()).max_by_key(held).unwrap();
     let leaving = network.machines.all[index].daemon.take().unwrap();
     let before = network.lacking(&keys).await;
-    let left = leaving.run(&["leave", "--json"]).json();
+    let left = leaving.run(&["admin", "leave", "--json"]).json();
     assert!(left["sent"].as_u64() > Some(0), "{left}");
     let (code, last) = leaving.wait();
     assert_eq!((code, last["left"].as_bool()), (Some(0), Some(true)));

@@ -16,6 +16,7 @@ fn a_restarted_daemon_has_its_identity_records_and_contacts() {
     neighbour.wait_for_contact(&daemon.id);
     let id = daemon.id.clone();
     let put = [
+        "file",
         "put",
         "--json",
         "--min-copies",
@@ -47,7 +48,7 @@ fn a_restarted_daemon_has_its_identity_records_and_contacts() {
 
     // Without the neighbour, the value can only come from the disk.
     neighbour.kill();
-    assert_eq!(run(&["get", &key, &at]).text(), "kept");
+    assert_eq!(run(&["file", "get", &key, &at]).text(), "kept");
     assert_eq!(daemon.stop(Signal::SIGINT).0, Some(0));
 }
 

@@ -1,4 +1,4 @@
-//! Machines are added, replaced and retired: `status`, `leave`, `forget`, and a normal stop.
+//! Machines are added, replaced and retired: `status`, `admin leave`, `admin forget`, and a normal stop.
 
 use std::fs;
 
@@ -52,6 +52,7 @@ fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
     let file = machines.file(600_000);
     let put = |ttl| {
         [
+            "file",
             "put",
             "--json",
             "--min-copies",
@@ -67,7 +68,7 @@ fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
     machines.boot(1);
     machines.wait_until_healthy();
     let left = machines.all[0]
-        .run(&["leave", "--json"])
+        .run(&["admin", "leave", "--json"])
         .json_with_warning();
     assert!(text(&left["warning"]).contains("only one storing node"));
 
@@ -99,7 +100,7 @@ fn a_single_node_with_data_is_degraded_and_cannot_leave_until_a_second_one_has_j
         "{shown}"
     );
     assert!(machines.all[0].run(&["status", "--alive"]).status.success());
-    let error = machines.all[0].run(&["leave"]).failure(1);
+    let error = machines.all[0].run(&["admin", "leave"]).failure(1);
     assert!(error.contains("no other storing node answers"), "{error}");
     assert_eq!(machines.put(0, 1000).json()["copies"], 1);
 
@@ -132,10 +133,12 @@ fn leaving_fails_without_space_and_two_nodes_can_leave_at_once() {
     let mut machines = Machines::start(&[LARGE, LARGE, Some(1_000_000)]);
     machines.put(0, 3_000_000).json_with_warning();
     let left = machines.all[1]
-        .run(&["leave", "--json"])
+        .run(&["admin", "leave", "--json"])
         .json_with_warning();
     assert!(text(&left["warning"]).contains("nodes are full"), "{left}");
-    let error = machines.all[0].run(&["leave", "--json"]).failure(1);
+    let error = machines.all[0]
+        .run(&["admin", "leave", "--json"])
+        .failure(1);
     assert!(
         error.contains("too little space") && error.contains("--max-storage"),
         "{error}"
@@ -145,7 +148,7 @@ fn leaving_fails_without_space_and_two_nodes_can_leave_at_once() {
     machines.boot(1);
     machines.wait_until_healthy();
     machines.restart_with(2, LARGE);
-    let leaving = [0, 1].map(|index| machines.all[index].spawn(&["leave", "--json"]));
+    let leaving = [0, 1].map(|index| machines.all[index].spawn(&["admin", "leave", "--json"]));
     for left in leaving.map(outcome) {
         assert!(left.status.success(), "{left:?}");
     }
@@ -162,10 +165,12 @@ fn leaving_fails_without_space_and_two_nodes_can_leave_at_once() {
 fn a_node_that_leaves_says_that_its_pins_are_no_longer_renewed() {
     let mut machines = Machines::start(&[LARGE; 2]);
     let key = text(&machines.put(0, 1000).json()["key"]);
-    machines.all[0].run(&["pin", "add", "--json", &key]).json();
+    machines.all[0]
+        .run(&["file", "pin", "add", "--json", &key])
+        .json();
     machines.wait_until_healthy();
     let left = machines.all[0]
-        .run(&["leave", "--json"])
+        .run(&["admin", "leave", "--json"])
         .json_with_warning();
     assert!(
         text(&left["warning"]).contains("no longer renews its pins")
@@ -177,7 +182,14 @@ fn a_node_that_leaves_says_that_its_pins_are_no_longer_renewed() {
     lock.try_lock().expect("the directory is released");
 
     machines.all[1]
-        .run(&["pin", "add", "--json", "--background", &"ab".repeat(32)])
+        .run(&[
+            "file",
+            "pin",
+            "add",
+            "--json",
+            "--background",
+            &"ab".repeat(32),
+        ])
         .json();
     let problems = machines.all[1].status()["problems"].to_string();
     assert!(
@@ -195,9 +207,11 @@ fn machines_that_are_down_count_until_they_are_forgotten() {
         .iter()
         .map(|machine| machine.id.clone())
         .collect();
-    let error = machines.all[0].run(&["forget", &ids[3]]).failure(1);
+    let error = machines.all[0]
+        .run(&["admin", "forget", &ids[3]])
+        .failure(1);
     assert!(
-        error.contains("still answers") && error.contains("kad-node leave"),
+        error.contains("still answers") && error.contains("kad-node admin leave"),
         "{error}"
     );
     machines.all[2].stop(Signal::SIGTERM);
@@ -206,7 +220,7 @@ fn machines_that_are_down_count_until_they_are_forgotten() {
     let error = machines.put(0, 1000).failure(1);
     assert!(
         error.contains("2 of 4 copies (2 nodes are unreachable)")
-            && error.contains("kad-node forget ID"),
+            && error.contains("kad-node admin forget ID"),
         "{error}"
     );
     let status = machines.all[0].status();
@@ -214,11 +228,12 @@ fn machines_that_are_down_count_until_they_are_forgotten() {
     assert!(
         status["problems"]
             .to_string()
-            .contains(&format!("kad-node forget {}", ids[3])),
+            .contains(&format!("kad-node admin forget {}", ids[3])),
         "{status}"
     );
 
-    let forgetting = [2, 3].map(|index| machines.all[0].spawn(&["forget", "--json", &ids[index]]));
+    let forgetting =
+        [2, 3].map(|index| machines.all[0].spawn(&["admin", "forget", "--json", &ids[index]]));
     for forgotten in forgetting.map(outcome) {
         assert_eq!(forgotten.json()["notified"], 1);
     }
@@ -226,7 +241,7 @@ fn machines_that_are_down_count_until_they_are_forgotten() {
     assert_eq!(machines.put(1, 1000).json()["wanted"], 2);
     assert!(
         machines.all[0]
-            .run(&["forget", &ids[3]])
+            .run(&["admin", "forget", &ids[3]])
             .failure(1)
             .contains("is not one of")
     );

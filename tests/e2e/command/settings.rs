@@ -39,6 +39,7 @@ fn a_restart_without_flags_uses_the_settings_of_the_last_start() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let made = run(&[
+        "admin",
         "key",
         "new",
         "--json",
@@ -168,8 +169,8 @@ fn a_start_that_changes_nothing_replaces_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let [alone, member, file] = ["alone", "member", "m.join"].map(|name| dir.path().join(name));
     run(&[
-        "network",
-        "new",
+        "member",
+        "init",
         "family",
         "--member=m",
         "--data",
@@ -197,13 +198,13 @@ fn a_start_that_changes_nothing_replaces_no_file() {
 fn a_node_that_becomes_a_member_keeps_its_id_and_its_limits_but_not_its_old_network() {
     let dir = tempfile::tempdir().unwrap();
     let [data, key] = ["data", "my.key"].map(|name| dir.path().join(name));
-    let made = run(&["key", "new", "--json", "--out", path(&key)]).json();
+    let made = run(&["admin", "key", "new", "--json", "--out", path(&key)]).json();
     let own = [LOOPBACK, "--max-storage=50MB", "--identity", path(&key)];
     let network = ["--network=old", "--copies=7", "--bootstrap=127.0.0.1:9"];
     start(&data, &[&own[..], &network].concat());
     run(&[
-        "network",
-        "new",
+        "member",
+        "init",
         "family",
         "--member=m",
         "--data",

@@ -46,7 +46,7 @@ fn nightly_backups_that_do_not_fit_fail_before_they_upload_and_destroy_no_earlie
 
     let (key, first) = &machines.acknowledged[0];
     let again = machines.all[0]
-        .run(&["put", "--json", "--ttl=7d", path(first)])
+        .run(&["file", "put", "--json", "--ttl=7d", path(first)])
         .json();
     assert_eq!(
         (&text(&again["key"]), again["copies"].as_u64()),
@@ -60,11 +60,15 @@ fn nightly_backups_that_do_not_fit_fail_before_they_upload_and_destroy_no_earlie
 fn a_pinned_file_stays_complete_when_the_limit_is_lowered_below_its_size() {
     let mut machines = Machines::start(&[LARGE; 2]);
     let key = text(&machines.put(0, 1_500_000).json()["key"]);
-    machines.all[0].run(&["pin", "add", "--json", &key]).json();
+    machines.all[0]
+        .run(&["file", "pin", "add", "--json", &key])
+        .json();
     machines.wait_until_healthy();
     machines.restart_with(0, Some(1_000_000));
     // Adding the pin again waits for a check of all its chunks.
-    let checked = machines.all[0].run(&["pin", "add", "--json", &key]).json();
+    let checked = machines.all[0]
+        .run(&["file", "pin", "add", "--json", &key])
+        .json();
     assert_eq!(checked["state"], "pinned");
     assert!(machines.all[0].figure("storage_pinned_bytes") > 1_500_000);
     let problems = machines.all[0].status()["problems"].to_string();
@@ -89,16 +93,16 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
     let key = machines.directory().join("owner.key");
     assert!(
         kad_node()
-            .args(["key", "new", "--out", path(&key)])
+            .args(["admin", "key", "new", "--out", path(&key)])
             .output()
             .unwrap()
             .status
             .success()
     );
     let record = ["--json", "--sign-with", path(&key)];
-    let value = machines.file(10_000);
+    let value = "v".repeat(10_000);
     machines.all[0]
-        .run(&[&["record", "put", "name", path(&value)], &record[..]].concat())
+        .run(&[&["record", "put", "name", &value], &record[..]].concat())
         .json();
 
     let stored = machines.put(0, 1_000_000).json_with_warning();
@@ -117,12 +121,14 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
 
     machines.restart_with(1, Some(1_000_000));
     let file = machines.file(MAX_CHUNK as usize);
-    let error = machines.all[0].run(&["put", path(&file)]).failure(1);
+    let error = machines.all[0]
+        .run(&["file", "put", path(&file)])
+        .failure(1);
     assert!(
         error.contains("1 of 3 copies (2 nodes are full)") && error.contains("--min-copies 1"),
         "{error}"
     );
-    let accepted = machines.all[0].run(&["put", "--json", "--min-copies=1", path(&file)]);
+    let accepted = machines.all[0].run(&["file", "put", "--json", "--min-copies=1", path(&file)]);
     assert_eq!(accepted.json_with_warning()["copies"], 1);
 
     machines.all[1].stop(Signal::SIGTERM);
@@ -140,7 +146,7 @@ fn chunks_live_an_hour_after_a_killed_put_and_their_lifetime_after_success() {
     let first = immutable_key(Content::CHUNK, &bytes[..MAX_CHUNK as usize]);
     let seconds_left = || machines.seconds_left(first);
     let mut command = kad_node();
-    command.args(["put", "-", "--data", path(&machine.data)]);
+    command.args(["file", "put", "-", "--data", path(&machine.data)]);
     let mut put = command.stdin(Stdio::piped()).spawn().unwrap();
     put.stdin.as_ref().unwrap().write_all(&bytes).unwrap();
     until("the first chunk is stored", || seconds_left().is_some());
@@ -153,7 +159,7 @@ fn chunks_live_an_hour_after_a_killed_put_and_their_lifetime_after_success() {
 
     let file = machines.directory().join("complete");
     fs::write(&file, &bytes).unwrap();
-    machine.run(&["put", "--json", path(&file)]).json();
+    machine.run(&["file", "put", "--json", path(&file)]).json();
     assert!(seconds_left() > Some(86_000));
 }
 

@@ -100,30 +100,35 @@ fn commands_use_a_running_node_in_either_mode() {
         ]);
         node.wait_for_log("joined the network");
         let put = run_with_input(
-            &["put", "--json", "--data", path(&data), "-"],
+            &["file", "put", "--json", "--data", path(&data), "-"],
             mode.as_bytes(),
         );
         let key = text(&put.json()["key"]);
-        let got = finish(kad_node().env("KAD_DATA", &data).args(["get", &key]));
+        let got = finish(
+            kad_node()
+                .env("KAD_DATA", &data)
+                .args(["file", "get", &key]),
+        );
         assert_eq!(got.stdout, mode.as_bytes());
-        let elsewhere =
-            finish(
-                kad_node()
-                    .env("KAD_DATA", &data)
-                    .args(["get", &key, "--network", "other"]),
-            );
+        let elsewhere = finish(kad_node().env("KAD_DATA", &data).args([
+            "file",
+            "get",
+            &key,
+            "--network",
+            "other",
+        ]));
         assert!(elsewhere.failure(2).contains("belongs to the network mine"));
     }
     let alone = dir.path().join("alone");
     let _alone = Daemon::start(&["--mode", "client", "--no-mdns", "--data", path(&alone)]);
     until("the node without peers is named", || {
-        let got = run(&["get", &"ab".repeat(32), "--data", path(&alone)]);
+        let got = run(&["file", "get", &"ab".repeat(32), "--data", path(&alone)]);
         got.status.code() == Some(1)
             && got
                 .stderr
                 .contains("has no peers to ask\nhint: 'kad-node status'")
     });
-    let none = run(&["get", &"ab".repeat(32), "--data", path(dir.path())]).failure(1);
+    let none = run(&["file", "get", &"ab".repeat(32), "--data", path(dir.path())]).failure(1);
     assert!(none.contains("no node is running in"), "{none}");
 }
 
@@ -136,9 +141,9 @@ fn a_running_node_sends_the_requests_of_commands_and_stays_a_server() {
         run_with_input(&[command, &["--data", path(own.path())]].concat(), input)
     };
     let store_and_fetch = |file: &[u8], copies: u64| {
-        let stored = through_node(&["put", "--json", "-"], file).json();
+        let stored = through_node(&["file", "put", "--json", "-"], file).json();
         assert_eq!(stored["copies"], copies);
-        assert!(through_node(&["get", &text(&stored["key"])], b"").stdout == file);
+        assert!(through_node(&["file", "get", &text(&stored["key"])], b"").stdout == file);
     };
     store_and_fetch(b"the node has no peer, and stores it", 1);
 
@@ -212,7 +217,7 @@ fn a_command_opens_no_port_and_fails_when_its_running_node_is_killed() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Daemon::with_data(dir.path(), None);
     let mut command = kad_node();
-    command.args(["put", "-", "--data", path(dir.path())]);
+    command.args(["file", "put", "-", "--data", path(dir.path())]);
     let mut put = command.stdin(Stdio::piped()).spawn().unwrap();
     // The command reads its input only once it has started, and a pipe holds 64 KiB.
     let mut input = put.stdin.take().unwrap();

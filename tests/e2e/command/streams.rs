@@ -41,7 +41,10 @@ fn a_result_that_cannot_be_written_is_a_failure_and_a_lost_secret_leaves_no_pin(
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(dir.path(), None);
     for stdout in [full(), closed()] {
-        let (status, error) = print_to(stdout, &mut daemon.command(&["put", "--encrypt", "-"]));
+        let (status, error) = print_to(
+            stdout,
+            &mut daemon.command(&["file", "put", "--encrypt", "-"]),
+        );
         assert!(
             status == Some(2) && error.contains("the secret is lost"),
             "{error}"
@@ -51,13 +54,13 @@ fn a_result_that_cannot_be_written_is_a_failure_and_a_lost_secret_leaves_no_pin(
     daemon.put(b"content", &["--name=docs"]);
     let (status, _) = print_to(
         Stdio::null(),
-        &mut daemon.command(&["put", "--encrypt", "-"]),
+        &mut daemon.command(&["file", "put", "--encrypt", "-"]),
     );
     assert_eq!((status, daemon.pins().len()), (Some(2), 1));
     for command in [
-        "put -",
-        "get docs",
-        "pin ls --json",
+        "file put -",
+        "file get docs",
+        "file pin ls --json",
         "status --alive",
         "record get docs",
         "record watch docs",
@@ -85,7 +88,9 @@ fn blocked_standard_output_stops_neither_a_daemon_nor_its_sigterm() {
         .stdout(OwnedFd::from(stdout))
         .spawn()
         .unwrap();
-    until("it stores", || run(&["put", "-", &data]).status.success());
+    until("it stores", || {
+        run(&["file", "put", "-", &data]).status.success()
+    });
     kill(
         Pid::from_raw(daemon.id().try_into().unwrap()),
         Signal::SIGTERM,
@@ -106,7 +111,7 @@ fn a_read_error_aborts_a_put() {
             let (mut writer, mut stdin) = UnixStream::pair().unwrap();
             stdin.write_all(b"unread").unwrap();
             let put = kad_node()
-                .args(["put", "--json", "-", &through])
+                .args(["file", "put", "--json", "-", &through])
                 .stdin(OwnedFd::from(stdin))
                 .spawn()
                 .unwrap();
@@ -125,8 +130,9 @@ fn growing_files_and_files_without_a_size_are_stored_completely() {
     let [data, pipe, log] = ["data", "pipe", "log"].map(|name| dir.path().join(name));
     let daemon = Daemon::with_data(&data, None);
     let content = "x".repeat(100_000);
-    let put = |file: &str| daemon.command(&["put", "--json", file]);
-    let get = |stored: serde_json::Value| daemon.run(&["get", &text(&stored["key"])]).text();
+    let put = |file: &str| daemon.command(&["file", "put", "--json", file]);
+    let get =
+        |stored: serde_json::Value| daemon.run(&["file", "get", &text(&stored["key"])]).text();
     assert!(
         get(finish(put("/proc/self/environ").env("FILLING", &content)).json()).contains(&content)
     );

@@ -67,8 +67,8 @@ fn the_commands_of_keep_work_as_printed() {
     for (name, expected) in [
         ("ping", "round trip"),
         ("peers", "shared bits"),
-        ("kv put", "greeting"),
-        ("kv get", "here"),
+        ("put", "greeting"),
+        ("get", "here"),
         ("lookup --trace", "a record, on 4 nodes"),
         ("ui", "http://127.0.0.1:"),
     ] {

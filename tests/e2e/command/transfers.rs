@@ -40,7 +40,7 @@ fn a_file_is_received_once_and_not_at_all_by_a_machine_that_holds_it() {
         (path(&machines.all[1].data), 0..SIZE / 50),
     ] {
         let before = figure(data, "bytes_received");
-        let got = run(&["get", &text(&stored["key"]), "--data", data]);
+        let got = run(&["file", "get", &text(&stored["key"]), "--data", data]);
         assert!(got.stdout == content, "{}", got.stderr);
         let received = figure(data, "bytes_received") - before;
         assert!(expected.contains(&received), "{received} bytes for {SIZE}");
@@ -52,13 +52,13 @@ fn put_and_get(through: &[&str], seed: u64) -> (Duration, Duration) {
     let content = noise(seed, 1_000_000);
     let began = Instant::now();
     let put = [
-        &["put", "--json", "--parity=none", "--ttl=1h", "-"],
+        &["file", "put", "--json", "--parity=none", "--ttl=1h", "-"],
         through,
     ]
     .concat();
     let key = text(&run_with_input(&put, &content).json()["key"]);
     let stored = Instant::now();
-    let got = run(&[&["get", &key], through].concat());
+    let got = run(&[&["file", "get", &key], through].concat());
     assert!(got.stdout == content, "{}", got.stderr);
     (stored - began, stored.elapsed())
 }
@@ -103,11 +103,19 @@ fn copies_and_parity_are_settings_of_the_network_and_only_parity_changes_a_key()
         others
             .iter()
             .for_each(|other| first.wait_for_contact(&other.id));
-        let conflict =
-            run_with_input(&[&["put", "--copies=7", "-"], &data[..]].concat(), b"").failure(2);
+        let conflict = run_with_input(
+            &[&["file", "put", "--copies=7", "-"], &data[..]].concat(),
+            b"",
+        )
+        .failure(2);
         assert!(conflict.contains("leave out --copies"), "{conflict}");
         run_with_input(
-            &[&["put", "--json", "--ttl=24h", "-"], &data[..], options].concat(),
+            &[
+                &["file", "put", "--json", "--ttl=24h", "-"],
+                &data[..],
+                options,
+            ]
+            .concat(),
             &content,
         )
         .json()

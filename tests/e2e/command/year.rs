@@ -235,7 +235,7 @@ impl Year {
             .any(|machine| machine.limit == LARGE);
         let leaving: Vec<_> = self.machines.all[..count]
             .iter()
-            .map(|machine| machine.spawn(&["leave"]))
+            .map(|machine| machine.spawn(&["admin", "leave"]))
             .collect();
         let outcomes: Vec<_> = leaving.into_iter().map(outcome).collect();
         for (index, left) in outcomes.into_iter().enumerate().rev() {
@@ -265,7 +265,7 @@ impl Year {
         let gone = self.machines.all.remove(index);
         let other = self.any();
         self.machines.all[other]
-            .run(&["forget", "--json", &gone.id])
+            .run(&["admin", "forget", "--json", &gone.id])
             .json();
     }
 }
@@ -289,7 +289,7 @@ fn put_large(machines: &Machines, bytes: u64) -> (Value, blake3::Hash) {
     let file = machines.directory().join("large");
     std::io::copy(&mut content(), &mut fs::File::create(&file).unwrap()).unwrap();
     let put = machines.all[0]
-        .spawn(&["put", "--json", path(&file)])
+        .spawn(&["file", "put", "--json", path(&file)])
         .wait_with_output()
         .unwrap();
     assert!(put.status.success() && put.stderr.is_empty(), "{put:?}");
@@ -305,6 +305,7 @@ fn put_large(machines: &Machines, bytes: u64) -> (Value, blake3::Hash) {
 fn fetch_large(machines: &Machines, index: usize, key: &Value) -> blake3::Hash {
     let mut command = kad_node();
     command.args([
+        "file",
         "get",
         "--quiet",
         &text(key),

@@ -370,7 +370,7 @@ impl History {
         }
     }
 
-    /// Does what `put --name docs` does, on most nights with `--keep`. Returns whether the version has
+    /// Does what `file put --name docs` does, on most nights with `--keep`. Returns whether the version has
     /// all its copies.
     async fn job(&mut self, writer: usize) -> bool {
         let start = self.below(8) * CHUNK;

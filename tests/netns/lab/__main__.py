@@ -12,7 +12,7 @@ one-way delay of the home's link to the internet; v6 is `firewall` or `open`, an
 `kinds` take --lab NAME to select another lab. An example, in two terminals in tests/netns:
 
     python3 -m lab up ada=cone,delay=20 ben=sym,delay=20,loss=5
-    python3 -m lab exec ada-c1 kad-node connect ...
+    python3 -m lab exec ada-c1 kad-node service connect ...
 """
 
 import argparse

@@ -1,7 +1,7 @@
 """Networks of members, set up with the commands and the defaults that their owner would use.
 
 with family("example", tmp_path, home="cone", office="sym") as members:
-    members["home"].json("put", "notes.txt")
+    members["home"].json("file", "put", "notes.txt")
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ class Members(dict[str, Machine]):
     def found(self, client: Client, host: str, *options: str) -> Machine:
         """Creates the network on the machine `server`, which the others reach at `host`."""
         server = self.machine("server", client)
-        server.kad("network", "new", "family", "--member", "server", "--address", f"{host}:{PORT}")
+        server.kad("member", "init", "family", "--member", "server", "--address", f"{host}:{PORT}")
         server.start(*options)
         return server
 

@@ -30,7 +30,7 @@ READY_SECONDS = 30
 # which are 30 s apart.
 GENEROUS_SECONDS = 120
 
-# `kad-node connect` prints this to standard error when the path becomes direct, unless it prints JSON.
+# `kad-node service connect` prints this to standard error when the path becomes direct, unless it prints JSON.
 DIRECT = "direct now"
 # A direct path, which may also be the first path: its remote address, and the description of its kind.
 DIRECT_PATH = re.compile(r"(?:direct now|connected): (?P<remote>\S+), (?P<kind>[^,]+)")
@@ -41,7 +41,7 @@ LOG = os.environ.get("NATLAB_LOG", "info,kad_node::dht::connectivity::peer_recor
 CONNECTOR_LOG = os.environ.get("NATLAB_CONNECTOR_LOG", "")
 PEER_RECORD = re.compile(r"published the peer record of this node.*(relays=.?[0-9;m[]*[1-9]|candidates=.*serves)")
 
-# The kind of a relayed path in the report of `kad-node connect --json`. All others are direct.
+# The kind of a relayed path in the report of `kad-node service connect --json`. All others are direct.
 RELAYED = "relayed"
 
 
@@ -64,12 +64,12 @@ class Keys:
         with self._lock:
             self._made += 1
             path = str(Path(self._directory.name) / f"{self._made}.key")
-        said = json.loads(where.output(program("kad-node"), "key", "new", "--out", path, "--json"))
+        said = json.loads(where.output(program("kad-node"), "admin", "key", "new", "--out", path, "--json"))
         return path, said["id"]
 
 
 class Listener(Process):
-    """`kad-node listen`, which sends all data back until `hang_up`."""
+    """`kad-node service listen`, which sends all data back until `hang_up`."""
 
     def __init__(self, client: Client, bootstrap: list[str], keys: Keys, *options: str, network: str = NETWORK) -> None:
         key, self.id = keys.new(client.namespace)
@@ -77,6 +77,7 @@ class Listener(Process):
             client.namespace,
             *(
                 program("kad-node"),
+                "service",
                 "listen",
                 *_network(network, bootstrap),
                 "--identity",
@@ -115,7 +116,7 @@ class Outcome:
     # Number of bytes that came back.
     bytes: int
     status: int
-    # The report of `kad-node connect --json`. Times are in milliseconds since its start.
+    # The report of `kad-node service connect --json`. Times are in milliseconds since its start.
     report: dict
 
     @property
@@ -135,13 +136,13 @@ class Outcome:
 
 
 class Connector(Process):
-    """`kad-node connect` to an id. With `json`, it prints a report at the end; otherwise it prints each path."""
+    """`kad-node service connect` to an id. It prints each path, or with `json` a report at the end."""
 
     def __init__(
         self, client: Client, bootstrap: list[str], to: str, *options: str, json: bool = True, network: str = NETWORK
     ) -> None:
         how = ["--json"] if json else []
-        command = [program("kad-node"), "connect", to, *_network(network, bootstrap), *how, *options]
+        command = [program("kad-node"), "service", "connect", to, *_network(network, bootstrap), *how, *options]
         super().__init__(client.namespace, *command, log=CONNECTOR_LOG, raw=True)
         os.set_blocking(self.process.stdin.fileno(), False)
 

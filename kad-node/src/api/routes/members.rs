@@ -317,8 +317,8 @@ impl From<MemberError> for Problem {
             MemberError::Key(_) => return Self::new(Code::Internal, error),
             MemberError::NotAMember => (
                 Code::Conflict,
-                "create a network with 'kad-node network new NAME', or join one with 'kad-node \
-                 network join FILE'",
+                "create a network with 'kad-node member init NAME', or join one with 'kad-node \
+                 member join FILE'",
             ),
             MemberError::AlreadyAMember(_) => (
                 Code::Conflict,
@@ -335,7 +335,7 @@ impl From<MemberError> for Problem {
             ),
             MemberError::WrongAuthority(_) => (
                 Code::Forbidden,
-                "give the file that 'kad-node network new' wrote with --authority FILE",
+                "give the file that 'kad-node member init' wrote with --authority FILE",
             ),
             MemberError::NameTaken(_) => (
                 Code::Conflict,
@@ -347,7 +347,7 @@ impl From<MemberError> for Problem {
             ),
             MemberError::LastCopy { .. } => (
                 Code::TooFewCopies,
-                "nothing was revoked; run 'kad-node leave' on that member, or start the members \
+                "nothing was revoked; run 'kad-node admin leave' on that member, or start the members \
                  that do not answer; if it is stolen or gone for good, add --force",
             ),
             MemberError::TooMany => (Code::Conflict, "create a new network"),

@@ -168,7 +168,7 @@ pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -
         }),
         ForgetError::Answers(_) => {
             Problem::new(Code::Conflict, format!("node {peer} still answers"))
-                .with_hint("to retire it, run 'kad-node leave' on its machine")
+                .with_hint("to retire it, run 'kad-node admin leave' on its machine")
         }
         ForgetError::Node(error) => error.into(),
     })?;
@@ -218,7 +218,7 @@ pub(super) async fn leave(
     }
     shared.has_left.send_replace(true);
 
-    let unpinned = "this node no longer renews its pins; run 'kad-node pin add KEY' on another \
+    let unpinned = "this node no longer renews its pins; run 'kad-node file pin add KEY' on another \
         node within 12 hours";
     let warnings = warnings
         .into_iter()

@@ -214,9 +214,9 @@ async fn write(
             Code::WrongKind,
             format!("{} is the name of a file", name.salt()),
         );
-        return Err(
-            problem.with_hint("'kad-node put --name' changes it, and 'kad-node pin rm' removes it")
-        );
+        return Err(problem.with_hint(
+            "'kad-node file put --name' changes it, and 'kad-node file pin rm' removes it",
+        ));
     }
     let put = api.write_options(query, node.rules().max_lifetime).await?;
     let salt = name.salt().as_bytes();

@@ -320,7 +320,7 @@ impl Api {
                 "this is the public key of a node, whose id is {hashed}"
             )),
             (_, Ok(Some(_))) => {
-                problem.with_hint("this is the key of a file, which 'kad-node get' takes")
+                problem.with_hint("this is the key of a file, which 'kad-node file get' takes")
             }
             _ => problem,
         }
@@ -334,7 +334,7 @@ impl Api {
             ServiceError::Limit { .. } | ServiceError::Target(_) => return Problem::invalid(error),
             ServiceError::Listen(_) => (
                 Code::Conflict,
-                "a node has only one 'listen --from' at a time".to_owned(),
+                "a node has only one 'service listen --from' at a time".to_owned(),
             ),
             ServiceError::Taken { owner, .. } => (
                 Code::NotOwner,
@@ -386,7 +386,7 @@ impl Api {
             }
             TunnelError::NotListening => (
                 Code::NotFound,
-                "run 'kad-node listen' there, and give the invitation that it prints",
+                "run 'kad-node service listen' there, and give the invitation that it prints",
             ),
             TunnelError::Down => (
                 Code::ConnectionFailed,

@@ -69,7 +69,7 @@ fn too_many<E>(_: E) -> Problem {
         Code::Unavailable,
         "too many tunnels are open through the API",
     )
-    .with_hint("use 'kad-node forward', which has only the limit of the service")
+    .with_hint("use 'kad-node service forward', which has only the limit of the service")
 }
 
 impl Upgrade {

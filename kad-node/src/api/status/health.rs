@@ -143,11 +143,11 @@ impl Api {
             Problem::StoreFails(_) => STORE_REMEDY,
             Problem::NotJoined(error) => join_remedy(error),
 
-            Problem::Leaving => "wait for 'kad-node leave' to end, or interrupt it",
+            Problem::Leaving => "wait for 'kad-node admin leave' to end, or interrupt it",
 
             Problem::Application(_) if problem.downcast_ref() == Some(&MemberProblem::Revoked) => {
                 "to join again, run 'kad-node member add --inherit' with this name on a member, and \
-                 'kad-node network join FILE' here"
+                 'kad-node member join FILE' here"
             }
             Problem::Alone => self.second_node_hint(),
             Problem::Fetching(_) if self.node.network_kind() == NetworkKind::Open => {
@@ -162,7 +162,7 @@ impl Api {
                 "start the members that do not answer"
             }
             Problem::OneCopy(_) | Problem::UnderReplicated(_) if has_unreachable => {
-                "start the nodes that do not answer, or run 'kad-node forget ID' for one that is \
+                "start the nodes that do not answer, or run 'kad-node admin forget ID' for one that is \
                  gone for good"
             }
             Problem::OneCopy(_) | Problem::UnderReplicated(_) => {
@@ -174,7 +174,7 @@ impl Api {
                 let id = node.contact.id;
                 return format!(
                     "its last answer was at {since}, so it is down or in client mode; start it as \
-                     a server, or run 'kad-node forget {id}' if it is gone for good"
+                     a server, or run 'kad-node admin forget {id}' if it is gone for good"
                 );
             }
             Problem::Unmet(_) => "run 'kad-node status' on the other machines for details",
@@ -186,23 +186,23 @@ impl Api {
     fn pin_remedy(&self, problem: &PinProblem) -> &'static str {
         match problem {
             PinProblem::Incomplete { error: None, .. } => {
-                "wait for the download, which 'kad-node pin ls' shows"
+                "wait for the download, which 'kad-node file pin ls' shows"
             }
             PinProblem::Incomplete { .. } if self.node.is_member() => {
-                "the node keeps trying, and may delete no expired chunks meanwhile; 'kad-node pin \
+                "the node keeps trying, and may delete no expired chunks meanwhile; 'kad-node file pin \
                  ls' lists the errors; start the members that hold the file, store the file again, \
-                 raise --max-storage for --local, or run 'kad-node pin rm KEY'"
+                 raise --max-storage for --local, or run 'kad-node file pin rm KEY'"
             }
             PinProblem::Incomplete { .. } => {
-                "the node keeps trying; 'kad-node pin ls' lists the errors; start the nodes that \
-                 hold the file, raise --max-storage if space is short, or run 'kad-node pin rm KEY'"
+                "the node keeps trying; 'kad-node file pin ls' lists the errors; start the nodes that \
+                 hold the file, raise --max-storage if space is short, or run 'kad-node file pin rm KEY'"
             }
             PinProblem::Unreadable(_) => {
                 "start the nodes that do not answer; if they are gone for good, store the files \
-                 again, or remove their pins with 'kad-node pin rm KEY|NAME'"
+                 again, or remove their pins with 'kad-node file pin rm KEY|NAME'"
             }
             PinProblem::UnderReplicated(_) => {
-                "start or add nodes that hold copies, or raise their --max-storage; 'kad-node pin \
+                "start or add nodes that hold copies, or raise their --max-storage; 'kad-node file pin \
                  ls' shows the copies of each file"
             }
         }

@@ -19,7 +19,7 @@ pub(super) async fn warnings(node: &Node) -> Result<Vec<String>, NodeError> {
         warnings.extend(sockets.find(|socket| is_public(socket.ip())).map(|public| {
             format!(
                 "any node can join the network, and peers at public addresses such as {public} \
-                     may use all the space; admit only members with 'kad-node network new NAME', \
+                     may use all the space; admit only members with 'kad-node member init NAME', \
                      or restart with --network-kind open"
             )
         }));

@@ -1,4 +1,4 @@
-//! `crawl`: contacts every node of the network, and reports its size, latency and dead contacts.
+//! `admin crawl`: contacts every node of the network, and reports its size, latency and dead contacts.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -27,8 +27,8 @@ const QUANTILES: [(&str, f64); 4] = [("p10", 0.10), ("p50", 0.50), ("p90", 0.90)
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  kad-node crawl --bootstrap 192.0.2.7:4000\n  \
-                  kad-node crawl --bootstrap 192.0.2.7:4000 --json\n\n\
+    after_help = "Examples:\n  kad-node admin crawl --bootstrap 192.0.2.7:4000\n  \
+                  kad-node admin crawl --bootstrap 192.0.2.7:4000 --json\n\n\
                   The crawl asks every node for its contacts, bucket by bucket. It dials only a few public addresses of the \
                   same network at a time, and does not ask nodes that only an untrustworthy node named; these count as \
                   unknown. Ctrl-C ends it early, prints the results so far, and exits with 130."

@@ -1,4 +1,4 @@
-//! `leave` and `forget`: take a machine out of its network.
+//! `admin leave` and `admin forget`: take a machine out of its network.
 
 use std::time::Instant;
 
@@ -19,7 +19,7 @@ use crate::cli::session::running_node;
 use crate::members::NameOrId;
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  kad-node leave\n\n\
+#[command(after_help = "Example:\n  kad-node admin leave\n\n\
     The other nodes first read their copies of this node's records, so that no damaged copy counts.\n\n\
     Exit status 0 without --force: other nodes hold all records, and the node has stopped; its data directory can be \
     deleted. After a failure or Ctrl-C, the node continues as before.\n\n\
@@ -33,7 +33,7 @@ pub(crate) struct LeaveArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  kad-node forget ID\n\n\
+#[command(after_help = "Example:\n  kad-node admin forget ID\n\n\
                   Puts and 'kad-node status' go on counting a machine that does not answer. Run this command on one of \
                   the others if the machine is gone for good. If it returns, it counts again.")]
 pub(crate) struct ForgetArgs {
@@ -84,7 +84,7 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
         );
     }
     if !pins.is_empty() {
-        text += "\n\nThe node had these pins. To keep a file, run 'kad-node pin add KEY --label \
+        text += "\n\nThe node had these pins. To keep a file, run 'kad-node file pin add KEY --label \
                  LABEL' on another node.\nTo keep a pair, a signed record or an announcement, write it \
                  again there.\n";
         text += &list::table(&pins);

@@ -1,4 +1,4 @@
-//! `store copy` and `store sweep`, which work on a store without its node.
+//! `admin store copy` and `admin store sweep`, which work on a store without its node.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
@@ -30,7 +30,7 @@ pub(crate) enum Command {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
-  kad-node store copy /var/lib/kad-node postgres://kad@db.example.com/kad --to-object-store s3://records
+  kad-node admin store copy /var/lib/kad-node postgres://kad@db.example.com/kad --to-object-store s3://records
 
 The key is not copied: start the node with --identity and its key file.")]
 pub(crate) struct CopyArgs {
@@ -49,7 +49,7 @@ pub(crate) struct CopyArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
-  kad-node store sweep --store postgres://kad@db.example.com/kad --object-store s3://records
+  kad-node admin store sweep --store postgres://kad@db.example.com/kad --object-store s3://records
 
 Failed writes and restored databases leave such objects. The objects of other stores in the bucket are never touched.")]
 pub(crate) struct SweepArgs {

@@ -1,4 +1,4 @@
-//! `token`, and the files with the tokens of the API over TCP.
+//! `admin token`, and the files with the tokens of the API over TCP.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -18,7 +18,7 @@ use crate::secrets;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
-  curl -H \"Authorization: Bearer $(kad-node token)\" http://127.0.0.1:4080/v1/status
+  curl -H \"Authorization: Bearer $(kad-node admin token)\" http://127.0.0.1:4080/v1/status
 
 'kad-node run --api ADDR' makes the tokens. To replace them, delete the files token and token.read in the data \
 directory, and restart the node.")]

@@ -89,7 +89,7 @@ impl From<SpawnError> for Failure {
             ) => io_hint(source),
             // The error has its own hint.
             SpawnError::Key(KeyFileError::Empty { .. }) => "",
-            SpawnError::Key(_) => "; make a key file with 'kad-node key new'",
+            SpawnError::Key(_) => "; make a key file with 'kad-node admin key new'",
             _ => "",
         };
         Self::usage(format!("{}{hint}", error_chain(&error)))
@@ -101,7 +101,7 @@ impl From<StoreError> for Failure {
         let usage = Self::usage(error.to_string());
         match &error {
             StoreError::NeedsBucket => Self::new(Code::Unavailable, &error).with_hint(
-                "give its bucket with --object-store, or to 'store copy' with --from-object-store",
+                "give its bucket with --object-store, or to 'admin store copy' with --from-object-store",
             ),
             StoreError::ObsoleteFormat => usage
                 .with_hint(
@@ -183,9 +183,8 @@ impl From<ExtractError> for Failure {
         match error {
             ExtractError::Directory(error) => Arc::try_unwrap(error)
                 .map_or_else(|error| Self::new(Code::Incomplete, error), Self::from),
-            ExtractError::NotFound(_) => {
-                Self::new(Code::NoSuchEntry, error).with_hint("'kad-node ls' lists the entries")
-            }
+            ExtractError::NotFound(_) => Self::new(Code::NoSuchEntry, error)
+                .with_hint("'kad-node file ls' lists the entries"),
             _ => {
                 Self::new(Code::LocalFile, error).with_hint("give another directory with --extract")
             }
@@ -266,7 +265,11 @@ mod tests {
         copies.unreachable = 1;
         let few = Failure::from(NodeError::TooFewCopies { copies, needed: 2 });
         assert_eq!(few.status, EXIT_FAILURE);
-        for remedy in ["--max-storage", "kad-node forget ID", "--min-copies 1"] {
+        for remedy in [
+            "--max-storage",
+            "kad-node admin forget ID",
+            "--min-copies 1",
+        ] {
             assert!(few.to_string().contains(remedy), "{few:?}");
         }
         let lines: Vec<String> = few.lines();

@@ -1,4 +1,4 @@
-//! `gc`: deletes now what waits for deletion on a running node.
+//! `file gc`: deletes now what waits for deletion on a running node.
 
 use indicatif::DecimalBytes;
 
@@ -12,8 +12,8 @@ use crate::cli::session::running_node;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  kad-node pin ls --removed
-  kad-node gc
+  kad-node file pin ls --removed
+  kad-node file gc
 
 The node deletes its expired records, and the chunks of all removed pins, which it can then no longer restore. Other \
 nodes keep their copies: run the command on each node that is short of space. Outside a network of members, a chunk \

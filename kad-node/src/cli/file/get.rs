@@ -1,4 +1,4 @@
-//! `get`: fetches a file, or restores a directory.
+//! `file get`: fetches a file, or restores a directory.
 
 mod sink;
 
@@ -23,11 +23,11 @@ use crate::files::directory::Directory;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  kad-node get KEY -o notes.txt
-  kad-node get KEY --extract photos
-  kad-node get photos --secret-file photos.secret --extract photos
-  kad-node get docs@OWNER_ID/index.html --bootstrap 192.0.2.7:4000 | less
-  kad-node get - -o notes.txt < key-and-secret
+  kad-node file get KEY -o notes.txt
+  kad-node file get KEY --extract photos
+  kad-node file get photos --secret-file photos.secret --extract photos
+  kad-node file get docs@OWNER_ID/index.html --bootstrap 192.0.2.7:4000 | less
+  kad-node file get - -o notes.txt < key-and-secret
 
 Every byte is verified. With -o, an existing file is replaced only once the new file is complete. Until then, the data \
 is in FILE.KEY.part, where the same command continues after an interruption. Without --extract, a directory is fetched \
@@ -104,7 +104,7 @@ async fn fetch(file: &RemoteFile, output: Option<&Path>, max_bytes: Option<u64>)
             .await
             .map_err(|failure| match failure.code() {
                 Some(Code::IsADirectory) => failure
-                    .with_hint("restore it with --extract DIR, or list it with 'kad-node ls'"),
+                    .with_hint("restore it with --extract DIR, or list it with 'kad-node file ls'"),
                 _ => failure,
             })?;
     let bytes = download.remaining.end;

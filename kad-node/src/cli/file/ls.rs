@@ -1,4 +1,4 @@
-//! `ls`: lists a stored directory.
+//! `file ls`: lists a stored directory.
 
 use indicatif::DecimalBytes;
 use kad_core::UnixTime;
@@ -12,8 +12,10 @@ use crate::cli::format::date;
 use crate::cli::output::{CommandResult, Output};
 use crate::cli::untrusted::Untrusted;
 
-pub(crate) const HELP: &str =
-    "Examples:\n  kad-node ls KEY\n  kad-node ls docs@OWNER_ID/images --bootstrap 192.0.2.7:4000";
+pub(crate) const HELP: &str = "\
+Examples:
+  kad-node file ls KEY
+  kad-node file ls docs@OWNER_ID/images --bootstrap 192.0.2.7:4000";
 
 pub(crate) async fn execute(args: LocationArgs) -> CommandResult {
     args.with_file(list).await

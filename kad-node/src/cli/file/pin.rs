@@ -1,4 +1,4 @@
-//! `pin add`, `pin ls`, `pin rm` and `pin verify`: what a running node keeps until it is removed.
+//! `file pin`: what a running node keeps until it is removed.
 
 mod add;
 pub(crate) mod list;

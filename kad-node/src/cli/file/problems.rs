@@ -1,4 +1,4 @@
-//! The entries of a tree that `put` or `get --extract` has left out.
+//! The entries of a tree that `file put` or `file get --extract` has left out.
 
 use serde::Serialize;
 

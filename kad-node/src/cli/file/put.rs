@@ -1,4 +1,4 @@
-//! `put`: stores a file, a directory or standard input.
+//! `file put`: stores a file, a directory or standard input.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,7 +18,7 @@ use crate::api::types::{
     Code, Lifetime, NameVersion, PruneQuery, Pruned, PutFileQuery, SECRET_HEADER, SIZE_HEADER,
     StoredFile,
 };
-use crate::cli::arguments::{CopiesArgs, JoinArgs};
+use crate::cli::arguments::{ChunkArgs, CopiesArgs, JoinArgs};
 use crate::cli::client::Client;
 use crate::cli::failure::{EXIT_FAILURE, Failure};
 use crate::cli::file::pin::list::{Filter, List, pins};
@@ -37,24 +37,26 @@ use crate::files::{Name, Secret};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  kad-node put notes.txt
-  kad-node put --encrypt photos
-  kad-node put photos --name photos --secret-file photos.secret
-  kad-node put site --name docs --keep 3 --exclude '*.tmp'
-  date | kad-node put --bootstrap 192.0.2.7:4000 --ttl 1h -
+  kad-node file put notes.txt
+  kad-node file put --encrypt photos
+  kad-node file put photos --name photos --secret-file photos.secret
+  kad-node file put site --name docs --keep 3 --exclude '*.tmp'
+  date | kad-node file put --bootstrap 192.0.2.7:4000 --ttl 1h -
 
-A running node pins the file until 'kad-node pin rm' removes it. With --ttl, or without a running node, the file expires.
+A running node pins the file until 'kad-node file pin rm' removes it. With --ttl, or without a running node, the \
+file expires.
 
-Exit status 0 needs more than half of the wanted copies of every chunk; fewer than all is a warning. A put that fails or \
-is interrupted gives its space back after about an hour. Entries of a directory that are unreadable, or that change \
-while they are read, do not end the put: it names them, and exits with 1. A single file that changes is stored as it \
-was read, also with exit status 1.
+Exit status 0 needs more than half of the wanted copies of every chunk; fewer than all is a warning. A put that \
+fails or is interrupted gives its space back after about an hour. Entries of a directory that are unreadable, or \
+that change while they are read, do not end the put: it names them, and exits with 1. A single file that changes is \
+stored as it was read, also with exit status 1.
 
 With --encrypt, the printed key is KEY#SECRET. With --secret-file, one saved secret serves any number of files; all \
-versions of an encrypted name need the same secret. Any user with the secret can read a file; without it, the file is lost. \
-Nodes that store the file can see its approximate size.
+versions of an encrypted name need the same secret. Any user with the secret can read a file; without it, the file \
+is lost. Nodes that store the file can see its approximate size.
 
-Without encryption, the key files, secret files, tokens and join files of kad-node are refused, or skipped in a directory.")]
+Without encryption, the key files, secret files, tokens and join files of kad-node are refused, or skipped in a \
+directory.")]
 pub(crate) struct Args {
     /// File or directory to store; - is standard input
     #[arg(value_name = "FILE|DIR|-")]
@@ -91,6 +93,8 @@ pub(crate) struct Args {
     local: bool,
     #[command(flatten)]
     copies: CopiesArgs,
+    #[command(flatten)]
+    chunks: ChunkArgs,
     #[command(flatten)]
     join: JoinArgs,
 }
@@ -129,7 +133,10 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     } else {
         Input::open(&args.path).await?
     };
-    let session = Session::open(&args.join).await?;
+
+    let mut settings = args.join.settings()?;
+    args.chunks.apply(&mut settings);
+    let session = Session::open_with(&args.join, settings).await?;
     session
         .run(async |client| {
             args.check_has_files(client, &input.origin).await?;
@@ -312,7 +319,7 @@ impl Args {
             allow_empty: self.allow_empty,
             local: self.local,
             encrypt: self.is_encrypted(),
-            parity: self.join.network.parity.map(|parity| parity.to_string()),
+            parity: self.chunks.parity.map(|parity| parity.to_string()),
             ttl: self.ttl.map(Lifetime),
             min_copies: self.copies.min_copies,
         }
@@ -386,7 +393,7 @@ async fn discard(client: &Client, stored: &StoredFile, error: io::Error) -> Fail
             .is_err()
     {
         return failure.with_hint(format!(
-            "remove the unreadable file with 'kad-node pin rm {}'",
+            "remove the unreadable file with 'kad-node file pin rm {}'",
             stored.key
         ));
     }
@@ -424,17 +431,17 @@ fn describe(stored: &StoredFile, totals: Option<Totals>, secret_file: Option<&Pa
     match (stored.expires, &stored.name, &stored.label) {
         (Some(time), ..) => text.field(
             "expires",
-            format!("{}; 'kad-node pin add' keeps it", until(time)),
+            format!("{}; 'kad-node file pin add' keeps it", until(time)),
         ),
         (None, Some(_), _) => text.field(
             "pinned",
-            "until 'kad-node pin rm' or a later put with --keep removes it",
+            "until 'kad-node file pin rm' or a later put with --keep removes it",
         ),
         (None, None, Some(label)) => text.field(
             "pinned",
-            format!("as \"{label}\", until 'kad-node pin rm' removes it"),
+            format!("as \"{label}\", until 'kad-node file pin rm' removes it"),
         ),
-        (None, None, None) => text.field("pinned", "until 'kad-node pin rm' removes it"),
+        (None, None, None) => text.field("pinned", "until 'kad-node file pin rm' removes it"),
     }
     let dropped = stored.dropped.iter();
     text.fields(
@@ -444,7 +451,7 @@ fn describe(stored: &StoredFile, totals: Option<Totals>, secret_file: Option<&Pa
     if !stored.dropped.is_empty() {
         text.field(
             "undo",
-            "'kad-node pin add KEY' restores a version of 'kad-node pin ls --removed'",
+            "'kad-node file pin add KEY' restores a version of 'kad-node file pin ls --removed'",
         );
     }
     text.to_string()

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 use crate::api::types::{Code, Lookup, NameVersion, Pins, PinsQuery};
 use crate::cli::arguments::JoinArgs;
 use crate::cli::client::file::RemoteFile;
-use crate::cli::client::{Client, invalid_response};
+use crate::cli::client::{Client, invalid_response, segment};
 use crate::cli::failure::Failure;
 use crate::cli::file::secret_file;
 use crate::cli::input::Input;
@@ -31,11 +31,11 @@ const HINT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Selects stored content.
 #[derive(Debug, clap::Args)]
 pub(crate) struct LocationArgs {
-    /// Key or name as 'kad-node put' prints it, and a path within a directory; - reads them from
+    /// Key or name as 'kad-node file put' prints it, and a path within a directory; - reads them from
     /// standard input
     #[arg(value_name = "KEY|NAME[#SECRET][/PATH]")]
     location: OsString,
-    /// Decrypt with the secret in this file, which 'kad-node put --secret-file' has created
+    /// Decrypt with the secret in this file, which 'kad-node file put --secret-file' has created
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
     #[command(flatten)]
@@ -78,7 +78,7 @@ impl LocationArgs {
                 {
                     Err(failure) if failure.code() == Some(Code::WrongSecret) && !has_secret => {
                         Err(failure.with_hint(
-                            "give KEY#SECRET as 'kad-node put' has printed it, or --secret-file \
+                            "give KEY#SECRET as 'kad-node file put' has printed it, or --secret-file \
                              FILE",
                         ))
                     }
@@ -117,7 +117,10 @@ pub(crate) async fn key_of(client: &Client, target: &Target) -> Result<Key, Fail
                 .await
             {
                 Ok(version) => version.key.parse().map_err(invalid_response),
-                Err(failure) => Err(explain_label(client, name.to_string(), failure).await),
+                Err(failure) => {
+                    let failure = explain_label(client, name.to_string(), failure).await;
+                    Err(explain_pair(client, &name.to_string(), failure).await)
+                }
             }
         }
     }
@@ -139,6 +142,20 @@ async fn explain_label(client: &Client, label: String, failure: Failure) -> Fail
             )
         })
         .fold(failure, Failure::with_hint)
+}
+
+/// Names and the keys of pairs look alike. If no name was found, this says that the pair exists.
+async fn explain_pair(client: &Client, key: &str, failure: Failure) -> Failure {
+    if failure.code() != Some(Code::NotFound) {
+        return failure;
+    }
+    let request = client.get(format!("/v1/kv/{}", segment(key)));
+    match timeout(HINT_TIMEOUT, request.send()).await {
+        Ok(Ok(_)) => failure.with_hint(format!(
+            "{key} is the key of a pair, which 'kad-node get {key}' reads"
+        )),
+        _ => failure,
+    }
 }
 
 /// A name without an owner belongs to the node, and a temporary node has no names.

@@ -25,7 +25,7 @@ pub(crate) fn read(path: &Path) -> Result<Secret, Failure> {
     let text = str::from_utf8(&bytes).unwrap_or_default();
     text.parse().map_err(|error| {
         Failure::usage(format!("{} is not a secret file: {error}", path.display()))
-            .with_hint("give the file that 'kad-node put --secret-file' has created")
+            .with_hint("give the file that 'kad-node file put --secret-file' has created")
     })
 }
 

@@ -61,7 +61,7 @@ pub(crate) fn check_not_superseded(file: &JoinFile, data: &DataDirectory) -> Res
     }
 }
 
-/// A node keeps its command line, with the revoked file, after `network join` has saved the
+/// A node keeps its command line, with the revoked file, after `member join` has saved the
 /// member's new file.
 pub(crate) fn replace_if_superseded(
     file: &mut JoinFile,

@@ -1,4 +1,4 @@
-//! `network new` and `network join`: make the node of a data directory a member, whether it is
+//! `member init` and `member join`: make the node of a data directory a member, whether it is
 //! running or stopped.
 
 use std::os::unix::fs::DirBuilderExt as _;
@@ -15,7 +15,7 @@ use crate::api::types::{AUTHORITY_HEADER, Alive, Code, JoinQuery, NewNetworkQuer
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
 use crate::cli::data_directory::{DataDirectory, SocketGuard};
-use crate::cli::failure::{EXIT_USAGE, Failure};
+use crate::cli::failure::Failure;
 use crate::cli::format::Columns;
 use crate::cli::key::{client_key, read_key};
 use crate::cli::member::files;
@@ -39,15 +39,16 @@ pub(crate) enum Command {
     /// file
     #[command(after_help = "\
 Examples:
-  kad-node network new family
-  kad-node network new family --member server --address example.org:4000
+  kad-node member init family
+  kad-node member init family --member server --address example.org:4000
 
-Run it on a machine that the other machines can reach. The node keeps its id and its data. If it is running, it restarts.")]
-    New(Args),
+Run it on a machine that the other machines can reach. The node keeps its id and its data. If it is running, it \
+restarts.")]
+    Init(Args),
     /// Make this node a member, with the file from 'kad-node member add'
     #[command(after_help = "\
 Example:
-  kad-node network join home.join
+  kad-node member join home.join
 
 The node keeps its files, which then belong to the network, and gets the id of the join file. If it is running, it \
 restarts. It keeps a copy of the join file.")]
@@ -78,15 +79,11 @@ pub(crate) struct Args {
     node: NodeArgs,
 }
 
-pub(crate) async fn execute(command: Command) -> CommandResult {
-    let result = match command {
-        Command::New(args) => create(args).await,
+pub(super) async fn execute(command: Command) -> CommandResult {
+    match command {
+        Command::Init(args) => create(args).await,
         Command::Join { file, node } => join(&file, &node.required_directory()?).await,
-    };
-    result.map_err(|failure| match failure.code() {
-        Some(Code::Conflict) => failure.with_status(EXIT_USAGE),
-        _ => failure,
-    })
+    }
 }
 
 /// Keeps a stopped node from starting. `None` if the change has to go through the running node.

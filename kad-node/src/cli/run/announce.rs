@@ -114,7 +114,7 @@ fn describe(started: &Started) -> String {
         "API",
         api.map(|address| {
             format!(
-                "http://{address}/v1 ('{} token' prints its token)",
+                "http://{address}/v1 ('{} admin token' prints its token)",
                 daemon::name()
             )
         }),

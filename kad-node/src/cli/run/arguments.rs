@@ -7,7 +7,7 @@ use std::path::{self, PathBuf};
 use std::time::Duration;
 
 use super::custom;
-use crate::cli::arguments::JoinArgs;
+use crate::cli::arguments::{ChunkArgs, JoinArgs};
 use crate::cli::config::keys::{Keys, parse_name};
 use crate::cli::config::{ContentSetting, ModeSetting, Settings, given_or};
 use crate::cli::data_directory::DataDirectory;
@@ -38,13 +38,15 @@ Examples:
 
 Without --listen, --bootstrap, --network or a membership, a new node serves only the commands of this machine.
 
-The data directory saves the settings in settings.toml, so a later 'kad-node run' needs no options. Flags and the config \
-file override the saved settings, and are saved in turn.
+The data directory saves the settings in settings.toml, so a later 'kad-node run' needs no options. Flags and the \
+config file override the saved settings, and are saved in turn.
 
 SIGINT or SIGTERM stops the node, which saves its data and says how many chunks no other node holds; a second signal \
-ends it at once. To retire the node, run 'kad-node leave'. SIGHUP reloads the deny list. With --json, the first line of \
-standard output has the id, the addresses and the network, and the last line has what was saved, and which records \
-were refused.")]
+ends it at once. To retire the node, run 'kad-node admin leave'. SIGHUP reloads the deny list. With --json, the \
+first line of standard output has the id, the addresses and the network, and the last line has what was saved, and \
+which records were refused.")]
+// Only this command explains the kinds of network, which keeps the help of the others short.
+#[command(mut_arg("network_kind", |flag| flag.hide_possible_values(false)))]
 pub(crate) struct Args {
     /// Join a network of members with the file from 'kad-node member add'; the data directory keeps
     /// a copy
@@ -116,7 +118,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "External \
         store")]
     object_retention: Option<Duration>,
-    /// Serve the HTTP API on TCP too, such as at 127.0.0.1:4080; 'kad-node token' prints its token
+    /// Serve the HTTP API on TCP too, such as at 127.0.0.1:4080; 'kad-node admin token' prints its token
     #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
     api: Option<SocketAddr>,
     /// Serve files, directories and names to browsers and download tools, read-only and without a
@@ -151,6 +153,8 @@ pub(crate) struct Args {
     /// Use mDNS on loopback too [default: only if other machines can reach this node]
     #[arg(long, conflicts_with = "no_mdns", help_heading = "Network")]
     mdns: bool,
+    #[command(flatten)]
+    chunks: ChunkArgs,
 }
 
 /// The settings of one start, and their sources.
@@ -219,6 +223,7 @@ impl Args {
 
     fn apply(&self, settings: &mut Settings) -> Result<(), Failure> {
         self.join.apply(settings)?;
+        self.chunks.apply(settings);
         settings.listen = given_or(&self.listen, &settings.listen);
         settings.external_address = self.external_address.or(settings.external_address);
         settings.max_storage = self.max_storage.or(settings.max_storage);

@@ -48,7 +48,7 @@ pub(super) async fn shut_down(
         Some(0) if has_left => "\nthe node has left its network".to_owned(),
         Some(0) => "\nother nodes hold all of its records".to_owned(),
         Some(records) => format!(
-            "\nno other node holds {} of this node; 'kad-node leave' hands records over before a \
+            "\nno other node holds {} of this node; 'kad-node admin leave' hands records over before a \
              node stops",
             counted(records, "record")
         ),

@@ -1,4 +1,4 @@
-//! `connect` and `listen`: exchange standard input and output with a service or a peer.
+//! `service connect` and `service listen`: exchange standard input and output with a service or a peer.
 
 use std::net::SocketAddr;
 
@@ -22,16 +22,16 @@ use crate::services::{Allowed, Invitation, ServiceAddress};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  ssh -o ProxyCommand='kad-node connect ssh@%h' home
-  tar c photos | kad-node connect INVITATION
-  kad-node connect INVITATION --bootstrap 192.0.2.7:4000
+  ssh -o ProxyCommand='kad-node service connect ssh@%h' home
+  tar c photos | kad-node service connect INVITATION
+  kad-node service connect INVITATION --bootstrap 192.0.2.7:4000
 
-The peer runs 'kad-node service add' or 'kad-node listen' first. The command ends when both sides have closed their input; on \
-a terminal, it ends when the peer closes. Exit status 0: all data was delivered. Standard error shows the path in use (for a \
-service with --verbose), and with --json a report at the end.")]
+The peer runs 'kad-node service add' or 'kad-node service listen' first. The command ends when both sides have \
+closed their input; on a terminal, it ends when the peer closes. Exit status 0: all data was delivered. Standard \
+error shows the path in use (for a service with --verbose), and with --json a report at the end.")]
 pub(crate) struct ConnectArgs {
-    /// A service, the invitation that 'kad-node listen' prints, or the member or id that runs
-    /// 'kad-node listen --from'
+    /// A service, the invitation that 'kad-node service listen' prints, or the member or id that runs
+    /// 'kad-node service listen --from'
     // clap repeats invalid arguments in its errors, and this argument may contain a secret.
     #[arg(value_name = "SERVICE[@MEMBER]|INVITATION")]
     destination: String,
@@ -42,14 +42,14 @@ pub(crate) struct ConnectArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  kad-node listen > photos.tar
-  kad-node listen --from laptop --keep
-  kad-node listen --bootstrap 192.0.2.7:4000
+  kad-node service listen > photos.tar
+  kad-node service listen --from laptop --keep
+  kad-node service listen --bootstrap 192.0.2.7:4000
 
-The command prints an invitation on standard error; run 'kad-node connect INVITATION' at the peer. With --from, these peers \
-need no invitation, and no others are admitted. The command ends when both sides have closed their input; on a terminal, it \
-ends when the peer closes. Exit status 0: all data was delivered. With --json, standard error has an object with id and \
-invitation, and an object for each peer.")]
+The command prints an invitation on standard error; run 'kad-node service connect INVITATION' at the peer. With \
+--from, these peers need no invitation, and no others are admitted. The command ends when both sides have closed \
+their input; on a terminal, it ends when the peer closes. Exit status 0: all data was delivered. With --json, \
+standard error has an object with id and invitation, and an object for each peer.")]
 pub(crate) struct ListenArgs {
     /// Admit this member or node id, or 'anyone', without an invitation; repeat the flag for more
     /// than one
@@ -80,7 +80,7 @@ pub(crate) async fn connect(args: ConnectArgs) -> CommandResult {
     };
     let destination = destination.map_err(|error| {
         Failure::usage(error).with_hint(
-            "give SERVICE, SERVICE@MEMBER, SERVICE@ID, or the invitation that 'kad-node listen' \
+            "give SERVICE, SERVICE@MEMBER, SERVICE@ID, or the invitation that 'kad-node service listen' \
              prints",
         )
     })?;
@@ -178,7 +178,7 @@ async fn serve(client: &Client, args: &ListenArgs) -> CommandResult {
         Output::json_only(json!({ "id": node.id, "invitation": invitation })).eprint();
     } else {
         eprint_line(&format!(
-            "at the peer: kad-node connect {}",
+            "at the peer: kad-node service connect {}",
             invitation.as_ref().unwrap_or(own)
         ));
     }

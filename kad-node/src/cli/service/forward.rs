@@ -1,4 +1,4 @@
-//! `forward`: makes the node listen at a local port for a service, for as long as the command runs.
+//! `service forward`: makes the node listen at a local port for a service, for as long as the command runs.
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,12 +20,12 @@ use crate::services::ServiceAddress;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  kad-node forward web 8080
-  kad-node forward db@home 5432
-  kad-node forward ssh@ID 2222 --identity friend.key --bootstrap 192.0.2.7:4000
+  kad-node service forward web 8080
+  kad-node service forward db@home 5432
+  kad-node service forward ssh@ID 2222 --identity friend.key --bootstrap 192.0.2.7:4000
 
-The provider runs 'kad-node service add' first. Ctrl-C ends the command and its connections. With --json, the first line of \
-output has the local address, and the last line has statistics.")]
+The provider runs 'kad-node service add' first. Ctrl-C ends the command and its connections. With --json, the first \
+line of output has the local address, and the last line has statistics.")]
 pub(crate) struct ForwardArgs {
     /// The service; outside a network of members, SERVICE@ID
     #[arg(value_name = "SERVICE[@MEMBER]")]

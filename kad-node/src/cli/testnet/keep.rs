@@ -72,12 +72,12 @@ fn print_commands(network: &Network, content: &Content, key: Key, data: &DataDir
     let peer = network::address(&network.nodes()[1]);
     print("PING", "ping", &peer.to_string());
     print("the routing table of the first node", "peers", "");
-    print("STORE", "kv put", "greeting hello");
+    print("STORE", "put", "greeting hello");
     let target = match content {
         Content::Pair { key: name, .. } => {
             let end_of_flags = if name.starts_with('-') { "-- " } else { "" };
             let operand = format!("{end_of_flags}{}", quoted(name));
-            print("FIND_VALUE", "kv get", &operand);
+            print("FIND_VALUE", "get", &operand);
             // `lookup` does not hash 64 hexadecimal digits.
             if name.parse::<Key>().is_ok() {
                 key.to_string()
@@ -86,8 +86,8 @@ fn print_commands(network: &Network, content: &Content, key: Key, data: &DataDir
             }
         }
         Content::File(_) => {
-            print("FIND_VALUE", "kv get", "greeting");
-            print("the file", "get", &format!("{key} -o copy"));
+            print("FIND_VALUE", "get", "greeting");
+            print("the file", "file get", &format!("{key} -o copy"));
             key.to_string()
         }
     };

@@ -1,4 +1,4 @@
-//! `pin add`: pins a stored file, or mirrors a name.
+//! `file pin add`: pins a stored file, or mirrors a name.
 
 use std::time::Duration;
 
@@ -23,20 +23,20 @@ use crate::members::NameOrId;
 /// The interval at which the progress bar is updated.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-const IN_BACKGROUND: &str = "in the background; 'kad-node pin ls' shows the progress";
+const IN_BACKGROUND: &str = "in the background; 'kad-node file pin ls' shows the progress";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  kad-node pin add KEY --label photos
-  kad-node pin add --follow docs@OWNER_ID
-  kad-node pin add docs
+  kad-node file pin add KEY --label photos
+  kad-node file pin add --follow docs@OWNER_ID
+  kad-node file pin add docs
 
-Without options, the command first restores the matching pins of 'kad-node pin ls --removed', with their labels and versions. \
-What an earlier key of this member or the authority has removed is restored only by its key.
+Without options, the command first restores the matching pins of 'kad-node file pin ls --removed', with their labels \
+and versions. What an earlier key of this member or the authority has removed is restored only by its key.
 
-Exit status 0 without --background: the node, or its network of members, has the whole file. After Ctrl-C, the node continues the download. An \
-encrypted file is pinned without its secret.")]
+Exit status 0 without --background: the node, or its network of members, has the whole file. After Ctrl-C, the node \
+continues the download. An encrypted file is pinned without its secret.")]
 pub(crate) struct Args {
     /// Key of the file, or a name for its current version; or the key, label or name of removed pins
     #[arg(value_name = "KEY|NAME")]

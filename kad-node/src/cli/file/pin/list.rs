@@ -1,4 +1,4 @@
-//! `pin ls`, and the selection of pins by key, label or name.
+//! `file pin ls`, and the selection of pins by key, label or name.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -28,17 +28,17 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  kad-node pin ls
-  kad-node pin ls docs
-  kad-node pin ls --removed
+  kad-node file pin ls
+  kad-node file pin ls docs
+  kad-node file pin ls --removed
 
 The copies of a file are those of its chunk with the fewest, on the nodes that answer now. No chunk is read: \
-'kad-node pin verify' also finds damaged copies.")]
+'kad-node file pin verify' also finds damaged copies.")]
 pub(crate) struct Args {
     /// List only these pins
     #[arg(value_name = "KEY|LABEL|NAME")]
     selector: Option<String>,
-    /// List the removed pins that 'kad-node pin add' can still restore
+    /// List the removed pins that 'kad-node file pin add' can still restore
     #[arg(long)]
     removed: bool,
     #[command(flatten)]
@@ -114,7 +114,8 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     let text = match list {
         _ if !pins.is_empty() => table_with_copies(&pins, &copies),
         List::Present => {
-            "nothing is pinned; 'kad-node put' and 'kad-node pin add' pin files".to_owned()
+            "nothing is pinned; 'kad-node file put' and 'kad-node file pin add' pin files"
+                .to_owned()
         }
         List::Removed => "no removed pin can be restored".to_owned(),
     };
@@ -179,11 +180,11 @@ pub(super) async fn select(
     let (what, hint) = match list {
         List::Present => (
             "pinned file",
-            "'kad-node pin ls' lists all pins with their keys; 'kad-node kv rm' deletes a pair",
+            "'kad-node file pin ls' lists all pins with their keys; 'kad-node rm' deletes a pair",
         ),
         List::Removed => (
             "removed pin",
-            "'kad-node pin ls --removed' lists all removed pins",
+            "'kad-node file pin ls --removed' lists all removed pins",
         ),
     };
     let message = format!(

@@ -1,4 +1,4 @@
-//! `pin rm`: removes pins by key, label or name.
+//! `file pin rm`: removes pins by key, label or name.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -23,18 +23,19 @@ const MAX_LISTED: usize = 10;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  kad-node pin rm notes.txt KEY
-  kad-node pin rm docs
+  kad-node file pin rm notes.txt KEY
+  kad-node file pin rm docs
 
-A key selects all pins of its file, and a name all of its versions. If an argument is unknown or ambiguous, nothing is \
-removed. 'kad-node pin add' undoes the removal for 7 days by default, and the space returns then, or with 'kad-node gc'.
+A key selects all pins of its file, and a name all of its versions. If an argument is unknown or ambiguous, nothing \
+is removed. 'kad-node file pin add' undoes the removal for 7 days by default, and the space returns then, or with \
+'kad-node file gc'.
 
 A member removes only its own pins. For NAME@MEMBER of another member, the command stops following that name.")]
 pub(crate) struct Args {
     /// The pins to remove
     #[arg(value_name = "KEY|LABEL|NAME", required = true)]
     selectors: Vec<String>,
-    /// Also remove the pins of revoked members, with the key file that 'kad-node network new' wrote
+    /// Also remove the pins of revoked members, with the key file that 'kad-node member init' wrote
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
     #[command(flatten)]
@@ -89,8 +90,8 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     let text = match total.restorable_until {
         Some(time) => format!(
             "removed {removed}\n\
-             'kad-node pin add' with the same key, label or name undoes this until {}\n\
-             unless another pin keeps the data, its space returns then, or with 'kad-node gc'",
+             'kad-node file pin add' with the same key, label or name undoes this until {}\n\
+             unless another pin keeps the data, its space returns then, or with 'kad-node file gc'",
             until(time)
         ),
         None if total.pins == 0 => "stopped following; the pins of the owner remain".to_owned(),
@@ -154,7 +155,7 @@ fn ambiguous(selector: &str, pins: &[Pin]) -> Failure {
         "\"{selector}\" is ambiguous: it selects {} pins",
         pins.len()
     ))
-    .with_hint("give the keys to remove, which 'kad-node pin ls' also lists:");
+    .with_hint("give the keys to remove, which 'kad-node file pin ls' also lists:");
     let listed = pins
         .iter()
         .take(MAX_LISTED)

@@ -1,4 +1,4 @@
-//! `pin verify`: lets the holders read their copies of pinned files.
+//! `file pin verify`: lets the holders read their copies of pinned files.
 
 use std::time::Instant;
 
@@ -16,8 +16,8 @@ use crate::cli::session::running_node;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  kad-node pin verify
-  kad-node pin verify docs KEY
+  kad-node file pin verify
+  kad-node file pin verify docs KEY
 
 Each holder reads its copies from its own disk, so only the chunks that need a repair cross the network.
 
