@@ -152,10 +152,11 @@ impl Keypair {
         Self(SigningKey::from_bytes(secret))
     }
 
-    /// The 32 secret bytes, for a key file or a certificate.
+    /// The 32 secret bytes, for a key file or a certificate. They are borrowed, as a copy would
+    /// not be wiped.
     #[must_use]
-    pub fn secret(&self) -> [u8; SECRET_BYTES] {
-        self.0.to_bytes()
+    pub fn secret(&self) -> &[u8; SECRET_BYTES] {
+        self.0.as_bytes()
     }
 
     /// The public half.

@@ -11,11 +11,11 @@
 //! assert_eq!(secrets::decode(&text).as_deref(), Some(&[7; 32]));
 //! ```
 
+use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use kad_core::Key;
 use zeroize::Zeroizing;
 
 /// The text before the digits of a secret.
@@ -31,8 +31,14 @@ const JSON_FIELD: &str = "\"mainline_seed\":";
 /// The text of a secret, without a line break.
 #[must_use]
 pub fn encode(secret: &[u8; 32]) -> Zeroizing<String> {
-    let digits = Zeroizing::new(Key::from_bytes(*secret).to_string());
-    Zeroizing::new([PREFIX, &digits].concat())
+    // A string that grows would leave parts of the secret in freed memory.
+    let mut text = Zeroizing::new(String::with_capacity(PREFIX.len() + 2 * secret.len()));
+    text.push_str(PREFIX);
+    for byte in secret {
+        // Writing to a string cannot fail.
+        let _ = write!(text, "{byte:02x}");
+    }
+    text
 }
 
 /// Parses the text of a secret. The prefix is optional. A byte order mark and surrounding white
@@ -40,8 +46,17 @@ pub fn encode(secret: &[u8; 32]) -> Zeroizing<String> {
 #[must_use]
 pub fn decode(text: &str) -> Option<Zeroizing<[u8; 32]>> {
     let text = trim(text);
-    let secret: Key = text.strip_prefix(PREFIX).unwrap_or(text).parse().ok()?;
-    Some(Zeroizing::new(secret.to_bytes()))
+    let digits = text.strip_prefix(PREFIX).unwrap_or(text).as_bytes();
+    let mut secret = Zeroizing::new([0; 32]);
+    if digits.len() != 2 * secret.len() {
+        return None;
+    }
+
+    let value = |digit: u8| char::from(digit).to_digit(16);
+    for (byte, pair) in secret.iter_mut().zip(digits.chunks_exact(2)) {
+        *byte = u8::try_from(16 * value(pair[0])? + value(pair[1])?).ok()?;
+    }
+    Some(secret)
 }
 
 /// Whether a file that begins with these bytes is a key file, a secret file, a token, a join file,
@@ -114,6 +129,20 @@ mod tests {
             r#"{"properties": {"mainline_seed": {"type": "string"}}}"#,
         ] {
             assert!(!is_secret(text.as_bytes()), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_secret_has_exactly_64_hexadecimal_digits() {
+        assert_eq!(*encode(&[0x0a; 32]), format!("{PREFIX}{}", "0a".repeat(32)));
+        assert_eq!(decode(&"Fa".repeat(32)).as_deref(), Some(&[0xfa; 32]));
+        for text in [
+            "07".repeat(31),
+            "07".repeat(33),
+            "+7".repeat(32),
+            "ü".repeat(32),
+        ] {
+            assert!(decode(&text).is_none(), "{text}");
         }
     }
 

@@ -87,7 +87,7 @@ impl Setup {
             probing_server: Arc::new(probing_server),
             application_tls: tls.application,
             certificate: tls.certificate,
-            reset: ResetKey(hash(Domain::ConnectionReset, &[&keypair.secret()])),
+            reset: ResetKey(hash(Domain::ConnectionReset, &[keypair.secret()])),
             uplink,
             max_upload: limits.max_upload.map(RateLimit::new).map(Arc::new),
             max_download: limits.max_download.map(RateLimit::new).map(Arc::new),

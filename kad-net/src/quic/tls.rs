@@ -147,7 +147,7 @@ fn provider() -> CryptoProvider {
 }
 
 pub(crate) fn pkcs8(keypair: &Keypair) -> PrivatePkcs8KeyDer<'static> {
-    PrivatePkcs8KeyDer::from([PKCS8_PREFIX.as_slice(), &keypair.secret()].concat())
+    PrivatePkcs8KeyDer::from([PKCS8_PREFIX.as_slice(), keypair.secret()].concat())
 }
 
 pub(crate) fn certificate(

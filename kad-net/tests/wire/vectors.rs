@@ -540,7 +540,7 @@ fn names() -> Vec<(String, String)> {
     let mut vectors = vec![("network digest".to_owned(), hex(network.as_bytes()))];
     for seed in [1, 2] {
         let keys = keypair(seed);
-        vectors.push((format!("secret {seed}"), hex(&keys.secret())));
+        vectors.push((format!("secret {seed}"), hex(keys.secret())));
         vectors.push((format!("public key {seed}"), hex(keys.public().as_bytes())));
         vectors.push((format!("node id {seed}"), hex(&keys.node_id().to_bytes())));
     }

@@ -8,6 +8,7 @@ use utoipa::{IntoParams, OpenApi, ToSchema};
 use super::types::*;
 
 const KEY: &str = "^[0-9a-fA-F]{64}$";
+const KEY_FILE: &str = "^(KAD-SECRET-)?[0-9a-fA-F]{64}$";
 const NAME: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64}|@[a-z0-9][a-z0-9_-]{0,62})?$";
 const MEMBER: &str = "^[a-z0-9][a-z0-9_-]{0,62}$";
 const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
@@ -265,7 +266,7 @@ impl Operation {
             "header",
             "Kad-Authority",
             "The content of the authority's key file.",
-            Some(KEY),
+            Some(KEY_FILE),
         )
     }
 

@@ -24,7 +24,7 @@ pub use self::time::*;
 /// the `#`.
 pub const SECRET_HEADER: &str = "kad-secret";
 
-/// The request header with the private key of a network's authority: the 64 digits of its key file.
+/// The request header with the private key of a network's authority: the content of its key file.
 pub const AUTHORITY_HEADER: &str = "kad-authority";
 
 /// The request header with the expected bytes of an upload without `Content-Length`, for the early

@@ -9,22 +9,24 @@ use std::sync::Once;
 use axum::Router;
 use axum::body::Body;
 use axum::http::header::{AsHeaderName, CONNECTION, HOST, UPGRADE};
-use axum::http::{self, Method, StatusCode};
+use axum::http::{self, HeaderValue, Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use hyper::client::conn::http1;
 use hyper::service::Service as _;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use kad_core::Keypair;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite, duplex};
 
-use crate::api::types::{Code, ISOLATED_HEADER, Problem, TUNNEL_PROTOCOL};
+use crate::api::types::{AUTHORITY_HEADER, Code, ISOLATED_HEADER, Problem, TUNNEL_PROTOCOL};
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::failure::Failure;
 use crate::cli::output::warn;
+use crate::secrets;
 
 /// The largest page that the API returns.
 pub(crate) const PAGE_SIZE: u16 = 1000;
@@ -142,6 +144,16 @@ impl Request<'_> {
         if let Some(value) = value {
             self.head = self.head.header(name.as_ref(), value.to_string());
         }
+        self
+    }
+
+    /// Adds the key of a network's authority. The header is wiped when it is dropped, and `Debug`
+    /// does not print it.
+    pub(crate) fn authority(mut self, key: &Keypair) -> Self {
+        let text = Bytes::from_owner(secrets::encode(key.secret()));
+        let mut value = HeaderValue::from_maybe_shared(text).expect("a key file is ASCII text");
+        value.set_sensitive(true);
+        self.head = self.head.header(AUTHORITY_HEADER, value);
         self
     }
 

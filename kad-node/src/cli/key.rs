@@ -17,7 +17,7 @@ pub(crate) fn client_key(file: Option<&Path>) -> Result<Keypair, Failure> {
 }
 
 pub(crate) fn random_secret() -> Result<[u8; 32], Failure> {
-    Ok(client_key(None)?.secret())
+    Ok(*client_key(None)?.secret())
 }
 
 pub(crate) fn read_key(path: &Path) -> Result<Keypair, Failure> {

@@ -15,8 +15,8 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::api::types::{
-    AUTHORITY_HEADER, AddMemberQuery, Code, Member, MemberState, Members, RecoverQuery, Recovered,
-    RevokeQuery, Revoked, Timestamp,
+    AddMemberQuery, Code, Member, MemberState, Members, RecoverQuery, Recovered, RevokeQuery,
+    Revoked, Timestamp,
 };
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
@@ -30,7 +30,7 @@ use crate::cli::parse::parse_time;
 use crate::cli::progress::{NOTICE_INTERVAL, alongside};
 use crate::cli::session::running_node;
 use crate::members::{JoinFile, MemberName, NameOrId};
-use crate::{Key, Peer};
+use crate::{Keypair, Peer};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -152,12 +152,12 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
 
 impl AuthorityArgs {
     /// The client of the running node, and the authority's private key.
-    async fn open(&self) -> Result<(Client, Key), Failure> {
+    async fn open(&self) -> Result<(Client, Keypair), Failure> {
         let data = self.node.required_directory()?;
         let authority = read_secret(&authority_path(self.authority.as_deref(), &data));
         let client = Client::Daemon(data);
         match authority {
-            Ok(authority) => Ok((client, Key::from_bytes(authority.secret()))),
+            Ok(authority) => Ok((client, authority)),
             Err(error) => {
                 // A node that is not a member has the better explanation.
                 client.get("/v1/members").send().await?;
@@ -180,10 +180,7 @@ impl AddArgs {
         let request = client
             .post(format!("/v1/members/{}", self.name))
             .query(&query);
-        request
-            .header(AUTHORITY_HEADER, Some(authority))
-            .json()
-            .await
+        request.authority(&authority).json().await
     }
 
     async fn add_to_stdout(&self) -> CommandResult {
@@ -250,9 +247,7 @@ async fn list(node: &NodeArgs) -> CommandResult {
 async fn revoke(member: &NameOrId, force: bool, args: &AuthorityArgs) -> CommandResult {
     let (client, authority) = args.open().await?;
     let request = client.delete(format!("/v1/members/{member}"));
-    let request = request
-        .query(&RevokeQuery { force })
-        .header(AUTHORITY_HEADER, Some(authority));
+    let request = request.query(&RevokeQuery { force }).authority(&authority);
     let explanation = async {
         sleep(NOTICE_INTERVAL).await;
         if !force {
@@ -274,9 +269,7 @@ async fn revoke(member: &NameOrId, force: bool, args: &AuthorityArgs) -> Command
 async fn restore(member: &MemberName, query: RecoverQuery, args: &AuthorityArgs) -> CommandResult {
     let (client, authority) = args.open().await?;
     let request = client.post(format!("/v1/members/{member}/restorations"));
-    let request = request
-        .query(&query)
-        .header(AUTHORITY_HEADER, Some(authority));
+    let request = request.query(&query).authority(&authority);
     let mut recovered: Recovered = request.json().await?;
     pin_list::sort(&mut recovered.later);
     pin_list::sort(&mut recovered.later_removed);

@@ -327,7 +327,7 @@ pub(crate) fn read_standalone_key(data: &DataDirectory) -> Result<Option<Keypair
 
 /// A failure is only logged, as a node has to start on a full disk.
 pub(crate) fn save_standalone_key(key: &Keypair, data: &DataDirectory) {
-    let text = format!("{}\n", *secrets::encode(&key.secret()));
+    let text = format!("{}\n", *secrets::encode(key.secret()));
     if let Err(error) = data.write_for_commands(&data.path.join(STANDALONE_KEY_FILE), &text) {
         tracing::warn!(%error, "{STANDALONE_KEY_FILE} could not be saved in {data}, so commands \
             with a temporary node cannot reach this node");

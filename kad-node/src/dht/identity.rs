@@ -123,7 +123,7 @@ pub fn write_new(path: &Path, keypair: &Keypair) -> Result<(), KeyFileError> {
             source,
         },
     };
-    let text = Zeroizing::new([&secrets::encode(&keypair.secret()), "\n"].concat());
+    let text = Zeroizing::new([&secrets::encode(keypair.secret()), "\n"].concat());
     atomic_file::write(path, text.as_bytes(), Existing::Keep).map_err(failed)
 }
 

@@ -140,7 +140,7 @@ pub fn certificate(key: &Keypair) -> (CertificateDer<'static>, PrivateKeyDer<'st
     let mut der = vec![
         0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
     ];
-    der.extend_from_slice(&key.secret());
+    der.extend_from_slice(key.secret());
     let der = PrivatePkcs8KeyDer::from(der);
     let key = rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&der, &rcgen::PKCS_ED25519).unwrap();
     let certificate = rcgen::CertificateParams::default()

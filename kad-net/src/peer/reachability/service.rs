@@ -99,7 +99,7 @@ pub(crate) struct Service {
 fn secret_seed(keypair: &Keypair) -> [u8; 32] {
     // The standard library takes hasher keys from the operating system.
     let mut hasher = blake3::Hasher::new_derive_key("nautilus-kad 2026-11 reach seed");
-    hasher.update(&keypair.secret());
+    hasher.update(keypair.secret());
     for part in 0..4_u64 {
         hasher.update(&RandomState::new().hash_one(part).to_be_bytes());
     }

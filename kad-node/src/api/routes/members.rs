@@ -10,7 +10,7 @@ use axum::extract::{Request, State};
 use axum::http::HeaderMap;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use kad_core::{Key, Keypair};
+use kad_core::Keypair;
 
 use super::{Reply, millis};
 use crate::api::extract::{Path, Query, header, parse, small_body};
@@ -25,7 +25,7 @@ use crate::members::{
     JoinFile, MemberError, MemberName, MemberOptions, MemberStatus, NameOrId, ResolveError,
     join_file,
 };
-use crate::{Node, Peer};
+use crate::{Node, Peer, secrets};
 
 pub(super) async fn create_network(
     State(api): State<Api>,
@@ -248,8 +248,10 @@ pub(super) fn optional_authority(headers: &HeaderMap) -> Result<Option<Keypair>,
     let Some(text) = header(headers, AUTHORITY_HEADER) else {
         return Ok(None);
     };
-    let secret: Key = parse("Kad-Authority", text)?;
-    Ok(Some(Keypair::from_secret(&secret.to_bytes())))
+    let secret = secrets::decode(text).ok_or_else(|| {
+        Problem::invalid("invalid Kad-Authority: it is not the content of a key file")
+    })?;
+    Ok(Some(Keypair::from_secret(&secret)))
 }
 
 /// The pins of a node, with the rights of the authority if the request has its key.

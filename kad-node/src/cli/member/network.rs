@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::api::MEMBER_FILE;
-use crate::api::types::{AUTHORITY_HEADER, Alive, Code, JoinQuery, NewNetworkQuery, Problem};
+use crate::api::types::{Alive, Code, JoinQuery, NewNetworkQuery, Problem};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
 use crate::cli::data_directory::{DataDirectory, SocketGuard};
@@ -22,7 +22,7 @@ use crate::cli::member::files;
 use crate::cli::output::{CommandResult, Output};
 use crate::cli::saved_settings::{Changes, SavedSettings};
 use crate::members::{JoinFile, MemberError, MemberName};
-use crate::{Key, Keypair, Peer, SpawnError, identity};
+use crate::{Keypair, Peer, SpawnError, identity};
 
 /// The wait for a running node to stop and to open its socket again, and the interval at which that
 /// is checked.
@@ -287,11 +287,10 @@ impl Args {
             member: member.to_string(),
             address: self.address.as_ref().map(Peer::to_string),
         };
-        let secret = Key::from_bytes(authority.secret());
         client
             .post("/v1/network")
             .query(&query)
-            .header(AUTHORITY_HEADER, Some(secret))
+            .authority(authority)
             .send()
             .await?;
         wait_for_member(data, &query.confirm).await

@@ -92,7 +92,7 @@ impl Builder {
 
 /// A standalone node and its local clients share a key. Each presents a keyed hash of its own id.
 fn standalone_config(key: &Keypair, id: NodeId) -> GateConfig {
-    let key = blake3::derive_key(STANDALONE_CONTEXT, &key.secret());
+    let key = blake3::derive_key(STANDALONE_CONTEXT, key.secret());
     let tag_of = move |id: NodeId| blake3::keyed_hash(&key, &id.to_bytes());
     let rule = move |peer: Applicant| {
         // A hash is compared in constant time.

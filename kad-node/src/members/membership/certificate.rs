@@ -4,6 +4,7 @@
 use blake3::derive_key;
 use kad_core::crypto::SIGNATURE_BYTES;
 use kad_core::{Keypair, NodeId, PublicKey};
+use zeroize::Zeroizing;
 
 use super::name::MemberName;
 
@@ -36,10 +37,8 @@ impl Certificate {
     /// Certifies a key. `stores` says whether the member holds copies for others.
     #[must_use]
     pub fn new(authority: &Keypair, name: MemberName, key: PublicKey, stores: bool) -> Self {
-        let salt = derive_key(
-            SALT_CONTEXT,
-            [authority.secret(), *key.as_bytes()].as_flattened(),
-        );
+        let material = Zeroizing::new([*authority.secret(), *key.as_bytes()]);
+        let salt = derive_key(SALT_CONTEXT, material.as_flattened());
         let mut certificate = Self {
             key,
             signature: [0; SIGNATURE_BYTES],

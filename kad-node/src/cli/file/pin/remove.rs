@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use kad_core::Key;
-
 use super::list::{List, kind, select};
-use crate::api::types::{AUTHORITY_HEADER, Code, Pin, PinKind, RemovePinQuery, Unpinned};
+use crate::api::types::{Code, Pin, PinKind, RemovePinQuery, Unpinned};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
 use crate::cli::failure::Failure;
@@ -53,24 +51,22 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     let client = running_node(&args.node)?;
     let authority = args.authority.as_deref().map(read_secret).transpose();
     let authority = authority.map_err(|error| Failure::new(Code::LocalFile, error))?;
-    let authority = authority.map(|key| Key::from_bytes(key.secret()));
     let mut removals = BTreeSet::new();
     for selector in &args.selectors {
         removals.insert(plan(&client, selector, authority.is_some()).await?);
     }
     let mut total = Unpinned::default();
     for removal in removals {
-        let request = match removal {
+        let mut request = match removal {
             Removal::Name(name) => client.delete(format!("/v1/names/{name}")),
             Removal::Key { key, label } => client
                 .delete(format!("/v1/pins/{key}"))
                 .query(&RemovePinQuery { label }),
         };
-        match request
-            .header(AUTHORITY_HEADER, authority)
-            .json::<Unpinned>()
-            .await
-        {
+        if let Some(key) = &authority {
+            request = request.authority(key);
+        }
+        match request.json::<Unpinned>().await {
             Ok(unpinned) => {
                 total.restorable_until = total.restorable_until.or(unpinned.restorable_until);
                 total.pins += unpinned.pins;
