@@ -1,7 +1,7 @@
 //! Hashes and signatures.
 //!
 //! All hashes are BLAKE3 in `derive_key` mode with one context string for each purpose. So a value
-//! cannot have the hash of a mutable key, nor a chunk of a file that of an index.
+//! cannot have the hash of a mutable key, nor a chunk that of an index.
 //!
 //! Signatures are Ed25519 over such a hash. They are verified strictly (no small-order keys) and
 //! one by one, because all nodes must agree on what is valid, and batch verification does not
@@ -48,7 +48,7 @@ pub enum Domain {
     EndpointSecret,
     /// What a process signs to prove to another process with its key that it is running.
     RunningProcess,
-    /// The daily info hash under which the members of a network meet in the Mainline DHT.
+    /// The daily info hash under which the nodes of a network meet in the Mainline DHT.
     MainlineRendezvous,
     /// The salt of the peer record that a server stores in the Mainline DHT.
     MainlineSalt,

@@ -42,8 +42,7 @@ pub use self::versions::{
 use crate::crypto::{self, Domain, Keypair};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 
-/// The largest immutable value in bytes, 256 KiB: a chunk of a file.
-/// `docs/reference/performance.md` gives the reason.
+/// The largest immutable value in bytes, 256 KiB. `docs/reference/performance.md` gives the reason.
 pub const MAX_VALUE: usize = 256 * 1024;
 
 /// The largest value of a mutable record or of a key-value pair in bytes, 64 KiB. Its writer sends
@@ -117,7 +116,7 @@ impl Record {
         Self::with_content(Content::PLAIN, value, expiry, rules, now)
     }
 
-    /// An immutable record whose value is a node of a file's tree, or is held by fewer nodes.
+    /// An immutable record with a [`Content`] of choice, such as an index or a chunk.
     ///
     /// # Errors
     /// As [`immutable`](Self::immutable).

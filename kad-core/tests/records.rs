@@ -70,7 +70,7 @@ fn of_content(content: Content) -> Record {
 fn one_of_each() -> [Record; 7] {
     [
         immutable(b"value"),
-        of_content(Content::FileIndex),
+        of_content(Content::Index),
         of_content(Content::CHUNK),
         mutable(3, Some(b"value")),
         mutable(4, None),

@@ -29,7 +29,7 @@
 //! links delay large frames, and queue those behind them, as [`access_link`](crate::access_link)
 //! describes.
 
-mod member;
+mod host;
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -47,7 +47,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use self::member::{Member, State};
+use self::host::{Host, State};
 use crate::access_link::{AccessLink, HANDSHAKE_BYTES};
 use crate::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats};
 
@@ -129,7 +129,7 @@ struct Inner {
     random: u64,
     joined: u64,
     /// Nodes that have joined and not left. The caller limits their number.
-    members: HashMap<SocketAddr, Arc<Member>>,
+    hosts: HashMap<SocketAddr, Arc<Host>>,
     /// Addresses that are partitioned from all others.
     partition: HashSet<SocketAddr>,
 }
@@ -148,7 +148,7 @@ impl Network {
             conditions,
             random: seed,
             joined: 0,
-            members: HashMap::new(),
+            hosts: HashMap::new(),
             partition: HashSet::new(),
         };
         Self(Arc::new(Shared {
@@ -190,20 +190,20 @@ impl Network {
         let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         let mut inner = self.0.inner.lock();
         inner.joined += 1;
-        let member = Arc::new(Member::new(
+        let host = Arc::new(Host::new(
             Contact::new(id, address),
             inner.joined,
             sender,
             link,
         ));
-        let previous = inner.members.insert(address, Arc::clone(&member));
+        let previous = inner.hosts.insert(address, Arc::clone(&host));
         drop(inner);
         if let Some(previous) = previous {
             previous.transition(State::Up, State::Disconnected);
         }
         MemoryTransport {
             network: self.clone(),
-            member,
+            host,
             inbox: tokio::sync::Mutex::new(inbox),
         }
     }
@@ -214,7 +214,7 @@ impl Network {
     /// Returns whether a connected node has this address.
     pub fn disconnect(&self, address: SocketAddr) -> bool {
         self.find(address)
-            .is_some_and(|member| member.transition(State::Up, State::Disconnected))
+            .is_some_and(|host| host.transition(State::Up, State::Disconnected))
     }
 
     /// Reverts [`disconnect`](Self::disconnect). Requests that were in flight stay lost.
@@ -222,7 +222,7 @@ impl Network {
     /// Returns whether a disconnected node has this address.
     pub fn reconnect(&self, address: SocketAddr) -> bool {
         self.find(address)
-            .is_some_and(|member| member.transition(State::Disconnected, State::Up))
+            .is_some_and(|host| host.transition(State::Disconnected, State::Up))
     }
 
     /// Partitions the network: between these addresses and all others everything is lost until
@@ -238,7 +238,7 @@ impl Network {
         self.partition([]);
     }
 
-    fn on_delivery(&self, from: &Member, to: &Member, frame: &[u8]) {
+    fn on_delivery(&self, from: &Host, to: &Host, frame: &[u8]) {
         if let Some(Observer(observer)) = self.0.observer.get() {
             observer(Delivery {
                 from: from.contact.address,
@@ -248,15 +248,15 @@ impl Network {
         }
     }
 
-    fn find(&self, address: SocketAddr) -> Option<Arc<Member>> {
-        self.0.inner.lock().members.get(&address).cloned()
+    fn find(&self, address: SocketAddr) -> Option<Arc<Host>> {
+        self.0.inner.lock().hosts.get(&address).cloned()
     }
 
     /// Closes a node, and frees its address unless another node has taken it.
-    fn leave(&self, member: &Member) {
-        member.close();
-        if let Entry::Occupied(entry) = self.0.inner.lock().members.entry(member.contact.address)
-            && entry.get().number == member.number
+    fn leave(&self, host: &Host) {
+        host.close();
+        if let Entry::Occupied(entry) = self.0.inner.lock().hosts.entry(host.contact.address)
+            && entry.get().number == host.number
         {
             entry.remove();
         }
@@ -277,13 +277,7 @@ impl Network {
     }
 
     /// Transmits a frame over the link of the sender, the network and the link of the recipient.
-    async fn transmit(
-        &self,
-        from: &Member,
-        to: Option<&Member>,
-        bytes: usize,
-        direction: &Direction,
-    ) {
+    async fn transmit(&self, from: &Host, to: Option<&Host>, bytes: usize, direction: &Direction) {
         let now = self.now();
         let link = from.link();
         let transit = self.transit(&link, to, bytes, direction);
@@ -307,11 +301,11 @@ impl Network {
     fn transit(
         &self,
         from: &AccessLink,
-        to: Option<&Member>,
+        to: Option<&Host>,
         bytes: usize,
         direction: &Direction,
     ) -> Duration {
-        let to = to.map_or(AccessLink::IDEAL, Member::link);
+        let to = to.map_or(AccessLink::IDEAL, Host::link);
         from.transit(&to, direction.delay, bytes, || {
             self.0.inner.lock().next_f64()
         })
@@ -337,7 +331,7 @@ impl Inner {
 /// A frame on the uplink of a node. Dropping it early frees the time of its unsent bytes.
 struct QueuedFrame<'a> {
     network: &'a Network,
-    from: &'a Member,
+    from: &'a Host,
     bytes: usize,
     sent_at: kad_core::Instant,
 }
@@ -355,7 +349,7 @@ impl Drop for QueuedFrame<'_> {
 #[derive(Debug)]
 pub struct MemoryTransport {
     network: Network,
-    member: Arc<Member>,
+    host: Arc<Host>,
     inbox: tokio::sync::Mutex<mpsc::Receiver<Inbound<SocketAddr, MemoryReply>>>,
 }
 
@@ -367,14 +361,14 @@ impl MemoryTransport {
         bytes: usize,
         direction: &Direction,
         progress: Progress<'_>,
-    ) -> Result<Arc<Member>, MemoryError> {
+    ) -> Result<Arc<Host>, MemoryError> {
         let peer = self.network.find(address);
-        let waits = bytes > LARGE_FRAME && self.member.link().up != u64::MAX;
+        let waits = bytes > LARGE_FRAME && self.host.link().up != u64::MAX;
         if waits {
             progress(false);
         }
         self.network
-            .transmit(&self.member, peer.as_deref(), bytes, direction)
+            .transmit(&self.host, peer.as_deref(), bytes, direction)
             .await;
         if waits {
             progress(true);
@@ -397,25 +391,22 @@ impl MemoryTransport {
         let peer = self
             .dial(to.address, frame.len(), &forward, progress)
             .await?;
-        let answer_with = |bytes| {
-            self.network
-                .transmit(&peer, Some(&self.member), bytes, &back)
-        };
+        let answer_with = |bytes| self.network.transmit(&peer, Some(&self.host), bytes, &back);
         if peer.contact.id != to.id {
             answer_with(0).await;
-            self.member.count(|stats| stats.wrong_identity += 1);
+            self.host.count(|stats| stats.wrong_identity += 1);
             return Err(MemoryError::WrongIdentity);
         }
         let reused = self.connect(&peer);
-        self.network.on_delivery(&self.member, &peer, &frame);
+        self.network.on_delivery(&self.host, &peer, &frame);
         let (reply, answer) = oneshot::channel();
         let bytes = frame.len() as u64;
         let inbound = Inbound {
-            from: self.member.contact,
+            from: self.host.contact,
             frame,
             reply: MemoryReply {
                 answer: reply,
-                member: Arc::clone(&peer),
+                host: Arc::clone(&peer),
             },
         };
         match peer.inbox.try_send(inbound) {
@@ -427,17 +418,17 @@ impl MemoryTransport {
             }
             Err(mpsc::error::TrySendError::Closed(_)) => return Err(MemoryError::Unreachable),
         }
-        self.member.count(|stats| stats.bytes_sent += bytes);
+        self.host.count(|stats| stats.bytes_sent += bytes);
         peer.count(|stats| stats.bytes_received += bytes);
 
         let answer = tokio::select! {
             biased;
             answer = answer => answer,
-            error = disconnected(&self.member, &peer) => return Err(error),
+            error = disconnected(&self.host, &peer) => return Err(error),
         };
         let answer_bytes = answer.as_ref().map_or(0, Bytes::len);
         let mut arrival = pin!(answer_with(answer_bytes));
-        if answer_bytes > LARGE_FRAME && self.member.link().down != u64::MAX {
+        if answer_bytes > LARGE_FRAME && self.host.link().down != u64::MAX {
             while timeout(PROGRESS_INTERVAL, &mut arrival).await.is_err() {
                 progress(true);
             }
@@ -449,9 +440,9 @@ impl MemoryTransport {
         }
         match answer {
             Ok(frame) => {
-                self.member
+                self.host
                     .count(|stats| stats.bytes_received += frame.len() as u64);
-                self.network.on_delivery(&peer, &self.member, &frame);
+                self.network.on_delivery(&peer, &self.host, &frame);
                 let rtt = started.elapsed();
                 Ok(Answer { frame, reused, rtt })
             }
@@ -465,21 +456,21 @@ impl MemoryTransport {
     fn arrives(&self, address: SocketAddr, direction: &Direction) -> bool {
         let partition = &self.network.0.inner.lock().partition;
         let same_side =
-            partition.contains(&self.member.contact.address) == partition.contains(&address);
-        !direction.lost && self.member.is_up() && same_side
+            partition.contains(&self.host.contact.address) == partition.contains(&address);
+        !direction.lost && self.host.is_up() && same_side
     }
 
     /// Waits for a handshake if the address belongs to a node without a connection to this one.
     /// Lost handshakes are repeated, so none fails. If no node is there, the request fails instead.
     async fn handshake(&self, address: SocketAddr) {
         let unconnected =
-            |peer: &Arc<Member>| peer.is_up() && !self.member.is_connected_to(peer.number);
+            |peer: &Arc<Host>| peer.is_up() && !self.host.is_connected_to(peer.number);
         if let Some(peer) = self.network.find(address).filter(unconnected) {
             let [forward, back] = self.network.sample();
             // Its few bytes queue only on the uplink of this node.
             let now = self.network.now();
-            let sent_at = self.member.queues.lock().send(now, HANDSHAKE_BYTES);
-            let link = self.member.link();
+            let sent_at = self.host.queues.lock().send(now, HANDSHAKE_BYTES);
+            let link = self.host.link();
             let transit = |direction| {
                 self.network
                     .transit(&link, Some(&peer), HANDSHAKE_BYTES, direction)
@@ -489,11 +480,11 @@ impl MemoryTransport {
     }
 
     /// Records a connection between the two nodes. Returns whether there was one.
-    fn connect(&self, peer: &Member) -> bool {
-        let is_new = self.member.add_connection(peer.number);
+    fn connect(&self, peer: &Host) -> bool {
+        let is_new = self.host.add_connection(peer.number);
         if is_new {
-            self.member.count(|stats| stats.dialled += 1);
-            if peer.add_connection(self.member.number) {
+            self.host.count(|stats| stats.dialled += 1);
+            if peer.add_connection(self.host.number) {
                 peer.count(|stats| stats.accepted += 1);
             }
         }
@@ -505,13 +496,13 @@ impl MemoryTransport {
         &self,
         work: impl Future<Output = Result<T, MemoryError>>,
     ) -> Result<T, MemoryError> {
-        if self.member.state() == State::Closed {
+        if self.host.state() == State::Closed {
             return Err(MemoryError::Closed);
         }
         tokio::select! {
             biased;
             result = work => result,
-            () = self.member.wait_for(State::Closed) => Err(MemoryError::Closed),
+            () = self.host.wait_for(State::Closed) => Err(MemoryError::Closed),
         }
     }
 }
@@ -522,7 +513,7 @@ impl Transport for MemoryTransport {
     type Error = MemoryError;
 
     fn local(&self) -> Contact<SocketAddr> {
-        self.member.contact
+        self.host.contact
     }
 
     async fn identify(&self, address: &SocketAddr) -> Result<Contact<SocketAddr>, MemoryError> {
@@ -532,7 +523,7 @@ impl Transport for MemoryTransport {
                 .dial(*address, HANDSHAKE_BYTES, &forward, &|_| ())
                 .await?;
             self.network
-                .transmit(&peer, Some(&self.member), HANDSHAKE_BYTES, &back)
+                .transmit(&peer, Some(&self.host), HANDSHAKE_BYTES, &back)
                 .await;
             if back.lost {
                 return Err(unreachable().await);
@@ -562,26 +553,26 @@ impl Transport for MemoryTransport {
     async fn accept(&self) -> Option<Inbound<SocketAddr, MemoryReply>> {
         tokio::select! {
             biased;
-            () = self.member.wait_for(State::Closed) => None,
+            () = self.host.wait_for(State::Closed) => None,
             inbound = async { self.inbox.lock().await.recv().await } => inbound,
         }
     }
 
     async fn close(&self) {
-        self.network.leave(&self.member);
+        self.network.leave(&self.host);
         let mut inbox = self.inbox.lock().await;
         inbox.close();
         while inbox.try_recv().is_ok() {}
     }
 
     fn stats(&self) -> TransportStats {
-        self.member.stats()
+        self.host.stats()
     }
 }
 
 impl Drop for MemoryTransport {
     fn drop(&mut self) {
-        self.network.leave(&self.member);
+        self.network.leave(&self.host);
     }
 }
 
@@ -590,7 +581,7 @@ impl Drop for MemoryTransport {
 pub struct MemoryReply {
     answer: oneshot::Sender<Bytes>,
     /// The answering node.
-    member: Arc<Member>,
+    host: Arc<Host>,
 }
 
 impl Reply for MemoryReply {
@@ -598,7 +589,7 @@ impl Reply for MemoryReply {
     async fn send(self, frame: Bytes) {
         let bytes = frame.len();
         if bytes <= MAX_FRAME && self.answer.send(frame).is_ok() {
-            self.member.count(|stats| stats.bytes_sent += bytes as u64);
+            self.host.count(|stats| stats.bytes_sent += bytes as u64);
         }
     }
 }
@@ -649,7 +640,7 @@ async fn unreachable() -> MemoryError {
 
 /// Resolves when no answer can come any more: at once if the peer closed, after the timeout if a
 /// node was disconnected.
-async fn disconnected(local: &Member, peer: &Member) -> MemoryError {
+async fn disconnected(local: &Host, peer: &Host) -> MemoryError {
     let timeout = async {
         tokio::select! {
             () = peer.wait_for(State::Disconnected) => {}

@@ -4,7 +4,8 @@
 //!
 //! Node B is behind a NAT, and node A knows only its id. R is any node in server mode. Words in
 //! capitals are [messages](crate::wire::nat). These steps serve connections of applications; DHT
-//! requests are relayed only among members. `peer.rs` describes the QUIC connections that result.
+//! requests are relayed only over links between trusted peers. `peer.rs` describes the QUIC
+//! connections that result.
 //!
 //! **B prepares**, from its start on. Its [`agent`] takes these steps:
 //!

@@ -42,8 +42,7 @@
 //!      └─► reachability ┘
 //! ```
 //!
-//! Members of one's own network keep their paths, and send DHT requests over them too
-//! (`connect/links.rs`).
+//! Trusted peers keep their paths, and send DHT requests over them too (`connect/links.rs`).
 //!
 //! All packets share the UDP port of the DHT transport, where `sideband` separates them. The
 //! transport knows this module only as an [`Extension`].
@@ -106,7 +105,7 @@ pub(crate) struct PeerNetwork {
     circuits: CircuitTable,
     pub(crate) sessions: Arc<SessionTable>,
     pub(crate) connector: Connector,
-    /// `None` outside a network of members.
+    /// `None` without [`NatConfig::links_peers`].
     pub(crate) links: Option<Links>,
     /// Limits the paths that peers opened.
     inbound_paths: Arc<FairSemaphore>,
@@ -134,8 +133,8 @@ impl PeerNetwork {
         );
         let server = factory.server(endpoint::server_config(&transport.setup))?;
         let relayed =
-            factory.relayed(config.links_members.then(|| transport.setup.server.clone()))?;
-        if config.links_members {
+            factory.relayed(config.links_peers.then(|| transport.setup.server.clone()))?;
+        if config.links_peers {
             let listening = accept::listen(transport.clone(), relayed.clone(), None, alive.clone());
             transport.spawn_lasting("listener", listening);
             if let Some(limit) = &transport.setup.max_upload {
@@ -159,7 +158,7 @@ impl PeerNetwork {
             reachability: ReachabilityHandle::new(mode, config.scope),
             circuits,
             connector: Connector::new(&config),
-            links: config.links_members.then(Links::new),
+            links: config.links_peers.then(Links::new),
             endpoints: Mutex::new(vec![server.clone(), relayed]),
         });
         // Each transport has an extension of its own.
@@ -195,7 +194,7 @@ impl PeerNetwork {
     pub(crate) fn path_to(&self, peer: &NodeId) -> Option<PathReport> {
         if let Some(session) = self.links.as_ref().and_then(|links| links.session(peer)) {
             let report = session.report().borrow().clone();
-            // The first connection to a member may precede the first path.
+            // The first connection to a linked peer may precede the first path.
             if report.changes > 0 {
                 let best = session
                     .best()
@@ -337,7 +336,7 @@ impl Extension for PeerExtension {
             return None;
         }
         if is_virtual(from.ip()) && network.links.is_none() {
-            // DHT requests go only to members, and to nodes that can be dialled.
+            // DHT requests go only over links, and to nodes that can be dialled.
             network.transport.counters.refused.fetch_add(1, Relaxed);
             connection.close(code::UNUSED, b"");
             return None;

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Each node is client and server with one Ed25519 key, and its id is a hash of that key, so that a
-//! handshake proves it. The ALPN protocol name contains the network, so that members of different
+//! handshake proves it. The ALPN protocol name contains the network, so that nodes of different
 //! networks cannot connect. Each request has a stream of its own. quinn and rustls appear in no
 //! public signature.
 //!
@@ -106,7 +106,7 @@ use crate::wire::peer_record::PeerRecord;
 pub struct QuicConfig {
     /// The identity of the node.
     pub keypair: Keypair,
-    /// The network; members of another one cannot connect.
+    /// The network; nodes of another network cannot connect.
     pub network: NetworkId,
     /// Decides which peers may connect or be dialled, also through relays. Wrap the transport in a
     /// [`Gated`](crate::admission::Gated) with the same gate. Default: all peers.
@@ -176,8 +176,8 @@ impl QuicTransport {
     /// # Errors
     /// If a socket cannot be opened. Nothing stays open.
     pub fn bind(mut config: QuicConfig) -> Result<Self, BindError> {
-        config.nat.links_members &= config.gate.has_rule();
-        if config.nat.links_members {
+        config.nat.links_peers &= config.gate.has_rule();
+        if config.nat.links_peers {
             config
                 .limits
                 .keep_alive
@@ -349,17 +349,17 @@ impl QuicTransport {
     }
 
     /// The path that DHT requests to a peer take, with its current round-trip time. `None` without
-    /// a connection, and for a member whose path has fallen silent. It sends nothing.
+    /// a connection, and for a linked peer whose path has fallen silent. It sends nothing.
     #[must_use]
     pub fn path_to(&self, peer: &NodeId) -> Option<PathReport> {
         self.peers.path_to(peer)
     }
 
     /// The peer of each new DHT connection from now on; `None` without
-    /// [`NatConfig::links_members`]. A receiver that lags by more than 64 connections misses the
+    /// [`NatConfig::links_peers`]. A receiver that lags by more than 64 connections misses the
     /// oldest.
     #[must_use]
-    pub fn member_connections(&self) -> Option<broadcast::Receiver<Contact<QuicAddress>>> {
+    pub fn link_connections(&self) -> Option<broadcast::Receiver<Contact<QuicAddress>>> {
         Some(self.peers.links.as_ref()?.connected.subscribe())
     }
 

@@ -124,8 +124,8 @@ pub struct Commit<'a> {
     /// The version after the commit. It may equal `expected`.
     pub next: u64,
     /// The changes; maybe none. No key occurs twice in a table. A full batch of new records has
-    /// 262,144 changes, or 64 MiB of values. Renewals and pins add further rows, so a backend must
-    /// not limit the size of a commit.
+    /// 262,144 changes, or 64 MiB of values. Renewals and applications add further rows, so a
+    /// backend must not limit the size of a commit.
     pub changes: &'a [Change],
 }
 

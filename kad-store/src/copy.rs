@@ -30,9 +30,9 @@ pub struct Copied {
     pub verified_bytes: u64,
 }
 
-/// Copies the records, the pins and the identity of a store into an empty database, and verifies
-/// the copy by reading it back. No row of the source changes. Blocks, and calls `progress` after
-/// each page of at most 1,024 rows.
+/// Copies the records, the rows of applications and the identity of a store into an empty database,
+/// and verifies the copy by reading it back. No row of the source changes. Blocks, and calls
+/// `progress` after each page of at most 1,024 rows.
 ///
 /// Both databases are [claimed](crate::Store::claim) meanwhile, so the copy waits for
 /// [`TAKEOVER_DELAY`] if the node of the source was killed. Each call of a backend has a

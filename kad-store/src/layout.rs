@@ -21,8 +21,8 @@ const OWN: u8 = 1;
 /// The flag of a deletion or withdrawal.
 const IS_TOMBSTONE: u8 = 2;
 
-/// The flag of an index node of a file.
-const IS_FILE_INDEX: u8 = 4;
+/// The flag of an index.
+const IS_INDEX: u8 = 4;
 
 /// The flag of an unlisted value.
 const IS_UNLISTED: u8 = 16;
@@ -75,7 +75,7 @@ impl Entry {
             | (u8::from(self.is_protected) * IS_PROTECTED)
             | (u8::from(self.is_unlisted) * IS_UNLISTED)
             | (u8::from(self.is_tombstone) * IS_TOMBSTONE)
-            | (u8::from(self.is_file_index) * IS_FILE_INDEX);
+            | (u8::from(self.is_index) * IS_INDEX);
         let mut bytes = Vec::with_capacity(ENTRY_BYTES);
         bytes.put_u64(self.expiry.as_secs());
         bytes.put_u64(self.due.as_secs());
@@ -102,7 +102,7 @@ impl Entry {
             is_protected: flags & IS_PROTECTED != 0,
             is_unlisted: flags & IS_UNLISTED != 0,
             is_tombstone: flags & IS_TOMBSTONE != 0,
-            is_file_index: flags & IS_FILE_INDEX != 0,
+            is_index: flags & IS_INDEX != 0,
             replicas: ReplicaClass::from_u8(class).ok_or_else(|| StoreError::Corrupt {
                 what: format!("an entry has the replica class {class}"),
             })?,
@@ -151,7 +151,7 @@ mod tests {
         #[test]
         fn encodings_round_trip_and_preserve_order(
             a in slot(), b in slot(), s in any::<u64>(), t in any::<u64>(), own: Option<u32>, is_tombstone: bool,
-            class in prop_oneof![0..4u8, 16..240u8], length: u32, mark: u128, source: u64, is_file_index: bool,
+            class in prop_oneof![0..4u8, 16..240u8], length: u32, mark: u128, source: u64, is_index: bool,
         ) {
             let s = UnixTime::from_secs(s);
             let t = UnixTime::from_secs(t);
@@ -171,7 +171,7 @@ mod tests {
             let is_retained = mark % 3 == 0;
             let is_protected = mark % 5 == 0;
             let is_unlisted = mark % 7 == 0;
-            let entry = Entry { expiry: s, due: t, own, is_held, is_retained, is_protected, is_unlisted, is_tombstone, is_file_index, replicas, length, mark, source };
+            let entry = Entry { expiry: s, due: t, own, is_held, is_retained, is_protected, is_unlisted, is_tombstone, is_index, replicas, length, mark, source };
             prop_assert_eq!(Entry::from_bytes(&entry.to_bytes()).unwrap(), entry);
         }
     }

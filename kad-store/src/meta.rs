@@ -1,4 +1,4 @@
-//! The state of a node that is not a record, such as its pins: the rows of [`Table::Meta`].
+//! The state of a node and of its applications that is not a record: the rows of [`Table::Meta`].
 
 mod cache;
 

@@ -122,8 +122,8 @@ pub struct Entry {
     pub is_unlisted: bool,
     /// Whether it is a deletion or a withdrawal.
     pub is_tombstone: bool,
-    /// Whether it is an [index node](kad_core::record::Content::FileIndex) of a file.
-    pub is_file_index: bool,
+    /// Whether it is an [index](kad_core::record::Content::Index).
+    pub is_index: bool,
     /// How many nodes should hold it.
     pub replicas: ReplicaClass,
     /// Its length in bytes.
@@ -184,7 +184,7 @@ const MAX_RESERVE: u64 = 64_000_000;
 pub struct Limits {
     /// Bytes of all records, each counted as at least [`MIN_COUNTED_BYTES`]. Pinned records count,
     /// and so do expired records until they are deleted. Default 1 GB. On disk, records of a few kB
-    /// can take twice their size, and chunks of files a few percent more.
+    /// can take twice their size, and large values a few percent more.
     pub max_bytes: u64,
     /// Unpinned records of one kind under one key: providers, or the subkeys of an application's
     /// type. Default 256: readers need fewer, and a popular key must not fill the store.
@@ -196,7 +196,7 @@ pub struct Limits {
 
 impl Limits {
     /// The part of `max_bytes` that only signed records of at most [`MIN_COUNTED_BYTES`] may use:
-    /// 1 %, at most 64 MB. So peer records, names and announcements still work when files have
+    /// 1 %, at most 64 MB. So peer records and provider records still work when large values have
     /// filled the store.
     #[must_use]
     pub fn reserve(&self) -> u64 {

@@ -446,7 +446,7 @@ impl Store {
                     is_protected,
                     is_unlisted: false,
                     is_tombstone: raw.is_tombstone(),
-                    is_file_index: raw.content() == Content::FileIndex,
+                    is_index: raw.content() == Content::Index,
                     replicas: raw.replicas(),
                     length: raw.as_bytes().len() as u64,
                     mark: raw.mark(),

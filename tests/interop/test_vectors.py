@@ -383,7 +383,7 @@ class TestFiles:
             root[:9] + b"\xc9" + root[10:],
             root[:-32],
         ):
-            liar = Immutable(wrong, Content.FILE_INDEX)
+            liar = Immutable(wrong, Content.INDEX)
             with pytest.raises(files.BadFile):
                 await self.read(liar.key, held | {liar.key: liar})
         del held[parts[0].key]
@@ -393,7 +393,7 @@ class TestFiles:
     async def test_an_erasure_coded_file_is_read_without_its_parity(self):
         vectors = read_vectors("file-vectors", APPLICATIONS_DOCUMENT)
         data = bytes(at % 251 for at in range(files.MAX_CHUNK + 1))
-        root = Immutable(vectors["root of the coded file"], Content.FILE_INDEX)
+        root = Immutable(vectors["root of the coded file"], Content.INDEX)
         assert root.key == vectors["key of the coded file"]
         chunks = [Immutable(part, records.Content.CHUNK) for part in (data[: files.MAX_CHUNK], data[files.MAX_CHUNK :])]
         held = {record.key: record for record in [root, *chunks]}

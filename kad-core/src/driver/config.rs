@@ -40,9 +40,9 @@ pub struct Config {
     /// [`MAX_CLOSER`](crate::protocol::MAX_CLOSER). It is a parameter of the network: see
     /// [`Parameters::k`].
     pub k: usize,
-    /// Replicas of a chunk of a file, from 1 to k. Default: a quarter of k, rounded up. All nodes
-    /// of a network should have the same number. It is a part of no key and not of the network's
-    /// id, so it can be changed one node at a time.
+    /// Replicas of a [chunk](ReplicaClass::Chunk), from 1 to k. Default: a quarter of k, rounded
+    /// up. All nodes of a network should have the same number. It is a part of no key and not of
+    /// the network's id, so it can be changed one node at a time.
     pub chunk_replicas: usize,
     /// Requests that a lookup has in flight while it makes progress. Default 3 (paper, section
     /// 2.3).

@@ -287,9 +287,9 @@ pub const MAX_BULK: usize = 256;
 pub enum Read {
     /// The read ends at the first record. This suits immutable values, which the key verifies.
     First,
-    /// Like `First`, for a value that is expected to be large, such as a chunk of a file. One node
-    /// is asked at a time, so that the value is transferred once. Another node is asked as well if
-    /// the first is silent or unusually slow.
+    /// Like `First`, for a value that is expected to be large, such as a chunk. One node is asked
+    /// at a time, so that the value is transferred once. Another node is asked as well if the first
+    /// is silent or unusually slow.
     Large,
     /// The read ends after this many holders have sent all their pages; in an open network,
     /// holders in this many address groups. The newest version of each subkey wins, and is sent to

@@ -41,8 +41,8 @@ use crate::{
 const DIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A large value is requested from the faster of the two closest nodes. These are holders whatever
-/// the number of replicas, and differ from key to key, so all holders of a file but the slowest
-/// share the work.
+/// the number of replicas, and differ from key to key, so all holders of a series of chunks but the
+/// slowest share the work.
 const LARGE_READ_CHOICES: usize = 2;
 
 impl<A: Address> Kademlia<A> {

@@ -128,12 +128,12 @@ impl Shares {
     }
 }
 
-/// The member to evict from a full list, such as that of connections. `all` has its members and the
-/// new member, each with its sender and a rank, such as its idle time. Within the group with the
-/// most members, and among groups with equally many, the greatest rank is evicted.
+/// The entry to evict from a full list, such as that of connections. `all` has its entries and the
+/// new entry, each with its sender and a rank, such as its idle time. Within the group with the
+/// most entries, and among groups with equally many, the greatest rank is evicted.
 ///
 /// Groups are compared from wide to narrow: IPv4 /16, /24 and /32, IPv6 /32, /48, /56 and /64. So
-/// an attacker with a whole prefix has the share of one group. Members without a sender count only
+/// an attacker with a whole prefix has the share of one group. Entries without a sender count only
 /// if they are more than half of all.
 pub fn eviction_victim<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clone) -> Option<T> {
     let mut total = 0;
@@ -153,10 +153,10 @@ pub fn eviction_victim<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Cl
             if is_small { 0 } else { count }
         })
     };
-    let ranked = all.map(|(member, source, rank)| (member, (counts_of(source), rank)));
+    let ranked = all.map(|(entry, source, rank)| (entry, (counts_of(source), rank)));
     ranked
         .max_by(|(_, one), (_, other)| one.cmp(other))
-        .map(|(member, _)| member)
+        .map(|(entry, _)| entry)
 }
 
 /// Whether a sender gets one of `capacity` permits, for work that cannot be interrupted. `held` has

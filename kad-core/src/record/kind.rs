@@ -91,10 +91,10 @@ pub enum ReplicaClass {
     /// k nodes.
     #[default]
     All,
-    /// [`Config::chunk_replicas`](crate::Config::chunk_replicas) nodes, for the chunks of
-    /// files.
+    /// [`Config::chunk_replicas`](crate::Config::chunk_replicas) nodes. A *chunk* is a part of a
+    /// large object, for which k replicas would take too much space.
     Chunk,
-    /// All nodes of a network of members, also those that store nothing else. These values form the
+    /// All nodes that accept this class, also those that store nothing else. These values form the
     /// *shared set*: they never expire, and
     /// [`Command::Synchronize`](crate::Command::Synchronize) spreads them. A write goes to k
     /// nodes.
@@ -154,22 +154,22 @@ impl ReplicaClass {
 }
 
 /// The type of the value of an immutable record. The key is the hash of type and value, so no peer
-/// can pass a chunk of a file as an index, or change its replica class. The number of replicas is
-/// not a part of the key.
+/// can pass a chunk as an index, or change its replica class. The number of replicas is not a part
+/// of the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Content {
-    /// Bytes of the application, or a chunk of a file. The classes of optional kinds count as
-    /// [`ReplicaClass::All`].
+    /// Bytes of the application. The classes of optional kinds count as [`ReplicaClass::All`].
     Plain(ReplicaClass),
-    /// A node of the tree of a large file. k nodes hold it.
-    FileIndex,
+    /// An inner node of a Merkle tree: a value that lists the keys of other values, in a format of
+    /// the application's choice. k nodes hold it.
+    Index,
 }
 
 impl Content {
     /// Bytes of the application that k nodes hold.
     pub const PLAIN: Self = Self::Plain(ReplicaClass::All);
 
-    /// A data chunk or a parity chunk of a file that has several chunks.
+    /// A [chunk](ReplicaClass::Chunk) of a large object.
     pub const CHUNK: Self = Self::Plain(ReplicaClass::Chunk);
 
     /// An entry of the [shared set](ReplicaClass::Shared).
@@ -179,7 +179,7 @@ impl Content {
     #[must_use]
     pub const fn to_u8(self) -> u8 {
         match self {
-            Self::FileIndex => 1,
+            Self::Index => 1,
             Self::CHUNK => 2,
             Self::SHARED => 3,
             Self::Plain(_) => 0,
@@ -191,7 +191,7 @@ impl Content {
     pub const fn from_u8(number: u8) -> Option<Self> {
         match number {
             0 => Some(Self::PLAIN),
-            1 => Some(Self::FileIndex),
+            1 => Some(Self::Index),
             2 => Some(Self::CHUNK),
             3 => Some(Self::SHARED),
             _ => None,
@@ -204,7 +204,7 @@ impl Content {
         match self {
             Self::CHUNK => ReplicaClass::Chunk,
             Self::SHARED => ReplicaClass::Shared,
-            Self::Plain(_) | Self::FileIndex => ReplicaClass::All,
+            Self::Plain(_) | Self::Index => ReplicaClass::All,
         }
     }
 }

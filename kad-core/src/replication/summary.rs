@@ -71,8 +71,8 @@ pub const MAX_MARKS: usize = 2048;
 /// Records whose marks are hashed at once in a [`Fingerprint`]; a larger set is split in two.
 pub const LEAF: usize = 32;
 
-/// The lifetime with which the chunks of a file are uploaded: 1 h. They are extended once the file
-/// is complete, so a put that fails gives its space back after this time.
+/// The lifetime with which the chunks of an object are uploaded: 1 h. They are extended once the
+/// object is complete, so a put that fails gives its space back after this time.
 pub const UPLOAD_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// An immutable value is *expiring* if it has at most 70 min left: [`UPLOAD_LIFETIME`] and the

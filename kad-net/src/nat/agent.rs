@@ -102,7 +102,7 @@ pub enum Event {
         /// Whether this node had sent nothing to that host for at least ten minutes before.
         is_unsolicited: bool,
     },
-    /// The node has found no other member, so it is the first of its network.
+    /// The node has found no peer, so it is the first of its network.
     FirstNode,
     /// A path is unresponsive, perhaps because the address of this node has changed: relays need a
     /// refresh.

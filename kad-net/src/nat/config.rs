@@ -22,11 +22,11 @@ pub struct NatConfig {
     pub is_first_node: bool,
     /// Whether it skips all checks and reservations, as a short-lived client should. Default no.
     pub is_passive: bool,
-    /// Whether all peers are members of one's own network. The node then keeps a path to each of up
-    /// to 64 peers, sends DHT requests over it, and relays for them without reservations and
-    /// without the limits of [`relay`](Self::relay). It has no effect unless the gate has a rule. Default
-    /// no.
-    pub links_members: bool,
+    /// Whether the node trusts all peers that its rule admits. It then keeps a *link*, a lasting
+    /// path, to each of up to 64 peers, sends DHT requests over it, and relays for them without
+    /// reservations and without the limits of [`relay`](Self::relay). It has no effect unless the
+    /// gate has a rule. Default no.
+    pub links_peers: bool,
     /// Interval of refreshes at relays. Default 15 seconds: Linux forgets an unanswered UDP flow
     /// after 30 seconds, and routers that follow RFC 4787 (REQ-5) after at least two minutes.
     pub refresh_interval: Duration,
@@ -40,7 +40,7 @@ impl Default for NatConfig {
             relay: Some(RelayConfig::default()),
             is_first_node: false,
             is_passive: false,
-            links_members: false,
+            links_peers: false,
             refresh_interval: Duration::from_secs(15),
         }
     }

@@ -202,7 +202,7 @@ impl Reachability {
         self.helpers.retain(|helper| helper.id != id);
     }
 
-    /// The node has found no other member, so it is the first of its network.
+    /// The node has found no peer, so it is the first of its network.
     pub(super) const fn assume_reachable(&mut self) {
         self.assumed_reachable = true;
     }

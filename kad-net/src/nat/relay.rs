@@ -52,9 +52,9 @@ const MAX_OPENED_TO_PEER: usize = 60;
 
 const RATE_WINDOW: Duration = Duration::from_secs(60);
 
-/// Time without a datagram after which a circuit between members is closed. Paths have keep-alives
-/// every 5 s.
-const MEMBER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time without a datagram after which a circuit between trusted peers is closed. Paths have
+/// keep-alives every 5 s.
+const TRUSTED_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Counters of a relay.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -149,7 +149,7 @@ pub struct Relay {
     bucket: TokenBucket,
     stats: RelayStats,
     /// Whether circuits last while they are used, and may be opened at any rate.
-    serves_members: bool,
+    trusts_peers: bool,
 }
 
 impl Relay {
@@ -164,30 +164,29 @@ impl Relay {
             closed: Vec::new(),
             opened: RateLimiter::new(RATE_WINDOW, MAX_OPENED),
             stats: RelayStats::default(),
-            serves_members: false,
+            trusts_peers: false,
             config,
         }
     }
 
-    /// A relay for the members of one's own network. It limits the number of circuits, but not
-    /// their bytes or rates, and closes a circuit only after a minute without a datagram. The seed
-    /// must be secret.
+    /// A relay for trusted peers. It limits the number of circuits, but not their bytes or rates,
+    /// and closes a circuit only after a minute without a datagram. The seed must be secret.
     #[must_use]
-    pub fn for_members(seed: &[u8; 32]) -> Self {
+    pub fn for_trusted_peers(seed: &[u8; 32]) -> Self {
         let config = RelayConfig {
             reservations: MAX_RESERVATIONS,
-            reservation_duration: MEMBER_IDLE_TIMEOUT,
+            reservation_duration: TRUSTED_IDLE_TIMEOUT,
             circuits: MAX_CIRCUITS,
             circuits_per_pair: MAX_CIRCUITS,
             circuits_per_opener: MAX_CIRCUITS,
             circuits_per_target: MAX_CIRCUITS,
-            circuit_duration: MEMBER_IDLE_TIMEOUT,
+            circuit_duration: TRUSTED_IDLE_TIMEOUT,
             circuit_bytes: u64::MAX,
             circuit_rate: u64::MAX,
             rate: u64::MAX,
         };
         Self {
-            serves_members: true,
+            trusts_peers: true,
             ..Self::new(config, seed)
         }
     }
@@ -387,8 +386,8 @@ impl Relay {
         self.bucket.take(now, size);
         circuit.used[side] += size;
         circuit.last_used = now;
-        if self.serves_members {
-            circuit.until = now + MEMBER_IDLE_TIMEOUT;
+        if self.trusts_peers {
+            circuit.until = now + TRUSTED_IDLE_TIMEOUT;
         }
         Ok(circuit.addresses[1 - side])
     }
@@ -441,7 +440,7 @@ impl Relay {
             return Err(NatRefusal::Same);
         }
         let host = Source::of_host(address.ip());
-        if !self.serves_members && !self.is_within_rates(now, peers, host) {
+        if !self.trusts_peers && !self.is_within_rates(now, peers, host) {
             return Err(NatRefusal::Busy);
         }
         self.free_circuit_slot(peers, address)?;
@@ -460,7 +459,7 @@ impl Relay {
             bucket: per_second(self.config.circuit_rate),
         };
         self.circuits.insert(id, circuit);
-        if !self.serves_members {
+        if !self.trusts_peers {
             self.opened.take(now, (peers, host));
         }
         Ok(id)

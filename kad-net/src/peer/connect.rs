@@ -79,7 +79,7 @@ pub struct AddressHints {
 pub(crate) struct Connector {
     /// Whether this node is in the public internet, as far as it knows.
     public: AtomicBool,
-    /// Whether the peers are members, which may name any address.
+    /// Whether the peers are trusted, and so may name any address.
     trusts_peers: bool,
     /// The search for each peer, at most one for each session.
     searches: Mutex<HashMap<NodeId, Arc<Search>>>,
@@ -96,7 +96,7 @@ impl Connector {
     pub(crate) fn new(config: &NatConfig) -> Self {
         Self {
             public: AtomicBool::new(config.scope == Scope::Global),
-            trusts_peers: config.links_members,
+            trusts_peers: config.links_peers,
             searches: Mutex::default(),
 
             dials: Mutex::new(dial_limiter()),
@@ -144,8 +144,8 @@ pub(crate) fn candidates_handler(network: Weak<PeerNetwork>) -> NatHandler {
     })
 }
 
-/// A member has sent its candidates. Its link dials them, as hole punching fails if the relay does
-/// not see the public addresses of both ends.
+/// A trusted peer has sent its candidates. Its link dials them, as hole punching fails if the relay
+/// does not see the public addresses of both ends.
 fn on_candidates(network: &Arc<PeerNetwork>, peer: NodeId, candidates: &[Candidate]) {
     let addresses: Vec<_> = candidates
         .iter()

@@ -186,8 +186,8 @@ impl EndpointFactory {
 
     /// The endpoint that dials paths through relays. A client accepts packets only from the address
     /// that it dialled, so it cannot share the endpoint whose source addresses change after an
-    /// outage. Among members it also dials DHT connections through relays, and accepts them with
-    /// the configuration `dht`.
+    /// outage. With links, it also dials DHT connections through relays, and accepts them with the
+    /// configuration `dht`.
     pub(crate) fn relayed(&self, dht: Option<ServerConfig>) -> io::Result<Endpoint> {
         let inbox = self.sideband.inboxes.relayed();
         let socket = VirtualSocket::new(inbox, self.sideband.clone(), None);

@@ -54,13 +54,13 @@ impl QuicAddress {
         Some(Self(Sockets::Many(list.into())))
     }
 
-    /// The placeholder for a member that is known only through a relay.
+    /// The placeholder for a linked peer that is known only through a relay.
     pub(crate) fn relayed() -> Self {
         SocketAddr::from((Ipv6Addr::from_bits(VIRTUAL_PREFIX), 1)).into()
     }
 
-    /// Whether this is the placeholder for a member that is known only through a relay. Requests to
-    /// such a contact reach the member by its id, but the address cannot be dialled.
+    /// Whether this is the placeholder for a linked peer that is known only through a relay.
+    /// Requests to such a contact reach the peer by its id, but the address cannot be dialled.
     #[must_use]
     pub fn is_relayed(&self) -> bool {
         self.sockets().iter().all(|socket| is_virtual(socket.ip()))

@@ -60,7 +60,7 @@ pub struct QuicLimits {
     pub stream_deadline: Duration,
     /// Bytes per second of all large DHT requests and answers that this node sends. Default: no
     /// limit. Lookups and application connections are not limited. Peers give up below about 20
-    /// kB/s. Among members, everything that this node relays counts too.
+    /// kB/s. With links, everything that this node relays counts too.
     pub max_upload: Option<NonZeroU64>,
     /// Bytes per second of all large DHT requests and answers that this node receives, on average:
     /// a frame is delayed after it has arrived, and so is the next. Default: no limit. Peers give

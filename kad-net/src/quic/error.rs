@@ -74,7 +74,7 @@ pub enum QuicError {
 }
 
 impl TransportError for QuicError {
-    /// A member of another network counts as another node ([`Failure::WrongIdentity`]): the address
+    /// A node of another network counts as another node ([`Failure::WrongIdentity`]): the address
     /// is in use, but not by the contact. A missing address family is a local problem
     /// ([`Failure::Local`]), as others may reach the contact.
     fn failure(&self) -> Failure {

@@ -1,8 +1,9 @@
 //! Mutual authentication: TLS 1.3 with one Ed25519 key on each side.
 //!
 //! Only the key in the self-signed certificate counts, not names, dates or chains, because the id
-//! of a node is a hash of its key. Members exchange their certificates afterwards (`admission.rs`).
-//! Resumption and 0-RTT are off, as they allow replays before the identity is proven.
+//! of a node is a hash of its key. Peers exchange their metadata and proofs afterwards
+//! (`admission.rs`). Resumption and 0-RTT are off, as they allow replays before the identity is
+//! proven.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;

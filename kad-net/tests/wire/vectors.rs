@@ -114,7 +114,7 @@ fn file_index() -> Record {
         node.extend(immutable_key(Content::CHUNK, &vec![0; length]).to_bytes());
     }
     let day = std::time::Duration::from_secs(86_400);
-    Record::with_content(Content::FileIndex, &node, NOW + day, &rules(), NOW).unwrap()
+    Record::with_content(Content::Index, &node, NOW + day, &rules(), NOW).unwrap()
 }
 
 fn provider(payload: Option<&[u8]>) -> Record {

@@ -39,7 +39,7 @@ impl Root {
             .ok_or(GetFileError::NotFound { key })?;
         let reader = match value.content {
             Content::Plain(_) => None,
-            Content::FileIndex => match TreeReader::new(&value.bytes, plan.limits) {
+            Content::Index => match TreeReader::new(&value.bytes, plan.limits) {
                 Ok(reader) => Some(reader),
                 Err(IndexError::MaxValueTooSmall) => return Err(GetFileError::MaxValueTooSmall),
                 Err(source) => return Err(GetFileError::BadIndex { key, source }),

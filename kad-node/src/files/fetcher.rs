@@ -79,7 +79,7 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
                 source,
             })?
             .ok_or(GetFileError::MissingIndex { level, offset, key })?;
-        if value.content != Content::FileIndex {
+        if value.content != Content::Index {
             return Err(GetFileError::NoIndex { level, offset, key });
         }
         let totals = self.finish_record(&value).await;
@@ -103,7 +103,7 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
     pub(super) async fn finish_record(&self, value: &Value) -> Totals {
         let mut totals = Totals::default();
         match value.content {
-            Content::FileIndex => totals.indexes = 1,
+            Content::Index => totals.indexes = 1,
             Content::Plain(_) => (totals.chunks, totals.bytes) = (1, value.bytes.len() as u64),
         }
         totals.add_lookup(value);
@@ -287,7 +287,7 @@ impl Shards<'_> {
             }
             _ if index >= self.stripe.data.len() => return Err(self.bad_parity()),
             Content::Plain(_) => format!("{} bytes", value.bytes.len()),
-            Content::FileIndex => "an index".to_owned(),
+            Content::Index => "an index".to_owned(),
         };
         Err(GetFileError::WrongChunk {
             index: offset / self.shape.chunk,

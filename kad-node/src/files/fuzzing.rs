@@ -163,7 +163,7 @@ fn describe(map: Map, loses_chunk: bool) -> Vec<u8> {
     let mut records = Vec::from_iter(map.values.lock().expect("no thread has panicked").drain());
     // Chunks come first, then index nodes by their level.
     records.sort_by_key(|(key, (content, value))| {
-        ((*content == Content::FileIndex).then(|| value[1]), *key)
+        ((*content == Content::Index).then(|| value[1]), *key)
     });
     let mut input = Vec::new();
     for (number, (_, (content, value))) in records.iter().enumerate() {

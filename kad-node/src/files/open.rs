@@ -295,7 +295,7 @@ impl<C: ChunkStore> Chunks<C> {
         });
         let chunk = match lookup.await {
             Ok(Some(value))
-                if value.content != Content::FileIndex && value.bytes.len() as u64 == length =>
+                if value.content != Content::Index && value.bytes.len() as u64 == length =>
             {
                 self.totals.lock().add_lookup(&value);
                 value.bytes

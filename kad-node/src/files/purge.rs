@@ -61,7 +61,7 @@ fn index_nodes(reader: &Reader) -> Result<BTreeSet<Key>, StoreError> {
         keys.extend(
             entries
                 .iter()
-                .filter(|(_, entry)| entry.is_file_index)
+                .filter(|(_, entry)| entry.is_index)
                 .map(|(slot, _)| slot.key),
         );
         match next {

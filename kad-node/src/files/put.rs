@@ -370,7 +370,7 @@ impl Job {
     fn index(node: IndexNode) -> Self {
         Self::new(
             JobKind::Index { level: node.level },
-            Content::FileIndex,
+            Content::Index,
             node.bytes,
         )
     }

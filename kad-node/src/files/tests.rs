@@ -159,7 +159,7 @@ async fn files_of_every_tree_depth_are_stored_and_fetched() {
             Content::CHUNK
         };
         assert_eq!(
-            (map.holds(content), map.holds(Content::FileIndex)),
+            (map.holds(content), map.holds(Content::Index)),
             (chunks as usize, indexes as usize)
         );
         assert_eq!((stored.min_replicas, stored.mean_replicas), (1, 1.0));
@@ -317,12 +317,12 @@ async fn malformed_trees_are_refused_with_the_reason() {
         error.contains("should be 8 bytes, but is 5 bytes"),
         "{error}"
     );
-    let error = corrupt(Some(chunk), Content::FileIndex, b"12345678").await;
+    let error = corrupt(Some(chunk), Content::Index, b"12345678").await;
     assert!(
         error.contains("chunk 4 (at byte 32") && error.ends_with("is an index"),
         "{error}"
     );
-    let error = corrupt(None, Content::FileIndex, b"12345678").await;
+    let error = corrupt(None, Content::Index, b"12345678").await;
     assert!(
         error.ends_with("an index node cannot have 8 bytes"),
         "{error}"
@@ -477,8 +477,8 @@ async fn a_file_larger_than_the_disk_is_refused_before_anything_is_written() {
     let total: u64 = 2 * 262_144 * 8191 * 8191 * 8191;
     let header = [&[3, 4][..], &total.to_be_bytes(), &[0; 4]].concat();
     let root = [&header[..], &[7; 64]].concat();
-    let key = immutable_key(Content::FileIndex, &root);
-    map.replace(key, Content::FileIndex, root);
+    let key = immutable_key(Content::Index, &root);
+    map.replace(key, Content::Index, root);
     let plan = Plan {
         limits: super::tree::SizeLimits::of_network(1 << 18),
         ..plan(4)

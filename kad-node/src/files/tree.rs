@@ -7,7 +7,7 @@
 //! always give the same tree, and so the same key:
 //!
 //! ```text
-//!   level 2                  [ root ]                  index nodes: Content::FileIndex
+//!   level 2                  [ root ]                  index nodes: Content::Index
 //!                     ┌─────────┴──────────┐
 //!   level 1        [ node ]             [ node ]       all nodes are full, except the last of each level
 //!                ┌────┼────┐               │

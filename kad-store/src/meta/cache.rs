@@ -1,5 +1,5 @@
-//! The rows that the writer has recently read or committed. Pinning a chunk reads only such rows,
-//! so it costs no round trip to the database.
+//! The rows that the writer has recently read or committed. An update of such a row costs no round
+//! trip to the database.
 
 use std::ops::Bound;
 
@@ -9,8 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::MetaChanges;
 use crate::{Change, Table};
 
-/// A full cache is emptied. The limit is far above the rows of the chunks that uploads have in
-/// flight.
+/// A full cache is emptied. The limit is far above the rows of the writes in flight.
 const MAX_ROWS: usize = 8192;
 
 /// The size limit of a cached value, which keeps the cache below 4 MB.

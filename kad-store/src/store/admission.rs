@@ -67,7 +67,7 @@ impl Store {
         if new.is_tombstone && old.is_some_and(|old| !old.is_tombstone) {
             return Ok(Ok(Vec::new()));
         }
-        // Removals of pins and revocations are such entries, and have to reach a full node.
+        // The shared set must reach a full node too, because its entries may free space there.
         if new.replicas == ReplicaClass::Shared {
             return Ok(Ok(Vec::new()));
         }

@@ -1,4 +1,4 @@
-//! The end of a pin, and the rows in which a node lists its pins.
+//! The end of a pin, and updates of the rows that are not records.
 
 use kad_core::UnixTime;
 use kad_core::record::Slot;

@@ -1,5 +1,5 @@
-//! Values that a node keeps without renewals: the shared set, the chunks of the pins of a network of
-//! members, and the chunks of removed pins.
+//! Retention: lets an application decide how long the store keeps an immutable value, whatever its
+//! expiry. A retained value is not republished.
 
 use kad_core::record::{ReplicaClass, Slot};
 use kad_core::{Key, Kind, UnixTime};

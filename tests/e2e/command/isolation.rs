@@ -123,7 +123,7 @@ async fn an_endless_file_is_refused_before_anything_is_written() {
             &key.to_bytes().repeat(children),
         ]
         .concat();
-        key = store(Content::FileIndex, &index).await;
+        key = store(Content::Index, &index).await;
     }
     let key = key.to_string();
 

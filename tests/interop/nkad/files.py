@@ -77,7 +77,7 @@ def split(data: bytes, network: Network) -> list[Immutable]:
 def _index(height: int, children: list[tuple[Immutable, int]]) -> Immutable:
     total = sum(total for _, total in children)
     header = bytes([INDEX_VERSION, height]) + total.to_bytes(8, "big") + PLAIN_FORMAT
-    return Immutable(header + b"".join(record.key for record, _ in children), Content.FILE_INDEX)
+    return Immutable(header + b"".join(record.key for record, _ in children), Content.INDEX)
 
 
 @dataclass(frozen=True)
@@ -92,7 +92,7 @@ class Index:
     @staticmethod
     def open(record: Immutable, network: Network) -> Index:
         value = record.value
-        if record.content != Content.FILE_INDEX or len(value) < INDEX_HEADER or value[0] != INDEX_VERSION:
+        if record.content != Content.INDEX or len(value) < INDEX_HEADER or value[0] != INDEX_VERSION:
             raise BadFile("not an index node")
         shape = Shape(network, value[FORMAT_AT:INDEX_HEADER])
         level, total, keys = value[1], int.from_bytes(value[2:FORMAT_AT], "big"), value[INDEX_HEADER:]

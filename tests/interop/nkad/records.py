@@ -146,7 +146,7 @@ class Content(IntEnum):
     """The content type of an immutable record, and its class of replicas. Both affect the key."""
 
     PLAIN = 0
-    FILE_INDEX = 1
+    INDEX = 1
     CHUNK = 2
     SHARED = 3
 

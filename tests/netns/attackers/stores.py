@@ -91,5 +91,5 @@ def endless_file(levels: int = 3) -> tuple[list[Immutable], int]:
     for level in range(1, levels + 1):
         total *= fan_out
         header = bytes([3, level]) + total.to_bytes(8, "big") + bytes(4)
-        records.append(Immutable(header + records[-1].key * fan_out, Content.FILE_INDEX))
+        records.append(Immutable(header + records[-1].key * fan_out, Content.INDEX))
     return records, total

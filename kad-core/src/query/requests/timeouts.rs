@@ -164,7 +164,7 @@ impl TimeoutEstimator {
     /// faster than faster ones, because the values that are in flight together share the link, and
     /// the first of them arrives early.
     pub(crate) fn sample_large_read(&mut self, elapsed: Duration, bytes: usize) {
-        // The root of a file and its last chunk may be small, and say nothing about the other
+        // An index and the last chunk of an object may be small, and say nothing about the other
         // chunks.
         if bytes < MAX_VALUE / 8 {
             return;

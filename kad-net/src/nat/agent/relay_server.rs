@@ -92,8 +92,8 @@ impl Agent {
             _ => return Err(NatRefusal::NoCircuit),
         };
         let rtt = *self.client_rtts.get(&peer).ok_or(NatRefusal::NoCircuit)?;
-        let [own_wait, wait] = if self.config.links_members {
-            // A member that has restarted or moved needs a new round at once.
+        let [own_wait, wait] = if self.config.links_peers {
+            // A trusted peer that has restarted or moved needs a new round at once.
             waits(from.rtt, rtt)
         } else {
             self.coordinator

@@ -431,8 +431,8 @@ fn one_host_with_many_ids_cannot_block_circuits_to_a_peer() {
 }
 
 #[test]
-fn a_circuit_between_members_lasts_while_it_is_used() {
-    let mut relay = Relay::for_members(&[1; 32]);
+fn a_circuit_between_trusted_peers_lasts_while_it_is_used() {
+    let mut relay = Relay::for_trusted_peers(&[1; 32]);
     let mut now = Instant::ZERO;
     let [home, office] = [1, 2].map(|n| {
         (
@@ -450,6 +450,6 @@ fn a_circuit_between_members_lasts_while_it_is_used() {
             (0..1000).all(|_| relay.forward(now, circuit, home.1, MAX_DATAGRAM) == Ok(office.1))
         );
     }
-    relay.expire(now + MEMBER_IDLE_TIMEOUT);
+    relay.expire(now + TRUSTED_IDLE_TIMEOUT);
     assert_eq!(relay.stats().circuits, 0);
 }

@@ -1,15 +1,15 @@
-//! Links between members: a lasting path to each member, over which it gets DHT requests, also
+//! Links between trusted peers: a lasting path to each peer, over which it gets DHT requests, also
 //! behind a NAT.
 //!
 //! ```text
-//!   request ─► pool ─ none ─► link ─┬─ paths: known addresses, and any connected member as relay ─► session
+//!   request ─► pool ─ none ─► link ─┬─ paths: known addresses, and any connected peer as relay ───► session
 //!                ▲                  │                                                                  │
 //!                └──────────────────┴─ follow: dials the DHT connection over the best path ◄───────────┘
 //! ```
 //!
 //! A link keeps the session with its peer open, so hole punching, keep-alives and the choice of the
-//! path work as for application connections, and those find their path ready. Each member relays
-//! for the members with which it has a direct path. So links need no proof of reachability, no
+//! path work as for application connections, and those find their path ready. Each node relays for
+//! the peers with which it has a direct path. So links need no proof of reachability, no
 //! reservation, no peer record and no wall clock.
 
 mod follow;
@@ -33,7 +33,7 @@ use crate::quic::error::{QuicError, code};
 use crate::quic::pool::{ConnectionGuard, PooledConnection};
 use crate::transport::WireAddress as _;
 
-/// Links of a node. Full: further members are dialled at their addresses only, with a warning.
+/// Links of a node. Full: further peers are dialled at their addresses only, with a warning.
 const MAX_LINKS: usize = 64;
 
 /// Addresses of one peer that are dialled. Full: the address that was named longest ago is dropped.
@@ -59,7 +59,7 @@ pub(crate) struct Links {
     limit_warning: Once,
 }
 
-/// The link to one member.
+/// The link to one peer.
 pub(super) struct Link {
     session: SessionGuard,
     opened: Instant,
@@ -145,7 +145,7 @@ impl Link {
     }
 }
 
-const NO_PATH: &str = "the member answers neither directly nor through another member";
+const NO_PATH: &str = "the peer answers neither directly nor through another peer";
 
 fn no_path() -> QuicError {
     let reason = NO_PATH.to_owned();
@@ -153,8 +153,8 @@ fn no_path() -> QuicError {
 }
 
 /// Returns the link to a peer, which dials these addresses too. A new link begins its search after
-/// `delay`. `None` outside a network of members, for a banned peer, and if no further link or
-/// session is possible.
+/// `delay`. `None` if links are turned off, for a banned peer, and if no further link or session is
+/// possible.
 pub(super) fn get_or_open(
     network: &Arc<PeerNetwork>,
     peer: NodeId,
@@ -170,7 +170,7 @@ pub(super) fn get_or_open(
         if all.len() >= MAX_LINKS {
             links.limit_warning.call_once(|| {
                 tracing::warn!(
-                    "link limit reached ({MAX_LINKS} members): further members are not reached \
+                    "link limit reached ({MAX_LINKS} peers): further peers are not reached \
                      behind NATs"
                 );
             });
@@ -217,8 +217,8 @@ async fn run(network: Arc<PeerNetwork>, link: Arc<Link>, delay: Duration) {
     link.connected.send_replace(());
 }
 
-/// Like [`dial::get_or_dial`], but a member is reached by its id. While a link is being set up,
-/// `progress` reports that the request waits for this node, so that the peer does not count as
+/// Like [`dial::get_or_dial`], but a trusted peer is reached by its id. While a link is being set
+/// up, `progress` reports that the request waits for this node, so that the peer does not count as
 /// failed.
 pub(crate) async fn get_or_dial(
     network: &Arc<PeerNetwork>,
@@ -272,7 +272,7 @@ pub(crate) fn on_connection(network: &Arc<PeerNetwork>, pooled: &Arc<PooledConne
             connection.close(code::UNUSED, b"");
         });
     } else {
-        // The peer may be a relay to the members without a path.
+        // The peer may be a relay to the linked peers without a path.
         links
             .all
             .lock()

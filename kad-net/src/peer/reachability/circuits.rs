@@ -112,7 +112,7 @@ impl Circuit {
     ) -> Option<Arc<Self>> {
         let circuits = &network.circuits;
         let relay = pooled.peer;
-        // Outbound circuits have other limits, and one member may relay for all others.
+        // Outbound circuits have other limits, and one trusted peer may relay for all others.
         if info.side == Side::Responder
             && network.links.is_none()
             && !circuits.accepts(network.now(), relay, network.sessions.admission(info.peer))

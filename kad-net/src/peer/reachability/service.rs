@@ -122,8 +122,8 @@ impl Service {
             relay.reservations = relay
                 .reservations
                 .min(network.transport.limits.connections / 2);
-            network.sideband.serve_relay(if config.links_members {
-                Relay::for_members(&seed)
+            network.sideband.serve_relay(if config.links_peers {
+                Relay::for_trusted_peers(&seed)
             } else {
                 Relay::new(relay, &seed)
             });

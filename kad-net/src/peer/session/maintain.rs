@@ -85,8 +85,8 @@ impl PeerSession {
         stats.fold(Traffic::default(), |sum, stats| sum.plus(&stats))
     }
 
-    /// The next check of an idle session: the next full second of the transport. So a member wakes
-    /// up once for all its peers.
+    /// The next check of an idle session: the next full second of the transport. So a node wakes up
+    /// once for all its peers.
     fn next_idle_check(&self, now: Instant) -> Instant {
         let started = self.all.started;
         started + Duration::from_secs(now.duration_since(started).as_secs() + 1)

@@ -36,7 +36,7 @@ const ENDPOINT_BIT: u16 = 1 << 15;
 pub(crate) const SERVER_ENDPOINT: u16 = ENDPOINT_BIT;
 
 /// The number of the endpoint that dials through relays, and accepts the relayed DHT connections of
-/// members.
+/// links.
 pub(crate) const RELAYED_ENDPOINT: u16 = SERVER_ENDPOINT + 1;
 
 /// The bit of long headers, which only handshakes have.

@@ -129,8 +129,8 @@ impl Builder {
         };
         let (storing_nodes, contacts) = self.with_saved(&saved, load).await?;
         let recent_contacts = RecentContacts::new(contacts);
-        let member_connections = quic.as_ref().and_then(|quic| quic.member_connections());
-        let links_members = member_connections.is_some();
+        let link_connections = quic.as_ref().and_then(|quic| quic.link_connections());
+        let links_peers = link_connections.is_some();
         if self.closed_network.is_some() {
             // Storing nodes are saved at each change, and contacts only every few minutes.
             for node in &storing_nodes {
@@ -223,14 +223,14 @@ impl Builder {
             mode: &mode,
         };
         let key_conflict = connectivity.detect_duplicate_key();
-        if let Some(connections) = member_connections {
+        if let Some(connections) = link_connections {
             let adding = mesh::add_connected_members(connections, engine.downgrade(), id);
             tasks.spawn("connected members", adding);
         }
         let local_network = connectivity.watch_local_network();
         connectivity.join(&local_network, &saved, recent_contacts, join_sender);
         connectivity.follow_reachability(mode_sender);
-        let publisher = if links_members {
+        let publisher = if links_peers {
             None
         } else {
             connectivity.publish_peer_record()
@@ -287,7 +287,7 @@ impl Builder {
             external_address: self.external_address,
             network_kind: config.network_kind,
             is_standalone: self.standalone_key.is_some(),
-            is_linked: links_members,
+            is_linked: links_peers,
             applications,
             store_hooks: hooks,
             environment,

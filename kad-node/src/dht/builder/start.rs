@@ -223,7 +223,7 @@ impl Builder {
                 && self.mainline.entry_points().is_empty(),
             // Members need neither proofs nor reservations.
             is_passive: !self.nat || self.closed_network.is_some(),
-            links_members: self.closed_network.is_some(),
+            links_peers: self.closed_network.is_some(),
             ..NatConfig::default()
         }
     }

@@ -37,7 +37,7 @@ fn held(map: &Map) -> (usize, usize, usize) {
     (
         map.holds(Content::CHUNK),
         map.holds(Content::PLAIN),
-        map.holds(Content::FileIndex),
+        map.holds(Content::Index),
     )
 }
 

@@ -58,8 +58,8 @@ fn assemble(map: &Map, root: Key, chunks: &[Key]) -> Key {
     let mut index = header.to_vec();
     index[2..10].copy_from_slice(&(chunks.len() as u64 * CHUNK_BYTES).to_be_bytes());
     index.extend(chunks.iter().flat_map(|key| key.to_bytes()));
-    let key = immutable_key(Content::FileIndex, &index);
-    map.replace(key, Content::FileIndex, index);
+    let key = immutable_key(Content::Index, &index);
+    map.replace(key, Content::Index, index);
     key
 }
 
@@ -83,7 +83,7 @@ async fn encrypted_files_of_every_length_are_fetched_and_all_their_chunks_are_fu
             "{length}"
         );
         for (content, value) in map.values.lock().unwrap().values() {
-            assert!(*content == Content::FileIndex || value.len() as u64 == CHUNK_BYTES);
+            assert!(*content == Content::Index || value.len() as u64 == CHUNK_BYTES);
         }
         let (fetched, sink) = fetch(&map, &stored.reference()).await;
         assert!(sink == bytes, "{length}");

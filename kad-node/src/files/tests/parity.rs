@@ -270,8 +270,8 @@ async fn wrong_parity_is_reported_only_if_it_is_needed() {
         map.replace(other, Content::CHUNK, wrong.to_vec());
         let at = 14 + 10 * 32;
         index[at..at + 32].copy_from_slice(&other.to_bytes());
-        let root = immutable_key(Content::FileIndex, &index);
-        map.replace(root, Content::FileIndex, index);
+        let root = immutable_key(Content::Index, &index);
+        map.replace(root, Content::Index, index);
         let (fetched, sink) = fetch(&map, &root.into()).await;
         assert!(
             fetched.is_ok() && sink == bytes,

@@ -33,7 +33,7 @@ async fn a_file_is_fetched_if_and_only_if_all_index_nodes_and_enough_chunks_of_e
         let content = |key: &Key| map.values.lock().unwrap()[key].0;
         let lost_indexes = lost
             .iter()
-            .filter(|key| content(key) == Content::FileIndex)
+            .filter(|key| content(key) == Content::Index)
             .count();
         let lost_of = |stripe: &[u8]| {
             let chunks: Vec<_> = stripe

@@ -141,7 +141,7 @@ fn node(format: Format, level: usize, partial: &PartialNode) -> IndexNode {
     let level = level as u8 + 1;
     let bytes = Index::write(format, level, partial.total, &partial.keys);
     IndexNode {
-        key: immutable_key(Content::FileIndex, &bytes),
+        key: immutable_key(Content::Index, &bytes),
         level,
         bytes,
     }
@@ -203,7 +203,7 @@ mod tests {
                             .flat_map(|(keys, _)| keys)
                             .flat_map(|key| key.to_bytes()),
                     );
-                    let key = immutable_key(Content::FileIndex, &bytes);
+                    let key = immutable_key(Content::Index, &bytes);
                     nodes.push(IndexNode {
                         key,
                         level: number,

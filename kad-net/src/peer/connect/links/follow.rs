@@ -1,4 +1,4 @@
-//! Keeps the DHT connection to a member on the best path.
+//! Keeps the DHT connection to a linked peer on the best path.
 //!
 //! The connection does not migrate. A new connection replaces it in the pool, and the old one
 //! finishes its requests. While the connection is open and unused, no timer runs.

@@ -1,4 +1,4 @@
-//! Searches for a path to a member whenever its link has no healthy path.
+//! Searches for a path to a peer whenever its link has no healthy path.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -34,7 +34,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(20);
 /// Interval of dials beside a relayed path, as a firewall may have been opened.
 const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Members that are asked for a circuit in one search.
+/// Peers that are asked for a circuit in one search.
 const RELAYS_TRIED: usize = 4;
 
 /// Head start of the direct dials, which need no relay if they succeed.
@@ -135,7 +135,7 @@ async fn dial(network: &Arc<PeerNetwork>, link: &Link, address: SocketAddr) {
             );
             session.add_path(connection, path);
         }
-        // A new server at the address of a lost one cannot dial members behind NATs. The node may
+        // A new server at the address of a lost one cannot dial peers behind NATs. The node may
         // also be a stranger, so only an admitted connection opens its link.
         Err(QuicError::WrongIdentity { found, .. }) => {
             drop(get_or_dial(&network.transport, &Contact::new(found, address.into())).await);
@@ -162,7 +162,7 @@ async fn open_circuit(
     }
 }
 
-/// The direct connections to other members. Members at public addresses come first: they see the
+/// The direct connections to other linked peers. Peers at public addresses come first: they see the
 /// addresses that hole punching needs, and have faster uplinks than homes.
 fn relays(network: &PeerNetwork, link: &Link) -> Vec<Arc<PooledConnection>> {
     let mut relays = network.transport.pool.connections();

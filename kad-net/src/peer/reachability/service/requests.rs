@@ -71,13 +71,13 @@ impl Service {
         }
     }
 
-    /// Makes a reservation on behalf of a member; `None` without a working direct connection to
-    /// that member.
-    fn reserve_for(&mut self, member: NodeId) -> Option<()> {
+    /// Makes a reservation on behalf of a trusted peer; `None` without a working direct connection
+    /// to that peer.
+    fn reserve_for(&mut self, peer: NodeId) -> Option<()> {
         let network = self.network.clone();
         let mut out = Vec::new();
-        network.path_to(&member)?;
-        let pooled = network.transport.pool.get(&member)?;
+        network.path_to(&peer)?;
+        let pooled = network.transport.pool.get(&peer)?;
         let mut relay = network.sideband.relay()?.lock();
         let from = connection(&pooled);
         let response = self.agent.answer(
@@ -91,10 +91,10 @@ impl Service {
         drop(relay);
         self.perform(out);
         matches!(response, Response::Ready(NatResponse::Reserved { .. }))
-            .then(|| drop(self.clients.insert(member, pooled)))
+            .then(|| drop(self.clients.insert(peer, pooled)))
     }
 
-    /// Accepts a circuit that a peer has opened, if its relay is a member or has a reservation of
+    /// Accepts a circuit that a peer has opened, if its relay is trusted or has a reservation of
     /// this node.
     fn accept_circuit(
         &self,

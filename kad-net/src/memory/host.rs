@@ -25,7 +25,7 @@ pub(super) enum State {
 }
 
 #[derive(Debug)]
-pub(super) struct Member {
+pub(super) struct Host {
     pub(super) contact: Contact<SocketAddr>,
     /// Distinguishes nodes that had the same address one after another.
     pub(super) number: u64,
@@ -41,7 +41,7 @@ struct Connections {
     stats: TransportStats,
 }
 
-impl Member {
+impl Host {
     pub(super) fn new(
         contact: Contact<SocketAddr>,
         number: u64,
