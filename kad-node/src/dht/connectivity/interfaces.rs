@@ -46,8 +46,8 @@ impl Snapshot {
     fn now() -> std::io::Result<Self> {
         let found = if_addrs::get_if_addrs()?.into_iter();
         let usable = found
-            .filter(|interface| !interface.is_loopback() && !interface.is_link_local())
-            .map(|interface| interface.ip());
+            .map(|interface| interface.ip())
+            .filter(|ip| is_tracked(*ip));
         Ok(Self {
             addresses: usable.take(MAX_ADDRESSES).collect(),
             sources: (source_address(INTERNET_V4), source_address(INTERNET_V6)),
@@ -68,6 +68,16 @@ impl Snapshot {
             || prefix(v6) != prefix(v6_before)
             || offline && self.addresses != before.addresses
     }
+}
+
+/// Whether a [`Snapshot`] lists this address if the machine has it. Peers outside the machine or
+/// the link cannot use the other addresses.
+const fn is_tracked(ip: IpAddr) -> bool {
+    let is_link_local = match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    !is_link_local && !ip.is_loopback() && !ip.is_unspecified()
 }
 
 /// The source address of packets to a host. Connecting a UDP socket looks up the route without
@@ -112,7 +122,8 @@ impl Tracker {
             let passed = wall.duration_since(wall_before).unwrap_or_default();
             passed.saturating_sub(monotonic - monotonic_before) > SLEEP_THRESHOLD
         });
-        let missing = listens.iter().filter(|ip| !state.addresses.contains(ip));
+        let tracked = listens.iter().filter(|ip| is_tracked(**ip));
+        let missing = tracked.filter(|ip| !state.addresses.contains(ip));
         let missing: BTreeSet<IpAddr> = missing.copied().collect();
         let restored: Vec<_> = self.missing.difference(&missing).copied().collect();
         let last = self.last.as_ref();
@@ -146,10 +157,7 @@ impl Interfaces {
     /// `listens` are the configured listening addresses. Their loss and return are logged; sockets
     /// stay bound to them, and work again when they return.
     pub(crate) fn watch(listens: &[SocketAddr], tasks: &Tasks) -> Self {
-        let listens: Vec<IpAddr> = (listens.iter())
-            .map(SocketAddr::ip)
-            .filter(|ip| !ip.is_unspecified() && !ip.is_loopback())
-            .collect();
+        let listens: Vec<IpAddr> = listens.iter().map(SocketAddr::ip).collect();
         let (address_sender, addresses) = watch::channel(Vec::new());
         let (change_sender, changes) = watch::channel(());
         let task = tasks.spawn("interfaces", async move {
@@ -283,6 +291,17 @@ mod tests {
         assert!(!change.network_changed);
         assert_eq!(change.addresses.unwrap().len(), 2);
         assert_eq!(tracker.diff(bridge, &[], clocks.pass(2, 0)).addresses, None);
+    }
+
+    #[test]
+    fn listening_addresses_that_no_snapshot_lists_are_not_reported_as_lost() {
+        let listens = ["169.254.7.7", "fe80::7", "127.0.0.1", "::", "10.0.0.7"];
+        let listens = listens.map(|ip| ip.parse().unwrap());
+        let home = state(&["192.168.1.7"], Some("192.168.1.7"), None);
+
+        let change = Tracker::default().diff(home, &listens, clocks().pass(2, 0));
+
+        assert_eq!(change.lost, [IpAddr::from([10, 0, 0, 7])]);
     }
 
     #[test]
