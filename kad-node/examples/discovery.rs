@@ -8,7 +8,9 @@
 use std::error::Error;
 use std::time::Duration;
 
-use kad_node::{Listener, Node, Protocol, Provider, PutOptions, WireAddress as _, topic_key};
+use kad_node::{
+    ErrorChain, Listener, Node, Protocol, Provider, PutOptions, WireAddress as _, topic_key,
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -82,7 +84,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     for worker in client.providers(topic_key(TOPIC), workers.len()).await? {
         match timeout(DEADLINE, call(&client, &worker, protocol.clone())).await {
             Ok(Ok(answer)) => answers.push(answer),
-            Ok(Err(error)) => println!("{} is skipped: {error}", worker.id),
+            Ok(Err(error)) => println!("{} is skipped: {}", worker.id, ErrorChain(&*error)),
             Err(_) => println!("{} is skipped: no answer within {DEADLINE:?}", worker.id),
         }
     }

@@ -7,7 +7,7 @@
 
 use std::error::Error;
 
-use kad_node::{KvOptions, Node, NodeError, WireAddress};
+use kad_node::{ErrorChain, KvOptions, Node, NodeError, WireAddress};
 use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
 
 pub(crate) async fn execute(
@@ -44,7 +44,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     while let Some(line) = lines.next_line().await? {
         match execute(&node, &line).await {
             Ok(answer) => println!("{answer}"),
-            Err(error) => println!("error: {error}"),
+            Err(error) => println!("error: {}", ErrorChain(&error)),
         }
     }
     node.shutdown().await?;

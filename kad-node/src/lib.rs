@@ -116,9 +116,9 @@ pub use kad_core::raw::{
 };
 pub use kad_core::record::{Content, mutable_key};
 pub use kad_core::{
-    Access, BanTarget, Checked, Contact, Key, Keypair, Kind, Listing, MAX_BANS, NetworkId, NodeId,
-    Parameters, ParseBanTargetError, PublicKey, QueryError, QueryId, Record, RecordError,
-    RecordType, RecordTypeId, Rules, Subkey, Subnet, TooManyBans, UnixTime,
+    Access, BanTarget, Checked, Contact, ErrorChain, Key, Keypair, Kind, Listing, MAX_BANS,
+    NetworkId, NodeId, Parameters, ParseBanTargetError, PublicKey, QueryError, QueryId, Record,
+    RecordError, RecordType, RecordTypeId, Rules, Subkey, Subnet, TooManyBans, UnixTime,
 };
 pub use kad_net::admission::{Applicant, MAX_METADATA, PeerRule, RULE_DEADLINE, Rechecked};
 pub use kad_net::nat::candidates::{Candidate, CandidateKind};

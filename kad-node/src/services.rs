@@ -41,6 +41,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use kad_core::ErrorChain;
 use kad_net::WireAddress;
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
@@ -305,7 +306,7 @@ impl<A: WireAddress> Application<A> for State {
                 let Err(error) = restored.and(claimed) else {
                     break;
                 };
-                tracing::warn!(%error, "the saved services cannot be started; trying again");
+                tracing::warn!(error = %ErrorChain(&error), "the saved services cannot be started; trying again");
                 sleep(RESTORE_DELAY).await;
             }
             services.state().connections.close_unused().await;

@@ -137,10 +137,10 @@ pub enum StoreError {
     #[error("the store keeps its large records in object storage, but no bucket was given")]
     NeedsBucket,
     /// An I/O error, such as a full disk or a missing permission.
-    #[error("the store cannot access the disk: {0}")]
+    #[error("the store cannot access the disk")]
     Io(#[from] io::Error),
     /// Any other error of the database.
-    #[error("the backend failed: {0}")]
+    #[error("the backend failed")]
     Backend(#[source] Box<dyn Error + Send + Sync>),
 }
 

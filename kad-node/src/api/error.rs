@@ -6,7 +6,7 @@ use axum::Json;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use kad_core::{QueryError, RecordError};
+use kad_core::{ErrorChain, QueryError, RecordError};
 
 use super::types::{Code, Copies, MissingCopies, Problem};
 use crate::files::directory::DirectoryError;
@@ -126,7 +126,7 @@ pub(super) async fn unknown_method() -> Problem {
 
 impl From<NodeError> for Problem {
     fn from(error: NodeError) -> Self {
-        let problem = |code| Self::new(code, &error);
+        let problem = |code| Self::new(code, ErrorChain(&error));
         match error {
             NodeError::Query(QueryError::NoContacts) => {
                 problem(Code::NoPeers).with_hint("'kad-node status' says how to get peers")
@@ -172,7 +172,9 @@ impl From<NodeError> for Problem {
             NodeError::StoreFull => problem(Code::NoSpace).with_hint(LOCAL_SPACE_REMEDY),
             NodeError::Conflict { .. } => problem(Code::VersionConflict),
             NodeError::RateLimited => problem(Code::RateLimited),
-            NodeError::Unconfirmed(ref reason) => Self::unconfirmed(reason, error.to_string()),
+            NodeError::Unconfirmed(ref reason) => {
+                Self::unconfirmed(reason, ErrorChain(&error).to_string())
+            }
             NodeError::NotRenewable => {
                 problem(Code::NotOwner).with_hint("give a lifetime with --ttl")
             }
@@ -210,9 +212,11 @@ pub(super) const fn join_remedy(error: &JoinError) -> &'static str {
 
 impl From<PutFileError> for Problem {
     fn from(error: PutFileError) -> Self {
-        let detail = error.to_string();
+        let detail = ErrorChain(&error).to_string();
         match error {
-            PutFileError::Read(error) => error.downcast().unwrap_or_else(Self::invalid),
+            PutFileError::Read(error) => error
+                .downcast()
+                .unwrap_or_else(|error| Self::invalid(ErrorChain(&error))),
             PutFileError::Chunk { source, .. }
             | PutFileError::Parity { source, .. }
             | PutFileError::Index { source, .. }
@@ -237,7 +241,7 @@ impl From<PutFileError> for Problem {
 impl From<GetFileError> for Problem {
     fn from(error: GetFileError) -> Self {
         use GetFileError as Error;
-        let detail = error.to_string();
+        let detail = ErrorChain(&error).to_string();
         match error {
             Error::NotFound { .. } => Self::new(Code::NotFound, detail),
             Error::Lookup {
@@ -281,7 +285,7 @@ impl From<DirectoryError> for Problem {
                 Ok(error) => error.into(),
                 Err(error) => error
                     .downcast()
-                    .unwrap_or_else(|error| Self::new(Code::Incomplete, error)),
+                    .unwrap_or_else(|error| Self::new(Code::Incomplete, ErrorChain(&error))),
             },
             DirectoryError::NotADirectory => Self::new(Code::WrongKind, error),
             _ => Self::new(Code::Malformed, error),
@@ -311,7 +315,7 @@ impl From<PinError> for Problem {
                 "give the saved secret with --secret-file, or in the header Kad-Secret; for \
                  another secret or none, use another name",
             ),
-            PinError::UnknownSecret { ref name, .. } => Self::new(Code::Incomplete, &error).with_hint(format!(
+            PinError::UnknownSecret { ref name, .. } => Self::new(Code::Incomplete, ErrorChain(&error)).with_hint(format!(
                 "start the nodes that hold it; if it is lost for good, use another name, or remove \
                  all versions with 'kad-node file pin rm {name}'"
             )),
@@ -339,7 +343,7 @@ impl From<PinError> for Problem {
             PinError::Unconfirmed { ref file, ref source } | PinError::NotShared { ref file, ref source } => {
                 Self {
                     reference: Some(file.reveal().as_str().into()),
-                    ..Self::caused_by(source.clone(), error.to_string())
+                    ..Self::caused_by(source.clone(), ErrorChain(&error).to_string())
                 }
             }
             PinError::Put(error) => error.into(),

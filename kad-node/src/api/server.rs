@@ -16,6 +16,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use kad_core::ErrorChain;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Notify;
@@ -158,7 +159,7 @@ async fn serve_connection(stream: Stream, connection: Connection, router: Router
             let _ = stream.shutdown().await;
             let _ = timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
         }
-        Err(error) => tracing::debug!(%error, "an HTTP connection has failed"),
+        Err(error) => tracing::debug!(error = %ErrorChain(&error), "an HTTP connection has failed"),
     }
 }
 

@@ -212,8 +212,8 @@ async fn opening<T>(
 ) -> Result<T, Failure> {
     let reason = match tokio::time::timeout(OPEN_TIMEOUT, step).await {
         Ok(Ok(opened)) => return Ok(opened),
-        Ok(Err(kad_store::StoreError::Backend(cause))) => cause.to_string(),
-        Ok(Err(error)) => error.to_string(),
+        Ok(Err(kad_store::StoreError::Backend(cause))) => kad_core::ErrorChain(&*cause).to_string(),
+        Ok(Err(error)) => kad_core::ErrorChain(&error).to_string(),
         Err(_) => format!("no answer within {} s", OPEN_TIMEOUT.as_secs()),
     };
     Err(Failure::new(

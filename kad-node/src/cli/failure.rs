@@ -9,8 +9,6 @@ use tokio::signal::unix::SignalKind;
 use crate::api::types::{Code, Problem};
 use crate::cli::daemon;
 
-pub(crate) use self::causes::error_chain;
-
 /// Exit status: not found, too few copies, or no answer.
 pub(crate) const EXIT_FAILURE: u8 = 1;
 /// Exit status: wrong usage or input.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kad_core::Keypair;
+use kad_core::{ErrorChain, Keypair};
 
 use crate::cli::failure::Failure;
 use crate::cli::output::eprint_line;
@@ -28,7 +28,8 @@ pub(crate) fn read_key(path: &Path) -> Result<Keypair, Failure> {
         )));
     }
     read_secret(path).map_err(|error| {
-        Failure::usage(error).with_hint("make a key file with 'kad-node admin key new --out FILE'")
+        Failure::usage(ErrorChain(&error))
+            .with_hint("make a key file with 'kad-node admin key new --out FILE'")
     })
 }
 

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use indicatif::DecimalBytes;
+use kad_core::ErrorChain;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -161,7 +162,7 @@ impl AuthorityArgs {
             Err(error) => {
                 // A node that is not a member has the better explanation.
                 client.get("/v1/members").send().await?;
-                Err(Failure::new(Code::LocalFile, error).with_hint(
+                Err(Failure::new(Code::LocalFile, ErrorChain(&error)).with_hint(
                     "give the key file that 'kad-node member init' wrote with --authority FILE",
                 ))
             }

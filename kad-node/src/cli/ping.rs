@@ -1,7 +1,7 @@
 //! `ping`: checks a member through the running node, or any other node without joining its network.
 
 use indicatif::DecimalBytes;
-use kad_core::{QueryError, UnixTime};
+use kad_core::{ErrorChain, QueryError, UnixTime};
 use serde::Serialize;
 
 use crate::api::types::{Code, Contact, Member, MemberState};
@@ -74,7 +74,7 @@ pub(crate) async fn execute(Args { target, network }: Args) -> CommandResult {
     };
     let resolved = peer.resolve().await;
     resolved.map_err(|reason| {
-        Failure::usage(reason).with_hint("check the name, or give an IP address")
+        Failure::usage(ErrorChain(&reason)).with_hint("check the name, or give an IP address")
     })?;
     let node = client(settings.network_builder()?, client_key(None)?)
         .mdns(Mdns::Off)
@@ -108,7 +108,7 @@ async fn ping(node: &Node, peer: &Peer) -> CommandResult {
     let contact = node
         .identify(peer)
         .await
-        .map_err(|error| Failure::new(Code::NoAnswer, error).with_hint(hint))?;
+        .map_err(|error| Failure::new(Code::NoAnswer, ErrorChain(&error)).with_hint(hint))?;
     let pong = node
         .ping(contact.clone())
         .await

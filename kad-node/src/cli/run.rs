@@ -15,6 +15,7 @@ use std::time::Duration;
 use std::{env, process};
 
 use futures::FutureExt as _;
+use kad_core::ErrorChain;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::task::{self, JoinSet, spawn_blocking};
@@ -31,7 +32,7 @@ use crate::cli::config::Settings;
 use crate::cli::daemon;
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::external_store::{self, ExternalStore};
-use crate::cli::failure::{Failure, error_chain};
+use crate::cli::failure::Failure;
 use crate::cli::key::client_key;
 use crate::cli::log::Log;
 use crate::cli::member;
@@ -278,7 +279,7 @@ async fn wait_for_stop<T>(
 ) -> Result<T, Failure> {
     let cause = tokio::select! {
         reason = stop => return Ok(reason),
-        () = node.stopped() => node.failure().map(|error| error.to_string()),
+        () = node.stopped() => node.failure().map(|error| ErrorChain(&error).to_string()),
         Some(panic) = first_panic(tasks) => Some(panic.to_string()),
     };
     let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
@@ -326,7 +327,7 @@ async fn reload(node: Node, deny: Option<PathBuf>, mut hangup: Signal) {
         let list = match read.expect("reading a deny list does not panic") {
             Ok(list) => list,
             Err(error) => {
-                tracing::warn!("{}; the previous list stays in effect", error_chain(&error));
+                tracing::warn!("{}; the previous list stays in effect", ErrorChain(&error));
                 continue;
             }
         };
@@ -334,7 +335,7 @@ async fn reload(node: Node, deny: Option<PathBuf>, mut hangup: Signal) {
         match node.set_deny_list(list).await {
             Ok(removed) => tracing::info!(entries, removed, "the deny list was reloaded"),
             Err(error) => {
-                tracing::error!(entries, %error, "the deny list is in effect, but denied \
+                tracing::error!(entries, error = %ErrorChain(&error), "the deny list is in effect, but denied \
                     records may still be on the disk");
             }
         }

@@ -1,12 +1,12 @@
 //! Errors of a node, one enum for each kind of operation. Their messages are sentences for the
-//! user.
+//! user. A message does not include the source of its error; [`ErrorChain`] displays both.
 
 use std::any::Any;
 use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kad_core::{NodeId, QueryError, RecordError, RecordTypeId, TooManyBans};
+use kad_core::{ErrorChain, NodeId, QueryError, RecordError, RecordTypeId, TooManyBans};
 use kad_net::admission::InvalidGateConfig;
 use kad_net::quic::BindError;
 use kad_store::StoreError;
@@ -29,7 +29,7 @@ pub enum SpawnError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The data directory cannot be used.
-    #[error("the data directory {path} cannot be used: {source}", path = .path.display())]
+    #[error("the data directory {path} cannot be used", path = .path.display())]
     Data {
         /// The directory.
         path: PathBuf,
@@ -37,7 +37,7 @@ pub enum SpawnError {
         source: std::io::Error,
     },
     /// The records in the data directory cannot be used.
-    #[error("the records {path} cannot be used: {source}", path = .path.display())]
+    #[error("the records {path} cannot be used", path = .path.display())]
     Records {
         /// The file.
         path: PathBuf,
@@ -138,7 +138,7 @@ pub enum NodeError {
     /// A write has failed for this reason after the record was sent. Some nodes may have stored the
     /// new version, which may still spread to the other holders and reach readers. This node renews
     /// the record only if it has renewed an earlier version.
-    #[error("{0} (the write is not confirmed, but its value may still spread)")]
+    #[error("the write is not confirmed, but its value may still spread")]
     Unconfirmed(#[source] Box<Self>),
     /// This node could not renew a record that is to be pinned.
     #[error(
@@ -152,9 +152,9 @@ pub enum NodeError {
     /// The deny list or the validator of this node refuses the record or its key. No request was
     /// sent.
     #[error("this node refuses the record: {0}")]
-    Denied(#[from] Refusal),
+    Denied(Refusal),
     /// The store could not be read or written.
-    #[error("the local store failed: {0}")]
+    #[error("the local store failed")]
     Store(#[source] Arc<StoreError>),
     /// The node has stopped, or is about to.
     #[error("the node has stopped")]
@@ -187,6 +187,12 @@ impl NodeError {
             Self::Unconfirmed(_) => self,
             cause => Self::Unconfirmed(Box::new(cause)),
         }
+    }
+}
+
+impl From<Refusal> for NodeError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Denied(refusal)
     }
 }
 
@@ -245,7 +251,6 @@ pub enum JoinError {
         /// The errors of the bootstrap nodes.
         bootstrap: Vec<PeerError>,
         /// The error of the first lookup; `None` if the node had no contact to ask.
-        #[source]
         lookup: Option<QueryError>,
     },
     /// No node of the Mainline DHT has answered; with the entry points, or why their names cannot
@@ -270,7 +275,7 @@ const MAX_LISTED: usize = 4;
 fn describe_attempt(bootstrap: &[PeerError], lookup: Option<QueryError>) -> String {
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for error in bootstrap {
-        let reason = error.kind.to_string();
+        let reason = ErrorChain(&error.kind).to_string();
         let address = error.address();
         match groups.iter_mut().find(|(known, _)| *known == reason) {
             Some((_, addresses)) if addresses.contains(&address) => {}
@@ -300,6 +305,8 @@ fn describe_version(version: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::{io, iter};
+
     use super::*;
     use crate::PeerErrorKind::{self, ThisNode, Timeout};
 
@@ -310,6 +317,18 @@ mod tests {
         });
         let bootstrap = bootstrap.collect();
         JoinError::Unreachable { bootstrap, lookup }.to_string()
+    }
+
+    #[test]
+    fn an_error_does_not_print_its_source() {
+        let error = NodeError::from(StoreError::from(io::Error::other("unplugged")));
+
+        let chain = iter::successors(Some(&error as &dyn Error), |&error| error.source());
+        let messages: Vec<String> = chain.map(ToString::to_string).collect();
+
+        let expected = "the local store failed: the store cannot access the disk: unplugged";
+        assert_eq!(messages.join(": "), expected);
+        assert_eq!(ErrorChain(&error).to_string(), expected);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::{private, secrets};
 #[non_exhaustive]
 pub enum KeyFileError {
     /// It cannot be read.
-    #[error("the key file {path} cannot be read: {source}", path = .path.display())]
+    #[error("the key file {path} cannot be read", path = .path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -45,7 +45,7 @@ pub enum KeyFileError {
         path: PathBuf,
     },
     /// It cannot be written.
-    #[error("the key file {path} cannot be written: {source}", path = .path.display())]
+    #[error("the key file {path} cannot be written", path = .path.display())]
     Unwritable {
         /// The file.
         path: PathBuf,

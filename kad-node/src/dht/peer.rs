@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use kad_core::{Contact, NodeId};
+use kad_core::{Contact, ErrorChain, NodeId};
 use kad_net::{Transport, TransportError as _, WireAddress as _};
 use tokio::time::timeout;
 
@@ -63,14 +63,12 @@ impl Peer {
 }
 
 /// Why no usable node was found at the address of a [`Peer`].
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("{}: {kind}", self.address())]
+#[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct PeerError {
     /// The peer as it was given.
     pub peer: Peer,
-    /// The cause.
-    #[source]
+    /// The reason, which is a part of the message.
     pub kind: PeerErrorKind,
 }
 
@@ -79,7 +77,7 @@ pub struct PeerError {
 #[non_exhaustive]
 pub enum PeerErrorKind {
     /// The host name cannot be resolved.
-    #[error("the name cannot be resolved: {0}")]
+    #[error("the name cannot be resolved")]
     Unresolved(#[source] Arc<io::Error>),
     /// The transport can use none of the addresses.
     #[error("it has no usable address")]
@@ -88,8 +86,8 @@ pub enum PeerErrorKind {
     #[error("no answer in {} seconds", IDENTIFY_TIMEOUT.as_secs())]
     Timeout,
     /// The handshake has failed with this [error](Transport::Error) of the transport.
-    #[error("{0}")]
-    Transport(#[source] Arc<dyn Error + Send + Sync>),
+    #[error(transparent)]
+    Transport(Arc<dyn Error + Send + Sync>),
     /// The node that answers has this id, and the peer names another id.
     #[error("another node answers there, with the id {0}")]
     OtherNode(NodeId),
@@ -109,10 +107,22 @@ impl PeerError {
     }
 }
 
+impl fmt::Display for PeerError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.address(), self.kind)
+    }
+}
+
+impl Error for PeerError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        self.kind.source()
+    }
+}
+
 /// Two errors are equal if they have the same peer and the same message.
 impl PartialEq for PeerError {
     fn eq(&self, other: &Self) -> bool {
-        self.peer == other.peer && self.kind.to_string() == other.kind.to_string()
+        self.peer == other.peer && ErrorChain(self).to_string() == ErrorChain(other).to_string()
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::raw::{Read, ReplicaClass, Slot};
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, Kind, QueryError, Record, UnixTime};
+use kad_core::{ErrorChain, Key, Kind, QueryError, Record, UnixTime};
 use kad_net::WireAddress;
 use tracing::Instrument as _;
 
@@ -155,7 +155,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         match entry.await {
             Ok(entry) => entry.is_some_and(|entry| entry.own.is_some()),
             Err(error) => {
-                tracing::error!(%key, %error, "the store could not be read");
+                tracing::error!(%key, error = %ErrorChain(&error), "the store could not be read");
                 false
             }
         }
@@ -222,7 +222,7 @@ async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
                 tracing::debug!("a chunk is unavailable; retrying");
             }
             Err(error) if is_transient(&error) => {
-                tracing::debug!(%error, "a chunk failed; retrying");
+                tracing::debug!(error = %ErrorChain(&error), "a chunk failed; retrying");
             }
             result => return result,
         }

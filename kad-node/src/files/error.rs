@@ -16,10 +16,10 @@ use crate::NodeError;
 #[non_exhaustive]
 pub enum PutFileError {
     /// The source could not be read.
-    #[error("the file cannot be read: {0}")]
+    #[error("the file cannot be read")]
     Read(#[source] io::Error),
     /// A chunk did not get enough copies in any attempt.
-    #[error("chunk {index} (at byte {offset}, key {key}) could not be stored: {source}")]
+    #[error("chunk {index} (at byte {offset}, key {key}) could not be stored")]
     Chunk {
         /// Number of the chunk, from 0.
         index: u64,
@@ -31,7 +31,7 @@ pub enum PutFileError {
         source: NodeError,
     },
     /// A parity chunk did not get enough copies in any attempt.
-    #[error("a parity chunk (key {key}) could not be stored: {source}")]
+    #[error("a parity chunk (key {key}) could not be stored")]
     Parity {
         /// Number of the stripe, from 0.
         stripe: u64,
@@ -43,7 +43,7 @@ pub enum PutFileError {
         source: NodeError,
     },
     /// An index node did not get enough copies in any attempt.
-    #[error("an index of level {level} (key {key}) could not be stored: {source}")]
+    #[error("an index of level {level} (key {key}) could not be stored")]
     Index {
         /// Its level, from 1.
         level: u8,
@@ -64,13 +64,13 @@ pub enum PutFileError {
         available: u64,
     },
     /// The file was stored, but its pin could not be saved.
-    #[error("the pin could not be saved: {0}")]
+    #[error("the pin could not be saved")]
     Pin(#[source] NodeError),
     /// The time to live is longer than the network allows. Nothing was stored.
     #[error("the lifetime is longer than this network allows")]
     LifetimeTooLong,
     /// A stored record had too few copies in every attempt to extend its lifetime.
-    #[error("the lifetime of chunk {key} could not be extended: {source}")]
+    #[error("the lifetime of chunk {key} could not be extended")]
     Renewal {
         /// Its key.
         key: Key,
@@ -190,7 +190,7 @@ pub enum GetFileError {
         key: Key,
     },
     /// The lookup of a record failed in every attempt.
-    #[error("the lookup of the file's part at byte {offset} (key {key}) failed: {source}")]
+    #[error("the lookup of the file's part at byte {offset} (key {key}) failed")]
     Lookup {
         /// Its offset in the file, in bytes.
         offset: u64,
@@ -230,7 +230,7 @@ pub enum GetFileError {
         key: Key,
     },
     /// An index node is invalid.
-    #[error("the file is malformed: the index node {key} is invalid: {source}")]
+    #[error("the file is malformed: the index node {key} is invalid")]
     BadIndex {
         /// Its key.
         key: Key,
@@ -271,10 +271,10 @@ pub enum GetFileError {
     #[error("the largest value of this network is too small for this file")]
     MaxValueTooSmall,
     /// The sink could not be written.
-    #[error("the output cannot be written: {0}")]
+    #[error("the output cannot be written")]
     Write(#[source] io::Error),
     /// The target could not be created or replaced. A file that had this name before is unchanged.
-    #[error("{path} cannot be written: {source}", path = .path.display())]
+    #[error("{path} cannot be written", path = .path.display())]
     Target {
         /// The file or directory.
         path: PathBuf,

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use futures::future::join_all;
 use kad_core::record::{Content, immutable_key};
-use kad_core::{QueryError, UnixTime};
+use kad_core::{ErrorChain, QueryError, UnixTime};
 
 use super::RepairStats;
 use super::chunk_store::{ChunkStore, put_with_retries};
@@ -114,7 +114,7 @@ impl<C: ChunkStore> Fetcher<'_, C> {
         match self.window.run(maintained).await {
             Ok(is_newly_pinned) => repaired.pinned = is_newly_pinned.into(),
             Err(error) => {
-                tracing::debug!(%error, "the replicas of a record could not be maintained");
+                tracing::debug!(error = %ErrorChain(&error), "the replicas of a record could not be maintained");
                 repaired.failed = 1;
                 repaired.over_limit = matches!(error, NodeError::StoreFull).into();
             }

@@ -284,7 +284,8 @@ mod tests {
         let mut partial = PartialFile::open(&target, &KEY.into()).await.unwrap();
         write(&mut partial, b"half, and too much").await;
         let error = PartialFile::open(&target, &KEY.into()).await.unwrap_err();
-        assert!(error.to_string().contains("another command"), "{error}");
+        let error = kad_core::ErrorChain(&error).to_string();
+        assert!(error.contains("another command"), "{error}");
         drop(partial);
         let mut partial = PartialFile::open(&target, &KEY.into()).await.unwrap();
         assert_eq!(partial.file.metadata().await.unwrap().len(), 18);

@@ -45,7 +45,7 @@ mod undo;
 mod upkeep;
 
 use futures::future::try_join_all;
-use kad_core::{Key, Keypair, NodeId, Record, UnixTime};
+use kad_core::{ErrorChain, Key, Keypair, NodeId, Record, UnixTime};
 use kad_net::WireAddress;
 use kad_net::quic::QuicAddress;
 use kad_store::Store;
@@ -647,7 +647,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         let recorded = downloaded
             .as_ref()
             .copied()
-            .map_err(GetFileError::to_string);
+            .map_err(|error| ErrorChain(error).to_string());
         let check = lease.loss_check();
         self.node
             .storage()

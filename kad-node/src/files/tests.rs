@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kad_core::Key;
 use kad_core::record::{Content, immutable_key};
+use kad_core::{ErrorChain, Key};
 use proptest::prelude::*;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -279,7 +279,7 @@ async fn a_put_retries_a_chunk_and_then_fails_with_its_number() {
     map.put_failures.lock().unwrap().insert(key, CHUNK_ATTEMPTS);
     let error = store(&map, &bytes).await.unwrap_err();
     assert_eq!(
-        error.to_string(),
+        ErrorChain(&error).to_string(),
         format!("chunk 7 (at byte 56, key {key}) could not be stored: no node took a copy")
     );
     assert_eq!(
@@ -310,7 +310,8 @@ async fn malformed_trees_are_refused_with_the_reason() {
         let map = Map::default();
         let root = store(&map, &bytes).await.unwrap().key;
         map.replace(key.unwrap_or(root), content, to.to_vec());
-        fetch(&map, root).await.0.unwrap_err().to_string()
+        let error = fetch(&map, root).await.0.unwrap_err();
+        ErrorChain(&error).to_string()
     };
     let error = corrupt(Some(chunk), Content::PLAIN, b"short").await;
     assert!(
@@ -384,7 +385,7 @@ async fn read_errors_of_the_source_and_write_errors_of_the_sink_are_reported_as_
     let broken = broken_reader();
     let error = put::store(&Map::default(), plan(4), plain(), None, broken, |_| ()).await;
     assert_eq!(
-        error.unwrap_err().to_string(),
+        ErrorChain(&error.unwrap_err()).to_string(),
         "the file cannot be read: unplugged"
     );
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
 use kad_core::raw::Content;
-use kad_core::{QueryError, Record, RecordError, Rules, Verdict};
+use kad_core::{ErrorChain, QueryError, Record, RecordError, Rules, Verdict};
 use kad_net::WireAddress;
 use kad_store::{Backend, Meta, Put, Store, StoreError};
 use tokio::sync::Mutex;
@@ -118,7 +118,7 @@ impl StoreHooks for State {
         // A node has to start on a full disk.
         if let Err(error) = self.rows.apply_unread(store) {
             store.roll_back();
-            tracing::warn!(%error, "entries that an earlier version could not read wait for the next start");
+            tracing::warn!(error = %ErrorChain(&error), "entries that an earlier version could not read wait for the next start");
         }
         // The revocations apply before the transport accepts a connection.
         store

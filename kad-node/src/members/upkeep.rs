@@ -6,6 +6,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
+use kad_core::ErrorChain;
 
 use kad_net::WireAddress;
 use tokio::sync::watch;
@@ -141,7 +142,7 @@ async fn dial<A: WireAddress>(node: &Node<A>, file: &JoinFile, entries: &watch::
             .await
             .is_ok_and(|sockets| !sockets.iter().any(|socket| in_use.contains(socket)));
         if is_free && let Err(error) = node.bootstrap(&[target]).await {
-            tracing::trace!(%error, "a member was not reached at its address");
+            tracing::trace!(error = %ErrorChain(&error), "a member was not reached at its address");
         }
     };
     stream::iter(targets)

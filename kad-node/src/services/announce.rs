@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use kad_core::ErrorChain;
 use tokio::time::{sleep, timeout};
 
 use super::address::ServiceName;
@@ -27,7 +28,7 @@ pub(super) async fn repeatedly(node: Node, name: ServiceName) {
         let pause = match node.provide(node.keypair(), name.key(), &[], options).await {
             Ok(_) => lifetime / 2,
             Err(error) => {
-                tracing::debug!(service = %name, %error, "a service could not be announced");
+                tracing::debug!(service = %name, error = %ErrorChain(&error), "a service could not be announced");
                 RETRY_DELAY
             }
         };

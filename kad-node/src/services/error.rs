@@ -46,7 +46,7 @@ pub enum ServiceError {
         max: usize,
     },
     /// No tunnel was opened. Of several providers, this is the first that has failed.
-    #[error("cannot connect to {}{peer}: {source}", service.as_ref().map(|name| format!("{name}@")).unwrap_or_default())]
+    #[error("cannot connect to {}{peer}", service.as_ref().map(|name| format!("{name}@")).unwrap_or_default())]
     Tunnel {
         /// The service; `None` for a pipe.
         service: Option<ServiceName>,

@@ -4,6 +4,8 @@ use std::panic::resume_unwind;
 use std::sync::Barrier;
 use std::thread::{self, ScopedJoinHandle};
 
+use kad_core::ErrorChain;
+
 use super::{Tested, check, key, set, some};
 use crate::{Commit, StoreError, Table};
 
@@ -83,6 +85,7 @@ pub(super) fn racing(backend: &Tested) {
                 Ok(()) => Some(next),
                 Err(StoreError::Conflict) => None,
                 Err(error) => {
+                    let error = ErrorChain(&error);
                     panic!("a concurrent commit returned another error than a conflict: {error}")
                 }
             }

@@ -10,7 +10,7 @@ use axum::extract::{Request, State};
 use axum::http::HeaderMap;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use kad_core::Keypair;
+use kad_core::{ErrorChain, Keypair};
 
 use super::{Reply, millis};
 use crate::api::extract::{Path, Query, header, parse, small_body};
@@ -316,7 +316,7 @@ impl From<MemberError> for Problem {
         let (code, hint) = match error {
             MemberError::Resolve(error) => return error.into(),
             MemberError::Node(error) => return error.into(),
-            MemberError::Key(_) => return Self::new(Code::Internal, error),
+            MemberError::Key(_) => return Self::new(Code::Internal, ErrorChain(&error)),
             MemberError::NotAMember => (
                 Code::Conflict,
                 "create a network with 'kad-node member init NAME', or join one with 'kad-node \

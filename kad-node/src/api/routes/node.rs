@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytesize::ByteSize;
 use futures::stream::{self, StreamExt as _};
+use kad_core::ErrorChain;
 use kad_core::raw::{Event, NetworkKind};
 use tokio::sync::broadcast;
 use tokio::time::sleep;
@@ -251,7 +252,8 @@ async fn last_holder_warning(node: &Node) -> Result<Option<String>, NodeError> {
 
 impl From<LeaveError> for Problem {
     fn from(error: LeaveError) -> Self {
-        let problem = |code| Self::new(code, format!("the node stays, because {error}"));
+        let reason = ErrorChain(&error);
+        let problem = |code| Self::new(code, format!("the node stays, because {reason}"));
         match error {
             LeaveError::NoOtherNode { .. } => problem(Code::NoPeers).with_hint(
                 "if other nodes do not answer, start them, as they may hold copies; otherwise \

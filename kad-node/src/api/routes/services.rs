@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use futures::stream::{self, StreamExt as _};
-use kad_core::{Key, NodeId, PublicKey};
+use kad_core::{ErrorChain, Key, NodeId, PublicKey};
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::Reply;
@@ -364,7 +364,7 @@ impl Api {
                 service, source, ..
             } => self.tunnel_remedy(source, service.is_some()),
         };
-        Problem::new(code, error).with_hint(hint)
+        Problem::new(code, ErrorChain(&error)).with_hint(hint)
     }
 
     fn tunnel_remedy(&self, error: &TunnelError, is_service: bool) -> (Code, String) {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use kad_core::Keypair;
+use kad_core::{ErrorChain, Keypair};
 use serde_json::json;
 
 use crate::cli::failure::Failure;
@@ -45,7 +45,7 @@ pub(crate) fn execute(command: Command) -> CommandResult {
 }
 
 fn write_failure(error: identity::KeyFileError) -> Failure {
-    Failure::usage(error).with_hint("give another name with --out")
+    Failure::usage(ErrorChain(&error)).with_hint("give another name with --out")
 }
 
 fn describe(file: &Path, keypair: &Keypair) -> Output {

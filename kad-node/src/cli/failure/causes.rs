@@ -1,8 +1,9 @@
 //! Turns the errors of the library into failures, with the flags and commands that help.
 
-use std::error::Error;
 use std::io;
 use std::sync::Arc;
+
+use kad_core::ErrorChain;
 
 use super::{EXIT_USAGE, Failure};
 use crate::api::types::{Code, Problem};
@@ -92,7 +93,7 @@ impl From<SpawnError> for Failure {
             SpawnError::Key(_) => "; make a key file with 'kad-node admin key new'",
             _ => "",
         };
-        Self::usage(format!("{}{hint}", error_chain(&error)))
+        Self::usage(format!("{}{hint}", ErrorChain(&error)))
     }
 }
 
@@ -118,7 +119,7 @@ impl From<StoreError> for Failure {
                 marker.display()
             )),
             StoreError::MissingDatabase { .. } | StoreError::ForeignBodies { .. } => usage,
-            _ => Self::new(Code::Unavailable, &error),
+            _ => Self::new(Code::Unavailable, ErrorChain(&error)),
         }
     }
 }
@@ -146,7 +147,8 @@ impl From<GetFileError> for Failure {
             GetFileError::DiskFull { .. } => Self::new(Code::LocalFile, error)
                 .with_hint("make space there, or give another file with -o"),
             GetFileError::Target { .. } | GetFileError::Write(_) => {
-                Self::new(Code::LocalFile, error).with_hint("give another file with -o")
+                Self::new(Code::LocalFile, ErrorChain(&error))
+                    .with_hint("give another file with -o")
             }
             _ => Problem::from(error).into(),
         }
@@ -169,7 +171,7 @@ impl From<DirectoryError> for Failure {
         match error {
             DirectoryError::Read(error) => error
                 .downcast()
-                .unwrap_or_else(|error| Self::new(Code::Incomplete, error)),
+                .unwrap_or_else(|error| Self::new(Code::Incomplete, ErrorChain(&error))),
             DirectoryError::NotADirectory => {
                 Self::new(Code::WrongKind, error).with_hint("fetch a file with -o FILE")
             }
@@ -181,8 +183,10 @@ impl From<DirectoryError> for Failure {
 impl From<ExtractError> for Failure {
     fn from(error: ExtractError) -> Self {
         match error {
-            ExtractError::Directory(error) => Arc::try_unwrap(error)
-                .map_or_else(|error| Self::new(Code::Incomplete, error), Self::from),
+            ExtractError::Directory(error) => Arc::try_unwrap(error).map_or_else(
+                |error| Self::new(Code::Incomplete, ErrorChain(&error)),
+                Self::from,
+            ),
             ExtractError::NotFound(_) => Self::new(Code::NoSuchEntry, error)
                 .with_hint("'kad-node file ls' lists the entries"),
             _ => {
@@ -194,22 +198,8 @@ impl From<ExtractError> for Failure {
 
 impl From<DenyFileError> for Failure {
     fn from(error: DenyFileError) -> Self {
-        Self::new(Code::LocalFile, error_chain(&error))
+        Self::new(Code::LocalFile, ErrorChain(&error))
     }
-}
-
-/// Formats an error and its causes in one line. Causes that the text already contains are left out.
-pub(crate) fn error_chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.contains(&more) {
-            text = format!("{text}: {more}");
-        }
-        cause = error.source();
-    }
-    text
 }
 
 #[cfg(test)]
@@ -227,7 +217,7 @@ mod tests {
             source: io,
         };
         assert_eq!(
-            error_chain(&error),
+            ErrorChain(&error).to_string(),
             "the data directory /data cannot be used: the cable is out"
         );
     }

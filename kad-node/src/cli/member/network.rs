@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fs, process};
 
 use clap::Subcommand;
+use kad_core::ErrorChain;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -214,8 +215,9 @@ async fn create(args: Args) -> CommandResult {
             .create(directory);
         created.map_err(|error| Failure::unwritable(directory.display(), error))?;
     }
-    identity::write_new(&path, &authority)
-        .map_err(|error| Failure::usage(error).with_hint("give another file with --authority"))?;
+    identity::write_new(&path, &authority).map_err(|error| {
+        Failure::usage(ErrorChain(&error)).with_hint("give another file with --authority")
+    })?;
     let created = match lock {
         Some(_) => args.create_in_directory(&data, &authority, &member),
         None => args.create_in_daemon(&data, &authority, &member).await,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kad_core::ErrorChain;
 use tokio::task::spawn_blocking;
 
 use crate::Backend;
@@ -10,7 +11,7 @@ use crate::api::types::Code;
 use crate::cli::config::Settings;
 use crate::cli::daemon;
 use crate::cli::data_directory::DataDirectory;
-use crate::cli::failure::{Failure, error_chain};
+use crate::cli::failure::Failure;
 
 /// Fails if a setting conflicts with the code of the daemon, so that neither is ignored.
 pub(super) fn check(settings: &Settings) -> Result<(), Failure> {
@@ -58,7 +59,7 @@ pub(super) async fn open_backend(
         Ok(backend) => Ok(Some(backend)),
         Err(error) => Err(Failure::new(
             Code::Unavailable,
-            format!("the store cannot be opened: {}", error_chain(&*error)),
+            format!("the store cannot be opened: {}", ErrorChain(&*error)),
         )),
     }
 }

@@ -4,8 +4,8 @@ use std::fmt::{self, Display};
 use std::path::Path;
 
 use indicatif::DecimalBytes;
-use kad_core::Key;
 use kad_core::record::{MAX_KEY, MAX_MUTABLE_VALUE};
+use kad_core::{ErrorChain, Key};
 use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
 
@@ -72,7 +72,7 @@ impl Content {
                     .ttl(DEFAULT_LIFETIME)
                     .wait_for_all(true);
                 let stored = writer.kv().put(key, value.clone(), options).await;
-                let stored = stored.map_err(|error| failed("stored", error))?;
+                let stored = stored.map_err(|error| failed("stored", ErrorChain(&error)))?;
                 let mut placement = format!(
                     "The key's hash is {}. The {} peers with the closest ids hold a copy.",
                     short_id(stored.key),
@@ -89,7 +89,7 @@ impl Content {
                 let options =
                     PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
                 let put = writer.files().put(&bytes[..], options, report).await;
-                let put = put.map_err(|error| failed("stored", error))?;
+                let put = put.map_err(|error| failed("stored", ErrorChain(&error)))?;
                 let placement = format!(
                     "Its key is {}. It has {}, each on at least {}.",
                     short_id(put.key),
@@ -106,7 +106,7 @@ impl Content {
         let copy = match self {
             Self::Pair { key, .. } => {
                 let pair = reader.kv().get(key).await;
-                let pair = pair.map_err(|error| failed("read", error))?;
+                let pair = pair.map_err(|error| failed("read", ErrorChain(&error)))?;
                 let pair = pair.ok_or_else(|| failed("read", "no node has it"))?;
                 pair.value.to_vec()
             }
@@ -116,7 +116,7 @@ impl Content {
                 let mut copy = Vec::new();
                 let options = GetFileOptions::default();
                 let read = reader.files().get(key, &mut copy, options, report).await;
-                read.map_err(|error| failed("read", error))?;
+                read.map_err(|error| failed("read", ErrorChain(&error)))?;
                 copy
             }
         };

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use kad_core::{Key, NodeId};
+use kad_core::{ErrorChain, Key, NodeId};
 use kad_net::WireAddress as _;
 use kad_store::{RedbBackend, RedbConfig};
 use tokio::time::sleep;
@@ -266,6 +266,7 @@ fn builder(number: usize, stores: Option<&Path>) -> Result<Builder, Failure> {
     };
     let path = directory.join(format!("{number}.redb"));
     let store = RedbBackend::open(&path, &RedbConfig::default()).map_err(|error| {
+        let error = ErrorChain(&error);
         Failure::usage(format!("{} cannot be created: {error}", path.display()))
     })?;
     Ok(builder.store(store))

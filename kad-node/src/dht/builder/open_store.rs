@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kad_core::raw::NetworkKind;
-use kad_core::{NodeId, Rules};
+use kad_core::{ErrorChain, NodeId, Rules};
 use kad_net::WireAddress;
 use kad_store::{
     CallMonitor, Deadlines, Identity, Limits, Reader, RedbBackend, RedbConfig, Store, StoreError,
@@ -195,7 +195,7 @@ impl OpenStore {
                 .update_meta(move |meta| identity.record(meta))
                 .await
         {
-            tracing::warn!(%error, "the store could not record its node and network; the next start tries again");
+            tracing::warn!(error = %ErrorChain(&error), "the store could not record its node and network; the next start tries again");
         }
     }
 }

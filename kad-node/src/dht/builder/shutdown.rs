@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt as _};
 use kad_core::raw::{Event, Input, Kademlia, Request, StoringNode};
 use kad_core::table::ClosestScratch;
-use kad_core::{Contact, NetworkId};
+use kad_core::{Contact, ErrorChain, NetworkId};
 use kad_net::wire::Codec;
 use kad_net::{Transport, WireAddress};
 use tokio::sync::broadcast::{self, error::RecvError};
@@ -70,7 +70,7 @@ impl<T: Transport> Supervisor<T> {
         let task = tokio::spawn(async move {
             let (machine, failure) = self.supervise(driver, events).await;
             if let Some(error) = &failure {
-                tracing::error!(%error, "the node stops");
+                tracing::error!(error = %ErrorChain(&error), "the node stops");
             }
             self.state.send_replace(RunState::Stopped(failure));
             self.close(machine, local_network).await
@@ -232,7 +232,7 @@ impl<T: Transport> Supervisor<T> {
             }
         };
         if let Err(error) = self.environment.blocking(save).await {
-            tracing::warn!(%error, "the contacts could not be saved");
+            tracing::warn!(error = %ErrorChain(&error), "the contacts could not be saved");
         }
     }
 

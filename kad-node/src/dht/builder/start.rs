@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use kad_core::raw::NetworkKind;
-use kad_core::{Keypair, NetworkId};
+use kad_core::{ErrorChain, Keypair, NetworkId};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{NatConfig, QuicAddress, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;
@@ -241,7 +241,7 @@ fn bind_default(config: &mut QuicConfig, port: u16) -> Result<QuicTransport, Spa
     });
     match bound {
         Err(error) if port != 0 => {
-            tracing::warn!(%error, "the default port {port} cannot be used, so the node takes a free port");
+            tracing::warn!(error = %ErrorChain(&error), "the default port {port} cannot be used, so the node takes a free port");
             bind_default(config, 0)
         }
         bound => Ok(bound?),

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use kad_core::raw::Command;
 use kad_core::record::next_seq;
-use kad_core::{Keypair, MutableVersion, Record, Rules, Verdict, outcome};
+use kad_core::{ErrorChain, Keypair, MutableVersion, Record, Rules, Verdict, outcome};
 use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::peer_record::PeerRecord;
@@ -159,7 +159,7 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
                     }
                     Err(PublishError::Node(NodeError::Stopped)) => return,
                     Err(error) => {
-                        tracing::debug!(%error, "the peer record of this node could not be published");
+                        tracing::debug!(error = %ErrorChain(&error), "the peer record of this node could not be published");
                         schedule.failed(Instant::now());
                     }
                 },

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::poll_immediate;
 use kad_core::raw::{Call, Failure, Request, Response, Source};
-use kad_core::{Access, Contact, Record};
+use kad_core::{Access, Contact, ErrorChain, Record};
 use kad_net::admission::Gate;
 use kad_net::wire::watch::Watch;
 use kad_net::wire::{Codec, IncomingRequest};
@@ -89,7 +89,7 @@ impl<T: Transport> Rpc<T> {
             .request_with_progress(to, frame, progress)
             .await;
         let answer = answer.map_err(|error| {
-            tracing::debug!(peer = %to.id, address = %to.address, %error, "a request failed");
+            tracing::debug!(peer = %to.id, address = %to.address, error = %ErrorChain(&error), "a request failed");
             error.failure()
         })?;
         if matches!(request, Request::Compare { .. } | Request::Fetch { .. }) {

@@ -5,7 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::raw::{Event, Slot};
 use kad_core::record::{MAX_CLOCK_SKEW, MAX_PROVIDER_PAYLOAD, next_seq};
-use kad_core::{Announcement, Key, Keypair, Kind, NodeId, Record, RecordError, UnixTime};
+use kad_core::{
+    Announcement, ErrorChain, Key, Keypair, Kind, NodeId, Record, RecordError, UnixTime,
+};
 use kad_net::WireAddress;
 use kad_net::wire::Scope;
 use kad_net::wire::announcement::{split_address, with_address, without_address};
@@ -209,7 +211,7 @@ impl<A: WireAddress> Node<A> {
                     Ok(()) => backoff.reset(),
                     Err(NodeError::Stopped) => return,
                     Err(error) => {
-                        tracing::debug!(%error, "announcements could not get the present address");
+                        tracing::debug!(error = %ErrorChain(&error), "announcements could not get the present address");
                         continue;
                     }
                 }

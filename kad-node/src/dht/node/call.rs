@@ -56,8 +56,8 @@ pub enum CallError {
     Timeout,
     /// The peer was not reached, the exchange broke off, or the answer is invalid. The handler may
     /// have run.
-    #[error("{0}")]
-    Transport(#[source] Arc<dyn Error + Send + Sync>),
+    #[error(transparent)]
+    Transport(Arc<dyn Error + Send + Sync>),
     /// A query has ended early, because 128 of its answers were waiting to be read.
     #[error("the query has ended, as its answers were not read in time")]
     Unread,

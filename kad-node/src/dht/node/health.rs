@@ -6,9 +6,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::QueryError;
 use kad_core::outcome::{Copies, Repaired};
 use kad_core::raw::{Command, Event, Input, MAX_RECORD, NetworkKind, StoringNode};
+use kad_core::{ErrorChain, QueryError};
 use kad_net::WireAddress;
 use kad_store::StoreError;
 use tokio::sync::broadcast::error::RecvError;
@@ -227,7 +227,9 @@ impl<A: WireAddress> Node<A> {
         if self.inner.storage.is_unresponsive()
             && let Some(error) = self.store_error()
         {
-            return Ok(Health::of_problem(Problem::StoreFails(error.to_string())));
+            return Ok(Health::of_problem(Problem::StoreFails(
+                ErrorChain(&error).to_string(),
+            )));
         }
         let has_joined = timeout(CHECK_TIMEOUT, self.joined()).await.is_ok();
         // The other checks may find the cause of this problem or error.
@@ -266,7 +268,8 @@ impl<A: WireAddress> Node<A> {
         let is_full = is_complete && storage.free_bytes < MAX_RECORD as u64;
         let left_to_fetch = lost + if is_full { 0 } else { stats.left_to_fetch };
 
-        let store_fails = |error: Arc<StoreError>| Problem::StoreFails(error.to_string());
+        let store_fails =
+            |error: Arc<StoreError>| Problem::StoreFails(ErrorChain(&error).to_string());
         let mut problems = Vec::from_iter(self.store_error().map(store_fails));
         // A server whose other machines are down or have left still serves its data.
         let had_peers = !unreachable.is_empty() || stats.contacts_added > 0 || storage.records > 0;

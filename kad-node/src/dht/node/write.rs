@@ -7,7 +7,9 @@ use std::time::Duration;
 use kad_core::outcome::Votes;
 use kad_core::raw::{Command, MAX_RECORD, QueryStats, ReplicaClass, Slot, Source};
 use kad_core::record::{MIN_PINNED_LIFETIME, is_renewable};
-use kad_core::{Key, Kind, QueryError, QueryId, Record, RecordError, UnixTime, Verdict, outcome};
+use kad_core::{
+    ErrorChain, Key, Kind, QueryError, QueryId, Record, RecordError, UnixTime, Verdict, outcome,
+};
 use kad_net::WireAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, oneshot};
@@ -153,7 +155,7 @@ impl<A: WireAddress> PendingWrite<'_, A> {
         let was_pinning = std::mem::take(&mut self.is_pinning);
         let ends_pin = was_pinning && self.node.inner.pinning_writes.end(self.slot, true);
         if ends_pin && let Err(error) = self.node.inner.storage.unpin(vec![self.slot]).await {
-            tracing::debug!(key = %self.slot.key, %error, "the pin of a failed write could not be ended");
+            tracing::debug!(key = %self.slot.key, error = %ErrorChain(&error), "the pin of a failed write could not be ended");
         }
         match self.slot.kind {
             Kind::Immutable => Err(error),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::UnixTime;
+use kad_core::{ErrorChain, UnixTime};
 use kad_store::{CallMonitor, StoreError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -106,17 +106,17 @@ impl Health {
         if is_lasting(error) {
             self.on_failure(error);
         } else {
-            tracing::error!(%error, "a record could not be read or written");
+            tracing::error!(error = %ErrorChain(&error), "a record could not be read or written");
         }
     }
 
     /// Marks the store as failing, whatever the error is.
     pub(super) fn on_failure(&self, error: &Arc<StoreError>) {
         if self.set_error(Some(error)) {
-            tracing::debug!(%error, "the store still fails");
+            tracing::debug!(error = %ErrorChain(&error), "the store still fails");
         } else {
             tracing::error!(
-                %error,
+                error = %ErrorChain(&error),
                 "the store fails; this node accepts no records until it works again, and serves \
                  those that it can read"
             );

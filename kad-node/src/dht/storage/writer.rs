@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::raw::{MAX_RECORD, Origin, Slot, Source, StoreEntry, StoreReply};
-use kad_core::{Key, Kind, Record, RecordError, UnixTime, Verdict};
+use kad_core::{ErrorChain, Key, Kind, Record, RecordError, UnixTime, Verdict};
 use kad_store::{Prefetch, Put, Reader, Store, StoreError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -202,7 +202,7 @@ impl Writer {
 
     fn release(self: Box<Self>) {
         if let Err(error) = self.store.release() {
-            tracing::warn!(%error, "the store could not be released, so the next start waits for its takeover");
+            tracing::warn!(error = %ErrorChain(&error), "the store could not be released, so the next start waits for its takeover");
         }
     }
 
@@ -491,7 +491,7 @@ impl Writer {
                 .health
                 .count(|stats| stats.discarded += u64::from(discarded)),
             Err(error) => {
-                tracing::error!(key = %slot.key, %error, "a damaged record could not be removed; check the disk");
+                tracing::error!(key = %slot.key, error = %ErrorChain(&error), "a damaged record could not be removed; check the disk");
                 self.health.count(|stats| stats.failures += 1);
                 self.undeletable.insert(slot);
             }

@@ -5,6 +5,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kad_core::ErrorChain;
+
 use super::{MAX_LISTING, MAX_PATH};
 
 /// Why an archive or an entry could not be read.
@@ -102,12 +104,12 @@ pub struct EntryProblem {
 pub enum EntryError {
     /// The file system has refused to read or to create the entry.
     #[error("was left out: {0}")]
-    FileSystem(#[from] io::Error),
+    FileSystem(io::Error),
     /// The directory could not be listed to its end.
     #[error("lacks its entries: {0}")]
     Unlisted(io::Error),
     /// The content in the archive is unavailable or damaged, or the entry exceeds a limit of archives.
-    #[error("was left out: {0}")]
+    #[error("was left out: {}", ErrorChain(.0))]
     Archive(Arc<DirectoryError>),
     /// The entry has become shorter or has changed its type during packing.
     #[error("was left out, as it was truncated or replaced while it was read")]
@@ -115,6 +117,12 @@ pub enum EntryError {
     /// The file was written to during packing. The archive has it with its earlier length.
     #[error("changed while it was read, so its stored content may be inconsistent")]
     Changed,
+}
+
+impl From<io::Error> for EntryError {
+    fn from(error: io::Error) -> Self {
+        Self::FileSystem(error)
+    }
 }
 
 /// Why a tree could not be packed. Any output is incomplete and must be discarded.

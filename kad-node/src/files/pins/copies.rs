@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
 
 use futures::stream::{self, Stream, TryStreamExt as _};
-use kad_core::{Key, NodeId};
+use kad_core::{ErrorChain, Key, NodeId};
 use kad_net::WireAddress;
 use kad_store::{Meta, StoreError};
 
@@ -272,7 +272,7 @@ impl<'a, A: WireAddress> Survey<'a, A> {
                 .min_copies(1)
                 .wait_for_all(true);
             if let Err(error) = ChunkStore::put(node, value.content, &value.bytes, options).await {
-                tracing::debug!(%key, %error, "a chunk could not be stored again");
+                tracing::debug!(%key, error = %ErrorChain(&error), "a chunk could not be stored again");
             }
         }
         Ok(self.counter.count(&[key]).await?[0])

@@ -51,7 +51,7 @@ pub enum PinError {
     OtherSecret(Name),
     /// The root of the current version is unavailable, so its secret cannot be compared. Nothing
     /// was pinned.
-    #[error("the current version of {} may be encrypted, and cannot be checked: {source}", .name.salt())]
+    #[error("the current version of {} may be encrypted, and cannot be checked", .name.salt())]
     UnknownSecret {
         /// The name.
         name: Name,
@@ -81,7 +81,7 @@ pub enum PinError {
     MayLackPins,
     /// The file is the current version on this node, but the write of the name's record has failed.
     /// The node keeps trying.
-    #[error("the new version {} is pinned, but other nodes may not see it yet: {source}", .file.key)]
+    #[error("the new version {} is pinned, but other nodes may not see it yet", .file.key)]
     Unconfirmed {
         /// The file, with its secret.
         file: Box<Reference>,
@@ -90,7 +90,7 @@ pub enum PinError {
     },
     /// The file is stored, but too few members have acknowledged its pin. This node has the pin,
     /// and keeps passing it on.
-    #[error("the file {} is stored, but too few members have its pin: {source}", .file.key)]
+    #[error("the file {} is stored, but too few members have its pin", .file.key)]
     NotShared {
         /// The file, with its secret.
         file: Box<Reference>,

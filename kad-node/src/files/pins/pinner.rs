@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::stream::{self, Stream, TryStreamExt as _};
-use kad_core::{Key, UnixTime};
+use kad_core::{ErrorChain, Key, UnixTime};
 use kad_net::WireAddress;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -118,9 +118,9 @@ fn collect_downloads(downloads: &mut Downloads) -> Result<(), NodeError> {
 /// Warns of an error of the store, unless the store has reported that it fails as a whole.
 fn log_failure<A: WireAddress>(node: &Node<A>, error: &NodeError) {
     if matches!(error, NodeError::Store(_)) && node.store_error().is_none() {
-        tracing::warn!(%error, "pins and names cannot be read or saved; the node keeps trying");
+        tracing::warn!(error = %ErrorChain(&error), "pins and names cannot be read or saved; the node keeps trying");
     } else {
-        tracing::debug!(%error, "the upkeep of pins and names has failed");
+        tracing::debug!(error = %ErrorChain(&error), "the upkeep of pins and names has failed");
     }
 }
 
@@ -233,7 +233,7 @@ async fn download<A: WireAddress>(
             }
         }
         Some(Err(error)) if before.failures == 0 => {
-            tracing::warn!(%key, %error, "a pinned file could not be fetched; the node keeps trying");
+            tracing::warn!(%key, error = %ErrorChain(&error), "a pinned file could not be fetched; the node keeps trying");
         }
         _ => {}
     }
@@ -294,7 +294,7 @@ async fn follow<A: WireAddress>(node: Node<A>, key: Key, name: Name) {
         let was_complete = is_complete().await;
         match node.names().update(&name).await {
             Err(PinError::Node(error)) => {
-                tracing::debug!(%name, %error, "a name could not be read");
+                tracing::debug!(%name, error = %ErrorChain(&error), "a name could not be read");
             }
             _ if was_complete && is_complete().await => delay = Duration::MAX,
             _ => {}
@@ -321,7 +321,7 @@ async fn publish_names<A: WireAddress>(node: &Node<A>) -> Infallible {
                     && (is_full_round || row.is_unpublished)
                     && let Err(error) = node.names().update(&row.name).await
                 {
-                    tracing::debug!(name = %row.name, %error, "a name could not be read");
+                    tracing::debug!(name = %row.name, error = %ErrorChain(&error), "a name could not be read");
                 }
                 Ok(())
             }

@@ -4,7 +4,7 @@
 //! follower pins each version that it finds, and serves the newest version that it has completely.
 
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
-use kad_core::{Key, QueryError, UnixTime};
+use kad_core::{ErrorChain, Key, QueryError, UnixTime};
 use kad_net::WireAddress;
 use kad_store::{Meta, Store, StoreError};
 
@@ -111,7 +111,7 @@ impl<A: WireAddress> Names<'_, A> {
         };
         let write = || node.put_mutable(node.keypair(), name.salt().as_bytes(), &value, options);
         if let Err(error) = write().await {
-            tracing::debug!(%name, %error, "a name could not be written; retrying");
+            tracing::debug!(%name, error = %ErrorChain(&error), "a name could not be written; retrying");
             tokio::time::sleep(2 * node.config().tuning.rewrite_interval).await;
             write().await?;
         }
@@ -141,7 +141,7 @@ impl<A: WireAddress> Names<'_, A> {
         let options = MutableOptions::default().seq(seq);
         let deleted = node.delete_mutable(node.keypair(), name.salt().as_bytes(), options);
         if let Err(error) = deleted.await {
-            tracing::warn!(%name, %error, "a removed name could not be deleted at other nodes, and will expire there");
+            tracing::warn!(%name, error = %ErrorChain(&error), "a removed name could not be deleted at other nodes, and will expire there");
         }
         Ok(())
     }

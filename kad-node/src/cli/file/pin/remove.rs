@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use super::list::{List, kind, select};
+use kad_core::ErrorChain;
+
 use crate::api::types::{Code, Pin, PinKind, RemovePinQuery, Unpinned};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
@@ -50,7 +52,7 @@ enum Removal {
 pub(super) async fn execute(args: Args) -> CommandResult {
     let client = running_node(&args.node)?;
     let authority = args.authority.as_deref().map(read_secret).transpose();
-    let authority = authority.map_err(|error| Failure::new(Code::LocalFile, error))?;
+    let authority = authority.map_err(|error| Failure::new(Code::LocalFile, ErrorChain(&error)))?;
     let mut removals = BTreeSet::new();
     for selector in &args.selectors {
         removals.insert(plan(&client, selector, authority.is_some()).await?);

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use kad_core::raw::Command;
-use kad_core::{Contact, NodeId, outcome};
+use kad_core::{Contact, ErrorChain, NodeId, outcome};
 use kad_net::{Transport, WireAddress};
 
 use crate::dht::engine::handle::WeakDriverHandle;
@@ -38,7 +38,9 @@ pub(super) async fn check_for_partition<T: Transport>(
     };
     match identify(transport, &peers[index as usize]).await {
         Ok(contact) => merge_partitions(engine, transport.local().id, contact).await,
-        Err(error) => tracing::debug!(%error, "a bootstrap node does not answer"),
+        Err(error) => {
+            tracing::debug!(error = %ErrorChain(&error), "a bootstrap node does not answer")
+        }
     }
 }
 

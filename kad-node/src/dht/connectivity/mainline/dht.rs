@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::Now;
 use kad_core::mainline::{Answer, Client, OperationId, Output};
+use kad_core::{ErrorChain, Now};
 use kad_net::nat::observation::Family;
 use kad_net::quic::KrpcSocket;
 use kad_net::wire::Scope;
@@ -175,7 +175,7 @@ impl Dht {
             match attempt {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
-                Err(error) => unresolved.push(error.to_string()),
+                Err(error) => unresolved.push(ErrorChain(&error).to_string()),
             }
         }
         Err(unresolved)

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use kad_core::mainline::{Answer, Client, Id, Item};
-use kad_core::{Contact, Keypair, NodeId, PublicKey};
+use kad_core::{Contact, ErrorChain, Keypair, NodeId, PublicKey};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::nat::observation::Family;
 use kad_net::peer_record::PeerRecord;
@@ -408,7 +408,7 @@ impl<A: WireAddress> Search<A> {
             Ok(contact) if expected.is_none_or(|expected| expected == contact.id) => contact.id,
             Ok(_) => return false,
             Err(error) => {
-                tracing::debug!(%address, %error, "no member is at an address from the Mainline DHT");
+                tracing::debug!(%address, error = %ErrorChain(&error), "no member is at an address from the Mainline DHT");
                 return false;
             }
         };

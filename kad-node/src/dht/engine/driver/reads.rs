@@ -15,7 +15,7 @@ use kad_core::raw::{
     CallAnswer, Command, Event, Finished, Input, QueryStats, Read, Slot, StoreId, StoreOp,
     StoreReply,
 };
-use kad_core::{Contact, Kind, QueryError, QueryId, UnixTime};
+use kad_core::{Contact, ErrorChain, Kind, QueryError, QueryId, UnixTime};
 use kad_net::Transport;
 use kad_store::StoreError;
 use kad_store::answer::{self, Damage};
@@ -252,7 +252,7 @@ impl<T: Transport> Driver<T> {
                         return Err(NodeError::Store(error));
                     }
                     Ok(Err(error)) => {
-                        tracing::error!(%error, "the store could not be read");
+                        tracing::error!(error = %ErrorChain(&error), "the store could not be read");
                         return Err(error);
                     }
                     Err(_) if is_repeatable && !storage.has_timed_out() => {}

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::raw::RawRecord;
-use kad_core::{Contact, NodeId, Record};
+use kad_core::{Contact, ErrorChain, NodeId, Record};
 use kad_net::WireAddress;
 use kad_net::quic::QuicLimits;
 use kad_net::wire::watch::{Changes, Filter, MAX_FILTERS, MAX_WAIT, Watch};
@@ -262,7 +262,7 @@ impl<A: WireAddress> Requester<A> {
         let frame = request.encode().map_err(|error| error.to_string())?;
         let answer = timeout(limit, node.transport.exchange(&self.holder, frame)).await;
         let answer = answer.map_err(|error| error.to_string())?;
-        Changes::decode(&answer.map_err(|error| error.cause.to_string())?)
+        Changes::decode(&answer.map_err(|error| ErrorChain(&*error.cause).to_string())?)
             .map_err(|error| error.to_string())
     }
 

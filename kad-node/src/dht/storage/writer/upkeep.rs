@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kad_core::ErrorChain;
 use kad_store::StoreError;
 use tokio::time::Instant;
 
@@ -78,7 +79,7 @@ impl Writer {
         }
         let mut delay = MAINTENANCE_INTERVAL;
         if let Err(error) = self.scrub().and_then(|()| self.store.maintain()) {
-            tracing::warn!(%error, "the background work of the store failed; trying again in a minute");
+            tracing::warn!(error = %ErrorChain(&error), "the background work of the store failed; trying again in a minute");
             delay = MAINTENANCE_RETRY_DELAY;
             if matches!(
                 error,
