@@ -93,7 +93,7 @@ fn a_read_between_two_commits_is_repeated_and_not_taken_for_damage() {
     let is_delaying = Arc::new(AtomicBool::new(false));
     let delays = is_delaying.clone();
     let before = move |backend: &MemoryBackend, call: Call<'_>| match call {
-        Call::Get(Table::Bodies, _) => {
+        Call::Get(Table::Bodies, _) if !delays.load(Ordering::Relaxed) => {
             let changes = waiting.lock().unwrap().pop_front();
             tamper(backend, &changes.unwrap_or_default());
             Ok(())
@@ -115,10 +115,14 @@ fn a_read_between_two_commits_is_repeated_and_not_taken_for_damage() {
         store.put(put(&version(seq))).unwrap();
         store.flush().unwrap_err();
     }
+    is_delaying.store(false, Ordering::Relaxed);
     assert_eq!(commits.lock().unwrap().len(), 2);
     assert_eq!(store.reader().get(&slot).unwrap().unwrap().raw.seq(), 3);
+
+    is_delaying.store(true, Ordering::Relaxed);
     store.remove(&slot).unwrap();
     store.flush().unwrap_err();
+    is_delaying.store(false, Ordering::Relaxed);
     assert_eq!(commits.lock().unwrap().len(), 1);
     assert!(
         store.reader().get(&slot).unwrap().is_none(),
