@@ -40,7 +40,7 @@ struct Listening {
 
 impl Listening {
     /// The arguments of the command that connects to it.
-    fn connect_arguments<'a>(&'a self, daemon: &'a Daemon) -> [&'a str; 5] {
+    fn connect_arguments<'a>(&'a self, daemon: &'a Daemon) -> [&'a str; 6] {
         [
             "service",
             "connect",
@@ -430,7 +430,7 @@ async fn a_peer_that_opens_no_stream_does_not_block_a_listener() {
     };
     // The silent peer is the first in the queue.
     let at = format!("--bootstrap={}", daemon.address);
-    let arguments = ["service", "connect".to_owned(), listening.peer.clone(), at];
+    let arguments = ["service", "connect", &listening.peer, &at].map(str::to_owned);
     drop(listening.stdin.take());
     let friend = tokio::task::spawn_blocking(move || run_with_input(&arguments, b"drawer"));
     assert_eq!(listening.reads(6), b"drawer");
