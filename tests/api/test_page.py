@@ -123,7 +123,7 @@ def test_a_keyboard_user_puts_gets_and_watches_a_pair(network: Network, chromium
     tab.sees("2 of 2")
     assert peer.request("GET", route).body == b" Paris "
     tab.press("button", "Get")
-    expect(tab.page.locator("dd code")).to_have_text("Paris")
+    expect(tab.page.locator("#pairs code")).to_have_text("Paris")
     tab.sees("this node")
 
     tab.press("button", "Watch")
