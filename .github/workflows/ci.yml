@@ -51,7 +51,7 @@ jobs:
       - if: runner.os == 'Windows'
         run: cargo test --locked --no-fail-fast -p kad-core -p kad-store --all-features
       - if: runner.os == 'Windows'
-        run: cargo test --locked -p kad-node --no-default-features -F mainline,mdns,port-mapping --lib -- disk identity storage
+        run: cargo test --locked -p kad-dht -F mainline,mdns,port-mapping --lib -- disk identity storage
       - if: runner.os == 'Windows'
         run: cargo run --locked -p kad-node --no-default-features -F mainline,mdns,port-mapping --example two_nodes
       - if: runner.os == 'macOS'

@@ -18,7 +18,7 @@
 //!    open for them (REFRESH). `kad-node` publishes the relays and addresses in the DHT, as the
 //!    [peer record](crate::peer_record) of B.
 //!
-//! **A connects**, after `kad-node/src/dht/node/connect.rs` has read the peer record.
+//! **A connects**, after `kad-node/dht/src/node/connect.rs` has read the peer record.
 //! `peer/connect/` takes these steps:
 //!
 //! 4. A dials the addresses of B, and at the same time opens a circuit at R (OPEN), which notifies

@@ -128,10 +128,7 @@ pub(crate) fn builder(chain: &Chain, authority: Option<&Authority>) -> Builder {
 }
 
 /// Publishes the id of an authority's node, which renews the record while it runs.
-pub(crate) async fn publish(
-    node: &Node<impl WireAddress>,
-    authority: &Authority,
-) -> Result<(), NodeError> {
+pub(crate) async fn publish(node: &Node, authority: &Authority) -> Result<(), NodeError> {
     let value = authority.sign(node.id(), node.now());
     let options = PutOptions::default().pin(true);
     node.records::<AuthorityRecord>()
@@ -141,10 +138,7 @@ pub(crate) async fn publish(
 }
 
 /// The id of the node of the authority with this public key.
-pub(crate) async fn find(
-    node: &Node<impl WireAddress>,
-    key: &[u8],
-) -> Result<Option<NodeId>, NodeError> {
+pub(crate) async fn find(node: &Node, key: &[u8]) -> Result<Option<NodeId>, NodeError> {
     let entries = node.records::<AuthorityRecord>().get(key).await?;
     Ok(entries.first().and_then(|entry| node_id_of(&entry.value)))
 }

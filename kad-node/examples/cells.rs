@@ -56,7 +56,7 @@ pub(crate) fn cells(block: u32) -> impl Iterator<Item = (String, Vec<u8>)> {
 }
 
 /// Stores the cells of a block, and returns how many of them have failed.
-pub(crate) async fn publish(node: &Node<impl WireAddress>, block: u32) -> Result<u64, NodeError> {
+pub(crate) async fn publish(node: &Node, block: u32) -> Result<u64, NodeError> {
     let report = node
         .records::<Cell>()
         .put_many(cells(block), PutOptions::default(), drop)
@@ -65,7 +65,7 @@ pub(crate) async fn publish(node: &Node<impl WireAddress>, block: u32) -> Result
 }
 
 /// Reads each cell of a block, and returns how many of them were found.
-pub(crate) async fn sample(node: &Node<impl WireAddress>, block: u32) -> Result<usize, NodeError> {
+pub(crate) async fn sample(node: &Node, block: u32) -> Result<usize, NodeError> {
     let reads = stream::iter(cells(block)).map(async |(key, value)| {
         let found = node.records::<Cell>().get(key).await?;
         Ok(found.iter().any(|entry| entry.value == value))

@@ -7,13 +7,10 @@
 
 use std::error::Error;
 
-use kad_node::{ErrorChain, KvOptions, Node, NodeError, WireAddress};
+use kad_node::{ErrorChain, KvOptions, Node, NodeError};
 use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
 
-pub(crate) async fn execute(
-    node: &Node<impl WireAddress>,
-    line: &str,
-) -> Result<String, NodeError> {
+pub(crate) async fn execute(node: &Node, line: &str) -> Result<String, NodeError> {
     match Vec::from_iter(line.trim().splitn(3, ' '))[..] {
         ["PUT", key, value] => {
             let stored = node.kv().put(key, value, KvOptions::default()).await?;

@@ -48,7 +48,7 @@ pub(crate) fn builder(cache: &Cache) -> Builder {
 }
 
 /// Stands for the farmers, which all see each new piece, and keep it if its key is close.
-pub(crate) fn distribute(farmers: &[(Node<impl WireAddress>, Cache)], piece: Bytes) -> Key {
+pub(crate) fn distribute(farmers: &[(Node, Cache)], piece: Bytes) -> Key {
     let key = key_of(&piece);
     let mut closest = Vec::from_iter(farmers);
     closest.sort_by_key(|(node, _)| node.id().distance(key));
@@ -59,10 +59,7 @@ pub(crate) fn distribute(farmers: &[(Node<impl WireAddress>, Cache)], piece: Byt
 }
 
 /// Finds a piece at another node. Dropping the stream of answers ends the lookup.
-pub(crate) async fn find<A: WireAddress>(
-    node: &Node<A>,
-    key: Key,
-) -> Result<Option<PeerAnswer<A>>, CallError> {
+pub(crate) async fn find(node: &Node, key: Key) -> Result<Option<PeerAnswer>, CallError> {
     let mut answers = node.query(key, &protocol(), "");
     while let Some(answer) = answers.try_next().await? {
         // Any node on the way may answer, and may lie.

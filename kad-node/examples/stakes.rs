@@ -47,7 +47,7 @@ pub(crate) fn builder(stakes: &Stakes, keypair: Keypair) -> Builder {
 }
 
 /// Applies each change of the stakes to the peers of a node, until the node stops.
-pub(crate) async fn follow(node: Node<impl WireAddress>, stakes: Stakes) -> Result<(), NodeError> {
+pub(crate) async fn follow(node: Node, stakes: Stakes) -> Result<(), NodeError> {
     let mut changes = stakes.0.subscribe();
     loop {
         node.recheck_peers().await?;

@@ -1,11 +1,11 @@
 //! The HTTP API of a node, its read-only gateway, and its metrics. Needs the feature `api`, and
 //! Unix.
 //!
-//! Each route calls public methods of [`Node`]. [`types`] has the parameters and bodies,
+//! Each route calls public methods of [`AppNode`] and its [`Node`](crate::Node). [`types`] has the parameters and bodies,
 //! [`OPENAPI`] describes them, and `docs/reference/api.md` is the guide.
 //!
 //! ```no_run
-//! # async fn example(node: kad_node::Node) -> std::io::Result<()> {
+//! # async fn example(node: kad_node::AppNode) -> std::io::Result<()> {
 //! use kad_node::api::{Api, ApiOptions, serve};
 //!
 //! let api = Api::new(node, ApiOptions::default());
@@ -63,7 +63,7 @@ pub use self::status::STANDALONE_HINT;
 use self::tunnels::Tunnels;
 use self::turns::Queues;
 use self::types::Leaving;
-use crate::{ModePolicy, Node};
+use crate::{AppNode, ModePolicy};
 
 /// The OpenAPI 3.1 document of the API, in JSON. A test generates it from [`types`].
 pub const OPENAPI: &str = include_str!("../openapi.json");
@@ -140,7 +140,7 @@ impl ApiOptions {
 /// The routers of one node. Clones share the limits on transfers, and keep the node running.
 #[derive(Clone)]
 pub struct Api {
-    node: Node,
+    node: AppNode,
     shared: Arc<Shared>,
 }
 
@@ -163,7 +163,7 @@ struct Shared {
 impl Api {
     /// The API of a node. It opens no socket; see [`serve`].
     #[must_use]
-    pub fn new(node: Node, options: ApiOptions) -> Self {
+    pub fn new(node: AppNode, options: ApiOptions) -> Self {
         let shared = Arc::new(Shared {
             options,
             started: Instant::now(),

@@ -102,7 +102,7 @@ Environment:
   KAD_BOOTSTRAP  bootstrap nodes, separated by commas
   KAD_DATA       data directory of the node to run or to use; if it is empty, there is no default directory
   KAD_NETWORK    name of the network
-  RUST_LOG       log filter, such as info or kad_node=debug";
+  RUST_LOG       log filter, such as info or kad_dht=debug";
 
 #[derive(Debug, Subcommand)]
 enum Command {

@@ -15,12 +15,11 @@
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use std::net::SocketAddr;
-//! use kad_node::{KvOptions, MutableOptions, Node, Peer, PutOptions};
+//! use kad_node::{KvOptions, MutableOptions, Node, PutOptions};
 //!
 //! let loopback: SocketAddr = "127.0.0.1:0".parse()?;
 //! let first = Node::builder().listen(loopback).spawn().await?;
-//! let peer: Peer = first.local().address.to_string().parse()?;
-//! let second = Node::builder().listen(loopback).bootstrap(peer).spawn().await?;
+//! let second = Node::builder().listen(loopback).bootstrap(first.local()).spawn().await?;
 //! second.joined().await?;
 //!
 //! // Any node may write a key-value pair. The last write wins, and readers learn its writer.
@@ -48,17 +47,15 @@
 //! ```
 //!
 //! # Features
-//! Without the default features, this crate is the DHT alone.
+//! Without the default features, this crate is the DHT alone: it re-exports `kad-dht`.
 //!
 //! | feature | adds |
 //! |---|---|
 //! | `testing` | the module `testing`: whole nodes in virtual time, for the tests of an application |
 //! | `mdns`, `port-mapping`, `mainline` | peers from the local network; a port at the router; peers from BitTorrent's DHT |
 //! | `postgres`, `s3` | stores in PostgreSQL, and large records in object storage |
-//! | `members` | the module `members`: networks with certificates, names and revocations |
-//! | `files` | the module `files`: files of any size, directories, pins and names; needs `members` |
-//! | `services` | the module `services`: tunnels to ports by name; needs `members` |
-//! | `api`, `cli` | the HTTP API and the command, with all of the applications |
+//! | `apps` | `Apps` and `AppNode`, with the modules `files`, `members` and `services` |
+//! | `api`, `cli` | the HTTP API and the command, with the applications |
 //!
 //! `docs/design/architecture.md` describes the design, and `docs/reference/defaults.md` lists the
 //! limits that users can run into.
@@ -75,65 +72,19 @@
 
 #[cfg(feature = "api")]
 pub mod api;
-mod applications;
-#[cfg(feature = "files")]
-mod as_text;
-// Only the applications have its types in their signatures.
-#[cfg_attr(not(feature = "members"), doc(hidden))]
-pub mod atomic_file;
 #[cfg(feature = "cli")]
 pub mod cli;
-pub mod crawl;
-mod dht;
-#[cfg(feature = "files")]
-pub mod files;
-#[cfg(feature = "members")]
-pub mod members;
-mod private;
-pub mod secrets;
-#[cfg(feature = "services")]
-pub mod services;
-#[cfg(any(feature = "files", feature = "services"))]
-mod table;
-#[cfg(feature = "testing")]
-pub mod testing;
 
-pub use self::crawl::{CrawlOptions, CrawlReport};
-pub use self::dht::*;
+#[cfg(feature = "apps")]
+pub use kad_apps::{AppNode, Apps, files, members, services};
+#[doc(inline)]
+pub use kad_dht::*;
 
 // The crates whose types appear in signatures, so that an application needs no matching versions of
 // them.
 #[cfg(feature = "api")]
 pub use axum;
 pub use {futures, kad_core, kad_net, kad_store};
-
-// Types of the other crates in signatures of this one.
-pub use bytes::Bytes;
-pub use kad_core::outcome::{Copies, RequestOutcome, Traced, TracedRequest};
-pub use kad_core::raw::{
-    Config, Event, Failure, Finished, Holder, MAX_CALL_BYTES, NetworkKind, QueryStats, Rejection,
-    ReplicaClass, Space, Stats, StoringNode,
-};
-pub use kad_core::record::{Content, mutable_key};
-pub use kad_core::{
-    Access, BanTarget, Checked, Contact, ErrorChain, Key, Keypair, Kind, Listing, MAX_BANS,
-    NetworkId, NodeId, Parameters, ParseBanTargetError, PublicKey, QueryError, QueryId, Record,
-    RecordError, RecordType, RecordTypeId, Rules, Subkey, Subnet, TooManyBans, UnixTime,
-};
-pub use kad_net::admission::{Applicant, MAX_METADATA, PeerRule, RULE_DEADLINE, Rechecked};
-pub use kad_net::nat::candidates::{Candidate, CandidateKind};
-pub use kad_net::nat::observation::NatMapping;
-pub use kad_net::peer_record::PeerRecord;
-pub use kad_net::quic::ConnectError as DialError;
-pub use kad_net::quic::{
-    Admission, BindError, Connection, ConnectionError, DatagramError, DatagramSocket,
-    InvalidProtocol, ListenError, Listener, PathKind, PathReport, Protocol, QuicAddress,
-    QuicLimits, Stream, StreamError,
-};
-pub use kad_net::wire::Scope;
-pub use kad_net::{Answer, Transport, TransportStats, WireAddress};
-pub use kad_store::{Backend, Limits, StoreError};
-pub use zeroize::Zeroizing;
 
 /// The code of the READMEs and of the guides, compiled and run.
 #[cfg(doctest)]
@@ -148,4 +99,6 @@ mod documents {
     struct Tutorial;
     #[doc = include_str!("../../docs/from-libp2p.md")]
     struct FromLibp2p;
+    #[doc = include_str!("../../docs/apps/README.md")]
+    struct Applications;
 }

@@ -1,5 +1,5 @@
 //! The integration tests of `kad-node` that `cargo test` runs. They share one program, as each
-//! program compiles the node again.
+//! program is linked with the whole node.
 
 /// A smoke test of each common command. `command_main.rs` has all other tests of the command.
 mod command {
@@ -11,4 +11,5 @@ mod command {
 }
 mod history;
 mod library;
-mod members;
+#[allow(dead_code, reason = "the target `apps` uses the rest")]
+mod support;

@@ -25,7 +25,7 @@ from mainline.liars import Liars, flood, holders_of
 from mainline.swarm import ANY_RATE, PORT, USUAL_RATE, Swarm
 from processes import Process
 
-LOG = "info,kad_node::dht::connectivity::mainline=debug"
+LOG = "info,kad_dht::connectivity::mainline=debug"
 JOINED, ANNOUNCED, LOOKED_UP = "joined the network", "announced this node", "looked for members"
 ALONE = "no other member was found"
 

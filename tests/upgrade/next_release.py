@@ -39,10 +39,10 @@ def fields_and_sockets() -> None:
             return sockets.iter().try_for_each(|socket| write_socket(body, *socket));
         }""",
     )
-    insert_after("kad-node/src/members/membership.rs", 'env!("CARGO_PKG_VERSION").bytes()', r'.chain(*b"\0next")')
-    replace("kad-node/src/members/membership/certificate.rs", "extension: Vec::new()", 'extension: b"next".to_vec()')
-    insert_after("kad-node/src/members/join_file.rs", "struct Fields {", "next: Option<u8>,")
-    insert_after("kad-node/src/members/join_file.rs", "copies: file.copies,", "next: Some(1),")
+    insert_after("kad-node/apps/src/members/membership.rs", 'env!("CARGO_PKG_VERSION").bytes()', r'.chain(*b"\0next")')
+    replace("kad-node/apps/src/members/membership/certificate.rs", "extension: Vec::new()", 'extension: b"next".to_vec()')
+    insert_after("kad-node/apps/src/members/join_file.rs", "struct Fields {", "next: Option<u8>,")
+    insert_after("kad-node/apps/src/members/join_file.rs", "copies: file.copies,", "next: Some(1),")
 
 
 def records() -> None:
@@ -57,7 +57,7 @@ def records() -> None:
     insert_after(record, "=> ReplicaClass::Shared,", "Self::Plain(ReplicaClass::Next) => ReplicaClass::Next,")
     insert_after(record, "3 => Some(Self::SHARED),", "99 => Some(Self::Plain(ReplicaClass::Next)),")
     insert_after(
-        "kad-node/src/members/upkeep.rs",
+        "kad-node/apps/src/members/upkeep.rs",
         "() = connect => {}",
         """() = async {
             let content = kad_core::raw::Content::Plain(kad_core::raw::ReplicaClass::Next);
@@ -77,7 +77,7 @@ def records() -> None:
 
 def shared_set() -> None:
     """Pins with the label `next-only` are entries of a new collection."""
-    entry = "kad-node/src/members/shared_set/entry.rs"
+    entry = "kad-node/apps/src/members/shared_set/entry.rs"
     is_next = 'payload.windows(9).any(|it| it == b"next-only")'
     replace(entry, "vec![collection as u8]", f"vec![if {is_next} {{ 99 }} else {{ collection as u8 }}]")
     replace(entry, "usize::from(number)", "if number == 99 { 3 } else { usize::from(number) }")

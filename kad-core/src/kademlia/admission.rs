@@ -4,17 +4,17 @@
 //!
 //! 1. by the transport, which resets the stream if too many requests are in progress
 //!    (`kad-net/src/quic/rpc.rs`);
-//! 2. by the driver, if the frame cannot be decoded (`kad-node/src/dht/engine/rpc.rs`);
+//! 2. by the driver, if the frame cannot be decoded (`kad-node/dht/src/engine/rpc.rs`);
 //! 3. by [`Kademlia::rejection`]. Like the driver, it answers with a [`Rejection`].
 //!
 //! Otherwise each record gets a [`Verdict`] from the first of these that refuses it:
 //!
 //! 1. verification, the deny list and the application's validator, before the core sees the record
-//!    (`kad-node/src/dht/storage/policy.rs`);
+//!    (`kad-node/dht/src/storage/policy.rs`);
 //! 2. [`Kademlia::admit`]: this node stores nothing for others, is not near the key, or has stored
 //!    too many versions of the record lately (`limits/write_limits.rs`);
 //! 3. the driver's writer thread: the disk has failed, or the deny list has changed meanwhile
-//!    (`kad-node/src/dht/storage/writer.rs`);
+//!    (`kad-node/dht/src/storage/writer.rs`);
 //! 4. the store: the order of versions (`record/precedence.rs`), then space and shares
 //!    (`kad-store/src/store/admission.rs`).
 //!

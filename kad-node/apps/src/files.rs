@@ -10,11 +10,13 @@
 //! erasure-coded file, whatever the size of the file. Pipes work as well as files.
 //!
 //! ```no_run
+//! # mod kad_node { pub use {kad_apps::*, kad_dht::*}; }
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use kad_node::Node;
 //! use kad_node::files::{GetFileOptions, PutFileOptions};
+//! use kad_node::{Apps, Node, Peer};
 //!
-//! let node = Node::builder().bootstrap("203.0.113.7:4000".parse::<kad_node::Peer>()?).spawn().await?;
+//! let peer: Peer = "203.0.113.7:4000".parse()?;
+//! let node = Apps::new().spawn(Node::builder().bootstrap(peer)).await?;
 //! node.joined().await?;
 //!
 //! let film = tokio::fs::File::open("film.mkv").await?;
@@ -38,7 +40,8 @@
 //! ([`PutFileOptions::parity`]) survives the loss of chunks. Both can be combined:
 //!
 //! ```no_run
-//! # async fn example(node: kad_node::Node) -> Result<(), Box<dyn std::error::Error>> {
+//! # mod kad_node { pub use {kad_apps::*, kad_dht::*}; }
+//! # async fn example(node: kad_node::AppNode) -> Result<(), Box<dyn std::error::Error>> {
 //! use kad_node::files::{ErasureCode, GetFileOptions, PutFileOptions};
 //!
 //! let options = PutFileOptions::default().encrypt(true).parity(ErasureCode::new(10, 6)?);
@@ -90,9 +93,11 @@ mod window;
 use std::time::Duration;
 
 use kad_core::{Contact, Key, UnixTime};
-use kad_net::WireAddress;
 use kad_net::quic::QuicAddress;
 
+pub use kad_dht::unstable::atomic_file::Existing;
+
+use self::chunk_store::FoundChunk;
 pub use self::code::{DEFAULT_CODE, ErasureCode, ErasureCodeError, MAX_DATA, MAX_PARITY, Parity};
 pub use self::encryption::Secret;
 pub use self::error::{GetFileError, PutFileError};
@@ -103,7 +108,8 @@ pub use self::partial_file::ResumableFile;
 pub use self::reference::{Reference, ReferenceError};
 pub use self::state::DEFAULT_UNDO_PERIOD;
 pub(crate) use self::state::State;
-use crate::{CopyCount, Node, Value};
+use crate::AppNode;
+use kad_dht::CopyCount;
 
 /// The default limit on chunks in flight: 12 MiB, and three quarters of the requests that one peer
 /// accepts at a time. A transfer starts with 4 chunks, and adds more while each takes less than a
@@ -121,28 +127,28 @@ pub const CHUNK_ATTEMPTS: u32 = 3;
 /// because of dead contacts has replaced them after about this time.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// The files of a node, as returned by [`Node::files`].
-pub struct Files<'a, A = QuicAddress> {
-    node: &'a Node<A>,
+/// The files of a node, as returned by [`AppNode::files`](crate::AppNode::files).
+pub struct Files<'a> {
+    node: &'a AppNode,
 }
 
-impl<A> Copy for Files<'_, A> {}
+impl Copy for Files<'_> {}
 
-impl<A> Clone for Files<'_, A> {
+impl Clone for Files<'_> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<A: WireAddress> Node<A> {
+impl AppNode {
     /// Stores and fetches files of any size.
     #[must_use]
-    pub fn files(&self) -> Files<'_, A> {
+    pub fn files(&self) -> Files<'_> {
         Files { node: self }
     }
 }
 
-impl<A: WireAddress> Files<'_, A> {
+impl Files<'_> {
     fn plan(self, parallel: usize) -> Plan {
         Plan {
             limits: tree::SizeLimits::of_network(self.node.rules().max_value),
@@ -170,7 +176,7 @@ pub struct Progress {
 /// A file of which every record is stored.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
-pub struct StoredFile<A> {
+pub struct StoredFile {
     /// The key of the file.
     pub key: Key,
     /// Its size in bytes.
@@ -200,10 +206,10 @@ pub struct StoredFile<A> {
     /// Requests sent to other nodes, without those of failed attempts.
     pub requests: u64,
     /// The nodes that acknowledged the root.
-    pub root_holders: Vec<Contact<A>>,
+    pub root_holders: Vec<Contact<QuicAddress>>,
 }
 
-impl<A> StoredFile<A> {
+impl StoredFile {
     /// Key and secret of the file, for [`Files::get`].
     #[must_use]
     pub fn reference(&self) -> Reference {
@@ -261,7 +267,7 @@ impl Default for Totals {
 }
 
 impl Totals {
-    fn add_lookup(&mut self, value: &Value) {
+    fn add_lookup(&mut self, value: &FoundChunk) {
         self.requests += u64::from(value.stats.requests);
         self.expires = self.expires.min(value.expires);
     }

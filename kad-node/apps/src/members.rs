@@ -2,17 +2,20 @@
 //! `docs/apps/members.md` is the guide.
 //!
 //! ```
+//! # mod kad_node { pub use {kad_apps::*, kad_dht::*}; }
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use kad_node::members::{JoinFile, MemberOptions};
-//! use kad_node::{Node, identity};
+//! use kad_node::{Apps, Node, identity};
+//!
+//! let builder = Node::builder().listen("127.0.0.1:0".parse()?);
 //!
 //! // An application saves the key with `identity::write_new`, and each file with `JoinFile::write`.
 //! let authority = identity::generate()?;
 //! let file = JoinFile::new(&authority, "family".parse()?, "server".parse()?, identity::generate()?, true);
-//! let server = Node::builder().listen("127.0.0.1:0".parse()?).membership(file).spawn().await?;
+//! let server = Apps::new().membership(file).spawn(builder.clone()).await?;
 //!
 //! let file = server.members().add(&authority, "home".parse()?, MemberOptions::default()).await?;
-//! let home = Node::builder().listen("127.0.0.1:0".parse()?).membership(file).spawn().await?;
+//! let home = Apps::new().membership(file).spawn(builder.clone()).await?;
 //! home.joined().await?;
 //! assert_eq!(home.members().id_of(&"server".parse()?), Some(server.id()));
 //!
@@ -35,7 +38,6 @@ mod status;
 mod upkeep;
 
 use kad_core::NodeId;
-use kad_net::WireAddress;
 
 pub use self::adoption::AdoptionError;
 pub use self::authority::{MemberError, MemberOptions, Revoked};
@@ -44,54 +46,24 @@ pub(crate) use self::hooks::State;
 pub use self::join_file::{DEFAULT_COPIES, JoinFile};
 use self::membership::Membership;
 pub use self::membership::{Certificate, InvalidMemberName, MAX_MEMBERS, MemberName};
-#[cfg(feature = "files")]
 pub(crate) use self::pin_list::PinList;
 pub use self::reference::{NameOrId, ParseNameOrIdError, ResolveError};
 pub use self::shared_set::quota::MAX_PINS_PER_KEY;
 pub use self::status::MemberStatus;
-use crate::{Builder, Node, QuicAddress};
+use crate::AppNode;
 
-/// The members of a node's network; see [`Node::members`]. Methods that are not `async` answer from
+/// The members of a node's network; see [`AppNode::members`](crate::AppNode::members). Methods that are not `async` answer from
 /// memory.
-pub struct Members<'a, A = QuicAddress> {
-    node: &'a Node<A>,
+pub struct Members<'a> {
+    node: &'a AppNode,
 }
 
-impl Builder {
-    /// Makes the node a [member](crate::members): it exchanges data only with nodes that the same
-    /// authority has certified. Default none. Members work on any transport that proves ids. They
-    /// have their own [metadata](Self::metadata) and [rule](Self::admit_peers), so the start fails if
-    /// either is set.
-    ///
-    /// The file replaces [`keypair`](Self::keypair), [`network`](Self::network) and
-    /// [`parameters`](Self::parameters), adds bootstrap nodes, and has the defaults of
-    /// [`copies`](Self::copies) and of the parity of files. The kind of network is
-    /// [`NetworkKind::Own`](crate::NetworkKind::Own). The node stores for others only if its
-    /// certificate says so.
-    ///
-    /// Members reach each other by id, also behind NATs. So the [`mode`](Self::mode) is always
-    /// server mode, no peer record is published, the default [`scope`](Self::scope) is
-    /// [`Scope::Any`](crate::Scope::Any), and the node [relays](Self::relay) without limits other
-    /// than `QuicLimits::max_upload`.
-    ///
-    /// A store from before the membership keeps its files, the member owns its pins and names, and
-    /// its pinned records are signed again. The store of a member with another name or network needs
-    /// [`reassign_store`](Self::reassign_store).
-    ///
-    /// Without the feature `files`, a member cannot tell which chunks are pinned. Once its network
-    /// has a pin, it deletes no expired record.
-    #[must_use]
-    pub fn membership(self, file: JoinFile) -> Self {
-        self.keypair(file.keypair().clone()).with_setting(file)
-    }
-}
-
-impl<A: WireAddress> Node<A> {
+impl AppNode {
     fn members_state(&self) -> &State {
-        self.application().expect("each node has the members")
+        self.state()
     }
 
-    /// Whether the node was started with a [membership](crate::Builder::membership).
+    /// Whether the node was started with a [membership](crate::Apps::membership).
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.members().membership().is_some()
@@ -99,12 +71,12 @@ impl<A: WireAddress> Node<A> {
 
     /// The members of this node's network. Other networks have no members.
     #[must_use]
-    pub const fn members(&self) -> Members<'_, A> {
+    pub const fn members(&self) -> Members<'_> {
         Members { node: self }
     }
 }
 
-impl<'a, A: WireAddress> Members<'a, A> {
+impl<'a> Members<'a> {
     fn membership(&self) -> Option<&'a Membership> {
         Some(&self.node.members_state().member.as_ref()?.membership)
     }
@@ -114,7 +86,6 @@ impl<'a, A: WireAddress> Members<'a, A> {
     }
 
     /// The key with which this member signs entries of the shared set.
-    #[cfg(feature = "services")]
     pub(crate) fn author(&self) -> Option<shared_set::entry::Author> {
         self.join_file().map(shared_set::entry::Author::of_member)
     }
@@ -171,7 +142,6 @@ impl<'a, A: WireAddress> Members<'a, A> {
     }
 
     /// Whether any key of the member with this name was revoked.
-    #[cfg(feature = "files")]
     pub(crate) fn was_revoked(&self, name: &MemberName) -> bool {
         let all = self.membership().map(Membership::certificates);
         all.into_iter()
@@ -204,7 +174,7 @@ impl<'a, A: WireAddress> Members<'a, A> {
     }
 }
 
-impl<A: WireAddress> std::fmt::Debug for Members<'_, A> {
+impl std::fmt::Debug for Members<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Members").field(self.node).finish()
     }

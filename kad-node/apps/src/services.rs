@@ -2,11 +2,13 @@
 //! is the guide.
 //!
 //! ```
+//! # mod kad_node { pub use {kad_apps::*, kad_dht::*}; }
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use kad_node::services::{Allowed, Service, Target};
 //! use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 //!
-//! let node = kad_node::Node::builder().listen("127.0.0.1:0".parse()?).spawn().await?;
+//! let builder = kad_node::Node::builder().listen("127.0.0.1:0".parse()?);
+//! let node = kad_node::Apps::new().spawn(builder).await?;
 //! let server = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
 //! let target = Target::Port(server.local_addr()?.port());
 //! node.services().add(Service::new("web".parse()?, target).allow(Allowed::Anyone)).await?;
@@ -35,14 +37,12 @@ mod splice;
 mod target;
 mod tunnel;
 
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kad_core::ErrorChain;
-use kad_net::WireAddress;
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 use tokio::time::sleep;
@@ -61,9 +61,11 @@ use self::server::RunningService;
 pub use self::splice::Transferred;
 pub use self::target::Target;
 pub use self::tunnel::Tunnel;
-use crate::dht::hooks::{Application, StoreHooks};
+use crate::AppNode;
 use crate::table::Table;
-use crate::{Node, NodeError};
+use kad_dht::Node;
+use kad_dht::NodeError;
+use kad_dht::unstable::{Application, StoreHooks};
 
 /// The most services of one node: half of the listeners of its transport.
 pub const MAX_SERVICES: usize = 128;
@@ -74,14 +76,14 @@ const SERVICES: Table<1, Service> = Table::new("service/");
 /// The pause before a failing store is asked for the services again.
 const RESTORE_DELAY: Duration = Duration::from_secs(5);
 
-/// The services of a node and its tunnels to other nodes, as returned by [`Node::services`].
+/// The services of a node and its tunnels to other nodes, as returned by [`AppNode::services`](crate::AppNode::services).
 ///
 /// # Cancel safety
 /// Dropping a future that opens a tunnel cancels the attempt. A cancelled [`add`](Self::add) or
 /// [`remove`](Self::remove) is completed in the background.
 #[derive(Debug, Clone, Copy)]
 pub struct Services<'a> {
-    node: &'a Node,
+    node: &'a AppNode,
 }
 
 /// The result of [`Services::add`].
@@ -107,7 +109,7 @@ pub(crate) struct State {
     claims: ClaimCache,
 }
 
-impl Node {
+impl AppNode {
     /// The services of this node, and tunnels to the services of other nodes.
     #[must_use]
     pub const fn services(&self) -> Services<'_> {
@@ -158,7 +160,7 @@ impl<'a> Services<'a> {
         self.claim(&service.name, Some(service.naming)).await?;
         let row = service.clone();
         let target = service.target.clone();
-        let saving = self.node.storage().update_meta(move |meta| {
+        let saving = self.node.internals().storage().update_meta(move |meta| {
             SERVICES.insert(meta, [row.name.key()], &row);
             Ok(())
         });
@@ -191,7 +193,7 @@ impl<'a> Services<'a> {
         }
         let key = name.key();
         // Access must end also if the disk is full.
-        let removing = self.node.storage().shrink(move |store| {
+        let removing = self.node.internals().storage().shrink(move |store| {
             store.update_meta(|meta| {
                 SERVICES.remove(meta, [key]);
                 Ok(())
@@ -220,6 +222,7 @@ impl<'a> Services<'a> {
         let _change = change.lock().await;
         for (_, service) in self
             .node
+            .internals()
             .read_meta(|meta| SERVICES.list(meta, &[], None, MAX_SERVICES))
             .await?
         {
@@ -250,7 +253,7 @@ impl<'a> Services<'a> {
                 // A new member that has reached no other member does not know which names are
                 // taken.
                 let is_informed = self.node.shared().synchronize().await?
-                    || self.node.join_state() == crate::JoinState::Alone;
+                    || self.node.join_state() == kad_dht::JoinState::Alone;
                 if !is_informed || self.claim(&name, Some(naming)).await.is_err() {
                     tracing::warn!(service = %name, "another member may have this name, so callers have to name this member");
                     self.claim(&name, Some(Naming::Qualified)).await?;
@@ -279,23 +282,25 @@ impl<'a> Services<'a> {
     }
 
     fn state(self) -> &'a State {
-        self.node.application().expect("each node has the services")
+        self.node.state()
     }
 }
 
 impl StoreHooks for State {}
 
-impl<A: WireAddress> Application<A> for State {
+impl Application for State {
     fn name(&self) -> &'static str {
         "services"
     }
 
     /// Starts the saved services, and closes unused connections. Only QUIC has tunnels.
-    fn run(&self, node: Node<A>) -> BoxFuture<'static, ()> {
-        let Some(node) = (&node as &dyn Any).downcast_ref::<Node>() else {
+    fn run(&self, node: Node) -> BoxFuture<'static, ()> {
+        let node = AppNode::attached(node);
+        if !node.internals().has_quic() {
             return Box::pin(pending());
-        };
-        let guard = StopServices(node.clone());
+        }
+
+        let guard = StopServices(node);
         Box::pin(async move {
             // The task has to own the whole guard.
             let guard = guard;
@@ -316,7 +321,7 @@ impl<A: WireAddress> Application<A> for State {
 
 /// Ends the tasks of the services when it is dropped. They refer to the node, and would keep it
 /// running.
-struct StopServices(Node);
+struct StopServices(AppNode);
 
 impl Drop for StopServices {
     fn drop(&mut self) {

@@ -23,7 +23,6 @@ impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
         }
     }
 
-    #[cfg(feature = "files")]
     pub(crate) fn get(&self, meta: &Meta<'_>, key: [Key; N]) -> Result<Option<V>, StoreError> {
         let value = meta.get(&self.row(&key))?;
         value
@@ -66,7 +65,6 @@ impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
     }
 
     /// All rows whose keys begin with the ids of `within`.
-    #[cfg(feature = "files")]
     pub(crate) fn list_all(
         &self,
         meta: &Meta<'_>,
@@ -76,7 +74,6 @@ impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
     }
 
     /// All rows whose keys begin with these bytes.
-    #[cfg(feature = "files")]
     pub(crate) fn list_all_from(
         &self,
         meta: &Meta<'_>,
@@ -96,7 +93,6 @@ impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
     }
 
     /// Whether the key of a row begins with this id.
-    #[cfg(feature = "files")]
     pub(crate) fn has_any(&self, meta: &Meta<'_>, first: Key) -> Result<bool, StoreError> {
         meta.has_prefix(&self.row(&[first]))
     }

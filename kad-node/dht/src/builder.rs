@@ -1,8 +1,8 @@
 //! Configures, assembles and stops a node.
 
+mod applications;
 mod assemble;
 mod bootstrap;
-mod closed_network;
 mod connectivity;
 mod gate;
 mod local_network;
@@ -13,7 +13,6 @@ mod recorded;
 mod shutdown;
 mod start;
 
-use std::any::Any;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -30,15 +29,15 @@ use kad_net::wire::Scope;
 use kad_store::store::PutRule;
 use kad_store::{Backend, Limits};
 
-pub(crate) use self::closed_network::ClosedNetwork;
+pub use self::applications::{Attachment, ClosedNetwork};
 pub use self::local_network::Mdns;
 use self::mainline::MainlineSettings;
-use crate::dht::connectivity::join::CHECK_TIMEOUT;
-use crate::dht::engine::handlers::{Call, HandlerList};
-use crate::dht::environment::Environment;
-use crate::dht::node::CatchPanics;
-use crate::dht::storage::validator::{GuardedValidator, Validator};
-use crate::{DenyList, ModePolicy, Node, Peer, Protocol};
+use crate::connectivity::join::CHECK_TIMEOUT;
+use crate::engine::handlers::{Call, HandlerList};
+use crate::environment::Environment;
+use crate::node::CatchPanics;
+use crate::storage::validator::{GuardedValidator, Validator};
+use crate::{DenyList, ModePolicy, Node, Peer, Protocol, SpawnError};
 
 /// The name of the default network.
 pub const DEFAULT_NETWORK: &str = "nautilus";
@@ -51,6 +50,9 @@ const DEFAULT_LISTEN: [SocketAddr; 2] = [
 
 /// The function of [`Builder::tune`].
 type Tune = Arc<dyn Fn(&mut Config) + Send + Sync>;
+
+/// The function of [`attach`](crate::unstable::attach).
+type CreateApplications = Arc<dyn Fn(&Environment) -> Result<Attachment, SpawnError> + Send + Sync>;
 
 /// Implements `Debug` for a value that does not.
 #[derive(Clone)]
@@ -111,8 +113,7 @@ pub struct Builder {
     /// it.
     pub(super) reachability_timeout: Duration,
     environment: Environment,
-    /// The settings of applications, the latest first.
-    application_settings: Vec<Arc<dyn Any + Send + Sync>>,
+    applications: Opaque<CreateApplications>,
 }
 
 impl Default for Builder {
@@ -159,7 +160,7 @@ impl Default for Builder {
             mainline: MainlineSettings::default(),
             reachability_timeout: CHECK_TIMEOUT,
             environment: Environment::default(),
-            application_settings: Vec::new(),
+            applications: Opaque(None),
         }
     }
 }
@@ -390,6 +391,7 @@ impl Builder {
     /// requests are answered as busy.
     ///
     /// ```
+    /// # use kad_dht as kad_node;
     /// use kad_node::{Node, Protocol};
     ///
     /// let echo = Protocol::new("example.org/echo/1")?;
@@ -510,6 +512,7 @@ impl Builder {
     /// `stores`, `client_mode` or `network_kind`.
     ///
     /// ```
+    /// # use kad_dht as kad_node;
     /// # use std::time::Duration;
     /// let builder = kad_node::Node::builder().tune(|config| {
     ///     config.republish_interval = Duration::from_secs(600);
@@ -566,27 +569,10 @@ impl Builder {
         self.mainline.entry_points.push(entry_point.into());
         self
     }
-}
 
-/// The hooks of applications in the builder.
-#[cfg_attr(
-    not(feature = "members"),
-    allow(dead_code, reason = "applications use them")
-)]
-impl Builder {
-    /// Adds a setting of an application. It replaces an earlier setting of its type.
-    pub(crate) fn with_setting(mut self, setting: impl Any + Send + Sync) -> Self {
-        self.application_settings.insert(0, Arc::new(setting));
+    pub(crate) fn with_applications(mut self, create: CreateApplications) -> Self {
+        self.applications = Opaque(Some(create));
         self
-    }
-
-    pub(crate) fn setting<T: Any>(&self) -> Option<&T> {
-        let mut settings = self.application_settings.iter();
-        settings.find_map(|setting| setting.downcast_ref())
-    }
-
-    pub(crate) const fn environment(&self) -> &Environment {
-        &self.environment
     }
 }
 

@@ -20,6 +20,7 @@ mod tests;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::QueryError;
+use kad_net::quic::QuicAddress;
 use tokio::time::Instant;
 
 use self::crawler::Crawler;
@@ -86,7 +87,7 @@ pub struct CrawlProgress {
     pub requests: u64,
 }
 
-impl<A: kad_net::WireAddress> Node<A> {
+impl Node {
     /// Crawls the whole network, beginning with the contacts of this node.
     ///
     /// Each node gets about log2(nodes / k) + 2 requests. The answers are not verified. Nodes that
@@ -139,7 +140,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// dropped, `crawler` has the partial result.
     async fn run_crawler(
         &self,
-        crawler: &mut Crawler<A>,
+        crawler: &mut Crawler<QuicAddress>,
         parallel: usize,
         mut progress: impl FnMut(CrawlProgress),
     ) -> Result<(), NodeError> {

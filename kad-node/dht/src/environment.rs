@@ -56,9 +56,9 @@ impl Host for System {
     }
 }
 
-/// A shared handle of a [`Host`]; by default the operating system.
+/// The clocks, random numbers and threads of a node: by default those of the operating system.
 #[derive(Clone)]
-pub(crate) struct Environment(Arc<dyn Host>);
+pub struct Environment(Arc<dyn Host>);
 
 impl Default for Environment {
     fn default() -> Self {
@@ -84,34 +84,34 @@ impl Environment {
     }
 
     /// The wall clock, as the time since the Unix epoch.
-    pub(crate) fn wall_clock(&self) -> Duration {
+    pub fn wall_clock(&self) -> Duration {
         self.0.wall_clock()
     }
 
     /// The wall clock in whole seconds.
-    pub(crate) fn now(&self) -> UnixTime {
+    pub fn now(&self) -> UnixTime {
         UnixTime::from_secs(self.wall_clock().as_secs())
     }
 
     /// The time until the wall clock shows `time`, unless it is set meanwhile.
-    pub(crate) fn until(&self, time: UnixTime) -> Duration {
+    pub fn until(&self, time: UnixTime) -> Duration {
         Duration::from_secs(time.as_secs()).saturating_sub(self.wall_clock())
     }
 
     /// Random bytes, which are fit for secrets if the host is the operating system.
-    pub(crate) fn random<const N: usize>(&self) -> [u8; N] {
+    pub fn random<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];
         self.fill(&mut bytes);
         bytes
     }
 
     /// Like [`random`](Self::random), but leaves no copy of a secret on the stack.
-    pub(crate) fn fill(&self, bytes: &mut [u8]) {
+    pub fn fill(&self, bytes: &mut [u8]) {
         self.0.fill(bytes);
     }
 
     /// A random number below `bound`; `None` if `bound` is 0.
-    pub(crate) fn random_below(&self, bound: u64) -> Option<u64> {
+    pub fn random_below(&self, bound: u64) -> Option<u64> {
         u64::from_le_bytes(self.random()).checked_rem(bound)
     }
 
@@ -133,7 +133,7 @@ impl Environment {
     ///
     /// # Errors
     /// [`NodeError::Panicked`], or [`NodeError::Stopped`] if the runtime shuts down.
-    pub(crate) async fn blocking<T: Send + 'static>(
+    pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, NodeError> {

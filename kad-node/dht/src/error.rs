@@ -182,7 +182,8 @@ impl NodeError {
     }
 
     /// Marks the error of a write whose record was sent.
-    pub(crate) fn unconfirmed(self) -> Self {
+    #[must_use]
+    pub fn unconfirmed(self) -> Self {
         match self {
             Self::Unconfirmed(_) => self,
             cause => Self::Unconfirmed(Box::new(cause)),

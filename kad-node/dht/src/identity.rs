@@ -1,4 +1,4 @@
-//! The key file: a [secret](crate::secrets) that only its owner can read.
+//! The key file: a [secret](crate::unstable::secrets) that only its owner can read.
 
 use std::fs;
 use std::io;
@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use kad_core::Keypair;
 use zeroize::Zeroizing;
 
-use crate::atomic_file::{self, Existing};
-use crate::{private, secrets};
+use crate::unstable::atomic_file::{self, Existing};
+use crate::unstable::{private, secrets};
 
 /// Why a key file could not be read or written. Nothing was overwritten.
 #[derive(Debug, thiserror::Error)]

@@ -1,6 +1,9 @@
-//! The DHT node. It imports no application, and its modules are private: applications use the
-//! items that this file exports, and attach through [`hooks`].
+//! The DHT node of Nautilus KAD: [`Node`], its [`Builder`], and deterministic simulation testing.
 //!
+//! Depend on `kad-node`, which re-exports this crate at its root and has the introduction. The
+//! examples here use its paths.
+//!
+//! # Structure
 //! ```text
 //!   Node ──commands──► driver ──► kad_core::raw::Kademlia
 //!                        │  ▲
@@ -17,39 +20,36 @@
 //! | `connectivity` | joining, server or client mode, peer record, port mapping, mDNS |
 //! | `engine` | the driver of the state machine in `kad-core`, and its handle |
 //! | `storage` | the writer of the store, the [`Validator`], the [`DenyList`], the data directory |
+//! | `transport` | any transport as a trait object |
 //! | `environment`, `tasks` | clocks, random numbers and threads; lasting tasks |
+#![forbid(unsafe_code)]
 
 mod builder;
 mod connectivity;
+pub mod crawl;
 mod disk;
 mod engine;
-pub(crate) mod environment;
+mod environment;
 mod error;
-
 pub mod identity;
 mod memory;
 mod node;
 mod peer;
 mod storage;
-pub(crate) mod tasks;
+mod tasks;
+#[cfg(feature = "testing")]
+pub mod testing;
+mod transport;
+pub mod unstable;
 
-#[cfg(feature = "members")]
-pub(crate) use self::builder::ClosedNetwork;
 pub use self::builder::{Builder, DEFAULT_NETWORK, Mdns};
-#[cfg(all(fuzzing, feature = "mdns"))]
-pub use self::connectivity::mdns::fuzzing as mdns_fuzzing;
 pub use self::connectivity::mode::{Mode, ModePolicy};
+pub use self::crawl::{CrawlOptions, CrawlReport};
 pub use self::disk::DiskSpace;
 pub use self::engine::address_filter::IgnoredAddress;
 pub use self::engine::handlers::Call;
-#[cfg(feature = "files")]
-pub(crate) use self::engine::holdings::Check;
 pub use self::engine::join_state::JoinState;
 pub use self::error::{JoinError, NodeError, NodeFailure, SpawnError};
-#[cfg(feature = "files")]
-pub(crate) use self::node::Renewed;
-#[cfg(feature = "files")]
-pub(crate) use self::node::holders::{HolderCount, HolderCounter};
 pub use self::node::{
     Answers, ApplicationProblem, Ban, BatchReport, CallError, Change, Closest, ConnectError,
     CopyCount, DEFAULT_LIFETIME, Destination, ForgetError, Health, HealthState, KeyOutcome,
@@ -65,12 +65,30 @@ pub use self::storage::validator::{
     Decision, Entry, RecordOrigin, Refusal, VALIDATION_DEADLINE, Validator,
 };
 
-/// The traits through which the node calls an application. `docs/design/architecture.md` lists the
-/// hooks with their users.
-pub(crate) mod hooks {
-    pub(crate) use super::node::application::Applications;
-    #[cfg(feature = "members")]
-    pub(crate) use super::node::application::{Application, HookFuture};
-    #[cfg(feature = "members")]
-    pub(crate) use super::storage::hooks::StoreHooks;
-}
+// Types of the other crates in signatures of this one.
+pub use bytes::Bytes;
+pub use kad_core::outcome::{Copies, RequestOutcome, Traced, TracedRequest};
+pub use kad_core::raw::{
+    Config, Event, Failure, Finished, Holder, MAX_CALL_BYTES, NetworkKind, QueryStats, Rejection,
+    ReplicaClass, Space, Stats, StoringNode,
+};
+pub use kad_core::record::{Content, mutable_key};
+pub use kad_core::{
+    Access, BanTarget, Checked, Contact, ErrorChain, Key, Keypair, Kind, Listing, MAX_BANS,
+    NetworkId, NodeId, Parameters, ParseBanTargetError, PublicKey, QueryError, QueryId, Record,
+    RecordError, RecordType, RecordTypeId, Rules, Subkey, Subnet, TooManyBans, UnixTime,
+};
+pub use kad_net::admission::{Applicant, MAX_METADATA, PeerRule, RULE_DEADLINE, Rechecked};
+pub use kad_net::nat::candidates::{Candidate, CandidateKind};
+pub use kad_net::nat::observation::NatMapping;
+pub use kad_net::peer_record::PeerRecord;
+pub use kad_net::quic::ConnectError as DialError;
+pub use kad_net::quic::{
+    Admission, BindError, Connection, ConnectionError, DatagramError, DatagramSocket,
+    InvalidProtocol, ListenError, Listener, PathKind, PathReport, Protocol, QuicAddress,
+    QuicLimits, Stream, StreamError,
+};
+pub use kad_net::wire::Scope;
+pub use kad_net::{Answer, Transport, TransportStats, WireAddress};
+pub use kad_store::{Backend, Limits, StoreError};
+pub use zeroize::Zeroizing;

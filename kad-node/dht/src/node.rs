@@ -1,16 +1,14 @@
 //! The [`Node`] handle, through which an application uses a running node.
 
 mod announcer;
-pub(super) mod application;
 mod call;
-#[cfg(feature = "files")]
 mod capacity;
 mod connect;
 mod copies;
-mod dyn_transport;
 mod external_address;
 mod health;
 pub(super) mod holders;
+pub(super) mod hooks;
 mod key_value;
 mod leave;
 mod local;
@@ -46,19 +44,18 @@ use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{QuicAddress, QuicTransport};
 use kad_net::wire::{Codec, Scope};
-use kad_net::{BoxFuture, TransportStats};
+use kad_net::{BoxFuture, Transport as _, TransportStats};
 use kad_store::{Reader, StoreError};
 use tokio::sync::broadcast;
 use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 
-pub(super) use self::application::Applications;
 pub use self::call::CallError;
 pub(crate) use self::connect::PeerConnector;
 pub use self::connect::{ConnectError, Destination};
 pub use self::copies::CopyCount;
-use self::dyn_transport::DynTransport;
 pub use self::health::{ApplicationProblem, Health, HealthState, Problem};
+pub(super) use self::hooks::Applications;
 pub use self::key_value::{KeyValueStore, KvOptions, Pair};
 pub use self::leave::{ForgetError, LeaveError, LeaveProgress};
 pub use self::local::{LocalRecord, Revalidated};
@@ -69,8 +66,7 @@ pub use self::peers::Ban;
 pub(super) use self::pinning_writes::PinningWrites;
 pub use self::query::{Answers, PeerAnswer};
 pub use self::records::topic_key;
-#[cfg(feature = "files")]
-pub(crate) use self::renew::Renewed;
+pub use self::renew::Renewed;
 pub use self::results::{
     Closest, MutableValue, PeerContacts, PeerInfo, Pong, Provider, Stored, Value,
 };
@@ -81,24 +77,25 @@ pub(crate) use self::watch::Subscriptions;
 pub use self::watch::{Change, Watch, WatchOptions};
 pub use self::write::PutOptions;
 pub(super) use self::write::RecordLocks;
-use crate::dht::connectivity::duplicate::Conflict;
-use crate::dht::connectivity::mode::Reachability;
-use crate::dht::connectivity::peer_record::PublisherHandle;
-use crate::dht::engine::address_filter::{AddressFilter, IgnoredAddress};
-use crate::dht::engine::call_limits::CallLimits;
-use crate::dht::engine::driver::DriverCommand;
-use crate::dht::engine::handle::DriverHandle;
-use crate::dht::engine::handlers::Handlers;
-use crate::dht::engine::join_state::JoinState;
-use crate::dht::environment::Environment;
-use crate::dht::error::{JoinError, NodeError, NodeFailure};
-use crate::dht::peer::Peer;
-use crate::dht::storage::deny::DenyList;
-use crate::dht::storage::hooks::AllStoreHooks;
-use crate::dht::storage::policy::Policy;
-use crate::dht::storage::saved_state::SavedState;
-use crate::dht::storage::{self, Storage, StorageStats};
-use crate::dht::tasks::{TaskGuard, Tasks};
+use crate::connectivity::duplicate::Conflict;
+use crate::connectivity::mode::Reachability;
+use crate::connectivity::peer_record::PublisherHandle;
+use crate::engine::address_filter::{AddressFilter, IgnoredAddress};
+use crate::engine::call_limits::CallLimits;
+use crate::engine::driver::DriverCommand;
+use crate::engine::handle::DriverHandle;
+use crate::engine::handlers::Handlers;
+use crate::engine::join_state::JoinState;
+use crate::environment::Environment;
+use crate::error::{JoinError, NodeError, NodeFailure};
+use crate::peer::{Peer, identify};
+use crate::storage::deny::DenyList;
+use crate::storage::hooks::AllStoreHooks;
+use crate::storage::policy::Policy;
+use crate::storage::saved_state::SavedState;
+use crate::storage::{self, Storage, StorageStats};
+use crate::tasks::{TaskGuard, Tasks};
+use crate::transport::NodeTransport;
 
 /// A handle to a running node. Clones share the node, which stops with [`shutdown`](Self::shutdown)
 /// or when the last clone is dropped.
@@ -106,24 +103,16 @@ use crate::dht::tasks::{TaskGuard, Tasks};
 /// # Cancel safety
 /// All methods are cancel-safe: dropping the future cancels the query and its requests in flight. A
 /// cancelled put may have stored some replicas.
-pub struct Node<A = QuicAddress> {
-    pub(super) inner: Arc<Inner<A>>,
+#[derive(Clone)]
+pub struct Node {
+    pub(super) inner: Arc<Inner>,
     /// The tasks of the applications, which have handles without this field. They end with the last
     /// other handle.
     application_tasks: Option<Arc<[TaskGuard]>>,
 }
 
-impl<A> Clone for Node<A> {
-    fn clone(&self) -> Self {
-        Self {
-            inner: self.inner.clone(),
-            application_tasks: self.application_tasks.clone(),
-        }
-    }
-}
-
-pub(super) struct Inner<A> {
-    pub(super) engine: DriverHandle<A>,
+pub(super) struct Inner {
+    pub(super) engine: DriverHandle,
     pub(super) keypair: Keypair,
     pub(super) network: NetworkId,
     pub(super) rules: Rules,
@@ -132,7 +121,7 @@ pub(super) struct Inner<A> {
 
     pub(super) mode: Receiver<Mode>,
     /// `None` if the transport does not detect how the node can be reached.
-    pub(super) reachability: Option<Receiver<Reachability<A>>>,
+    pub(super) reachability: Option<Receiver<Reachability>>,
     /// `None` if the node publishes no peer record.
     pub(super) publisher: Option<PublisherHandle>,
     /// The newest versions of mutable records and key-value pairs that this node has read or written.
@@ -160,7 +149,7 @@ pub(super) struct Inner<A> {
     pub(super) is_standalone: bool,
     /// Whether the transport keeps a path to each node of a closed network.
     pub(super) is_linked: bool,
-    pub(super) applications: Applications<A>,
+    pub(super) applications: Applications,
     pub(super) store_hooks: AllStoreHooks,
     pub(super) environment: Environment,
     pub(super) tasks: Tasks,
@@ -168,13 +157,13 @@ pub(super) struct Inner<A> {
     pub(super) parameters: Parameters,
     /// The requested listening addresses, which may be wildcards.
     pub(super) listen: Vec<SocketAddr>,
-    pub(super) local: Contact<A>,
-    pub(super) events: broadcast::Sender<Event<A>>,
+    pub(super) local: Contact<QuicAddress>,
+    pub(super) events: broadcast::Sender<Event<QuicAddress>>,
     pub(super) join: Receiver<JoinState>,
     pub(super) storage: Arc<Storage>,
     pub(super) reader: Reader,
     pub(super) repair_bytes: Arc<AtomicU64>,
-    pub(super) transport: Arc<dyn DynTransport<A>>,
+    pub(super) transport: Arc<NodeTransport>,
     /// `transport` with its concrete type, if it is QUIC.
     pub(super) quic: Option<Arc<QuicTransport>>,
     /// Connections of applications; only QUIC has them.
@@ -221,9 +210,9 @@ pub struct NodeStats {
     pub repair_bytes: u64,
 }
 
-impl<A: kad_net::WireAddress> Node<A> {
+impl Node {
     /// Starts the tasks that need a handle: those of the applications, and the update of announcements.
-    pub(super) fn new(inner: Inner<A>) -> Self {
+    pub(super) fn new(inner: Inner) -> Self {
         let mut node = Self {
             inner: Arc::new(inner),
             application_tasks: None,
@@ -248,8 +237,7 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     /// A handle that does not keep the tasks of the applications running, for a task that ends with
     /// them.
-    #[cfg(feature = "services")]
-    pub(crate) fn for_background(&self) -> Self {
+    pub(crate) fn background_handle(&self) -> Self {
         Self {
             inner: self.inner.clone(),
             application_tasks: None,
@@ -265,7 +253,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// The id and the listening address of this node. Of a wildcard address such as `0.0.0.0`, only
     /// the port is useful.
     #[must_use]
-    pub fn local(&self) -> &Contact<A> {
+    pub fn local(&self) -> &Contact<QuicAddress> {
         &self.inner.local
     }
 
@@ -293,7 +281,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// The addresses at which peers reach this node, its relays and the class of its NAT, as
     /// detected so far. `None` with a transport that does not detect them.
     #[must_use]
-    pub fn reachability(&self) -> Option<PeerRecord<A>> {
+    pub fn reachability(&self) -> Option<PeerRecord<QuicAddress>> {
         let reachability = self.inner.reachability.as_ref()?;
         Some(reachability.borrow().peer_record.clone())
     }
@@ -307,9 +295,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Replaces the deny list, and returns the number of stored records that were removed because
     /// of it.
     ///
-    /// With the feature `files`, the chunks of a denied file are removed too, unless another file
-    /// in this store has them. They are not refused, so they return from nodes that do not deny the
-    /// file.
+    /// An application may remove further records, such as the chunks of a denied file. Those are
+    /// not refused, so they return from nodes that do not deny the file.
     ///
     /// The new list applies at once. Removing records reads the whole store; it continues if this
     /// future is dropped.
@@ -469,7 +456,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     #[must_use]
     pub fn has_duplicate_key(&self) -> bool {
         *self.inner.key_conflict.borrow() != Conflict::None
-            || self.inner.transport.transport_stats().has_duplicate_key
+            || self.inner.transport.stats().has_duplicate_key
     }
 
     /// The reason why the store accepts no records now, for instance a full disk or a hanging
@@ -496,23 +483,19 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Peer`] if no node answers there, or if it has another id than `peer` names, or
     /// belongs to another network.
-    pub async fn identify(&self, peer: &Peer) -> Result<Contact<A>, NodeError> {
-        self.inner
-            .transport
-            .identify_peer(peer)
-            .await
-            .map_err(NodeError::from)
+    pub async fn identify(&self, peer: &Peer) -> Result<Contact<QuicAddress>, NodeError> {
+        Ok(identify(&self.inner.transport, peer).await?)
     }
 
     /// The k nodes closest to `target`, closest first, without this one.
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
-    pub async fn closest(&self, target: Key) -> Result<Closest<A>, NodeError> {
+    pub async fn closest(&self, target: Key) -> Result<Closest, NodeError> {
         let (outcome::Closest(contacts), stats) =
             self.inner.engine.ask(Command::FindNode { target }).await?;
         let with_metadata =
-            |contact: &Contact<A>| Some((contact.id, self.metadata_of(contact.id)?));
+            |contact: &Contact<QuicAddress>| Some((contact.id, self.metadata_of(contact.id)?));
         let metadata = contacts.iter().filter_map(with_metadata).collect();
         Ok(Closest {
             contacts,
@@ -526,7 +509,10 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known.
-    pub async fn trace(&self, target: Key) -> Result<(outcome::Traced<A>, QueryStats), NodeError> {
+    pub async fn trace(
+        &self,
+        target: Key,
+    ) -> Result<(outcome::Traced<QuicAddress>, QueryStats), NodeError> {
         self.inner.engine.ask(Command::Trace { target }).await
     }
 
@@ -534,7 +520,10 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Query`] if it does not answer.
-    pub async fn ping(&self, contact: Contact<A>) -> Result<Pong<A>, NodeError> {
+    pub async fn ping(
+        &self,
+        contact: Contact<QuicAddress>,
+    ) -> Result<Pong<QuicAddress>, NodeError> {
         Ok(self.inner.engine.ask(Command::Ping { contact }).await?.0)
     }
 
@@ -547,9 +536,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// the request.
     pub async fn ask_closest(
         &self,
-        contact: Contact<A>,
+        contact: Contact<QuicAddress>,
         target: Key,
-    ) -> Result<PeerContacts<A>, NodeError> {
+    ) -> Result<PeerContacts, NodeError> {
         let (answer, _) = self
             .inner
             .engine
@@ -574,7 +563,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Events from now on. A receiver that falls more than 1024 events behind misses the oldest
     /// ones, and gets their number.
     #[must_use]
-    pub fn events(&self) -> broadcast::Receiver<Event<A>> {
+    pub fn events(&self) -> broadcast::Receiver<Event<QuicAddress>> {
         self.inner.events.subscribe()
     }
 
@@ -583,7 +572,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
-    pub async fn contacts(&self) -> Result<Vec<(u32, Contact<A>)>, NodeError> {
+    pub async fn contacts(&self) -> Result<Vec<(u32, Contact<QuicAddress>)>, NodeError> {
         self.inner
             .engine
             .inspect(|machine| {
@@ -592,8 +581,9 @@ impl<A: kad_net::WireAddress> Node<A> {
                     .table()
                     .contacts()
                     .map(|entry| entry.contact.clone());
-                let with_bucket =
-                    |contact: Contact<A>| (contact.id.distance(local).leading_zeros(), contact);
+                let with_bucket = |contact: Contact<QuicAddress>| {
+                    (contact.id.distance(local).leading_zeros(), contact)
+                };
                 contacts.map(with_bucket).collect()
             })
             .await
@@ -603,7 +593,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
-    pub async fn peers(&self) -> Result<Vec<PeerInfo<A>>, NodeError> {
+    pub async fn peers(&self) -> Result<Vec<PeerInfo>, NodeError> {
         let gate = self.inner.gate.clone();
         self.inner
             .engine
@@ -629,7 +619,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let core = self.inner.engine.inspect(Kademlia::stats).await?;
         Ok(NodeStats {
             core,
-            transport: self.inner.transport.transport_stats(),
+            transport: self.inner.transport.stats(),
             storage: self.inner.storage.stats(),
             repair_bytes: self.inner.repair_bytes.load(Ordering::Relaxed),
         })
@@ -656,31 +646,33 @@ impl<A: kad_net::WireAddress> Node<A> {
         Ok(stop.ok_or(NodeError::Stopped)?().await)
     }
 
-    /// Drops all packets from now on, in both directions, as if the machine had been unplugged.
-    /// Returns false if the transport is not QUIC.
-    #[cfg(any(test, feature = "cli", feature = "testing"))]
-    #[must_use]
-    pub fn blackhole(&self) -> bool {
-        self.inner
-            .quic
-            .as_ref()
-            .inspect(|quic| quic.blackhole())
-            .is_some()
+    /// Reads the store on a thread that may block.
+    pub(crate) async fn read_store<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Reader) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, NodeError> {
+        let reader = self.inner.reader.clone();
+        // With a box, the blocking task is compiled once for each result type.
+        let read: Box<dyn FnOnce() -> _ + Send> = Box::new(move || read(&reader));
+        Ok(self.inner.environment.blocking(read).await??)
     }
 
     /// For tasks that a test runs besides those of the node.
     #[cfg(test)]
     pub(crate) fn for_tasks(
         &self,
-    ) -> (
-        crate::dht::engine::handle::WeakDriverHandle<A>,
-        Receiver<JoinState>,
-    ) {
+    ) -> (crate::engine::handle::WeakDriverHandle, Receiver<JoinState>) {
         (self.inner.engine.downgrade(), self.inner.join.clone())
     }
 }
 
-impl<A: kad_net::WireAddress> fmt::Debug for Node<A> {
+impl AsRef<Self> for Node {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
+impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node")
             .field("id", &self.id())

@@ -1,5 +1,6 @@
 //! Addresses of bootstrap nodes as users write them: `[ID@]HOST:PORT`.
 
+use crate::transport::NodeTransport;
 use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use kad_core::{Contact, ErrorChain, NodeId};
+use kad_net::quic::QuicAddress;
 use kad_net::{Transport, TransportError as _, WireAddress as _};
 use tokio::time::timeout;
 
@@ -138,6 +140,16 @@ impl From<SocketAddr> for Peer {
     }
 }
 
+/// The id of the contact, and the first socket of its address.
+impl From<&Contact<QuicAddress>> for Peer {
+    fn from(contact: &Contact<QuicAddress>) -> Self {
+        Self {
+            id: Some(contact.id),
+            ..Self::from(contact.address.sockets()[0])
+        }
+    }
+}
+
 impl FromStr for Peer {
     type Err = String;
 
@@ -195,13 +207,13 @@ impl fmt::Display for Peer {
 }
 
 /// Finds the contact at an address given by the user.
-pub(crate) async fn identify<T: Transport>(
-    transport: &T,
+pub(crate) async fn identify(
+    transport: &NodeTransport,
     peer: &Peer,
-) -> Result<Contact<T::Address>, PeerError> {
+) -> Result<Contact<QuicAddress>, PeerError> {
     let sockets = peer.resolve().await?;
-    let address = T::Address::from_sockets(&sockets)
-        .ok_or_else(|| peer.error(PeerErrorKind::NoUsableAddress))?;
+    let address =
+        QuicAddress::new(&sockets).ok_or_else(|| peer.error(PeerErrorKind::NoUsableAddress))?;
     let contact = identify_at(transport, &address)
         .await
         .map_err(|kind| peer.error(kind))?;
@@ -215,10 +227,10 @@ pub(crate) async fn identify<T: Transport>(
 }
 
 /// Finds the contact at an address, with a handshake.
-pub(crate) async fn identify_at<T: Transport>(
-    transport: &T,
-    address: &T::Address,
-) -> Result<Contact<T::Address>, PeerErrorKind> {
+pub(crate) async fn identify_at(
+    transport: &impl Transport<Address = QuicAddress>,
+    address: &QuicAddress,
+) -> Result<Contact<QuicAddress>, PeerErrorKind> {
     match timeout(IDENTIFY_TIMEOUT, transport.identify(address)).await {
         Ok(result) => result.map_err(|error| PeerErrorKind::Transport(error.into_cause())),
         Err(_) => Err(PeerErrorKind::Timeout),

@@ -33,10 +33,10 @@ pub use self::health::StorageStats;
 use self::policy::Policy;
 pub(super) use self::purge::purge;
 use self::writer::{Callback, Change, Write, Writer};
-use crate::dht::environment::Environment;
-use crate::dht::error::NodeError;
-use crate::dht::storage::hooks::AllStoreHooks;
-use crate::dht::tasks::Tasks;
+use crate::environment::Environment;
+use crate::error::NodeError;
+use crate::storage::hooks::AllStoreHooks;
+use crate::tasks::Tasks;
 
 /// Writes that can wait for the writer. Further writes of peers are answered with
 /// [`StoreReply::Failed`], which they see as a refusal. Changes of rows wait.
@@ -64,7 +64,7 @@ pub(super) struct StorageParts {
 }
 
 /// The handle of the task that writes to the store.
-pub(crate) struct Storage {
+pub struct Storage {
     writes: mpsc::Sender<Write>,
     /// A permit for each of [`MAX_WAITING_BYTES`].
     waiting_bytes: Arc<Semaphore>,
@@ -77,10 +77,6 @@ pub(crate) struct Storage {
     pub(super) change_log: watch::Receiver<ChangeLog>,
 }
 
-#[cfg_attr(
-    not(feature = "files"),
-    allow(dead_code, reason = "applications use some methods")
-)]
 impl Storage {
     pub(super) fn start(parts: StorageParts, tasks: &Tasks) -> Self {
         let (writes, waiting) = mpsc::channel(MAX_WAITING);
@@ -139,11 +135,12 @@ impl Storage {
 
     /// Changes after each flush with changed rows, and whenever rows may have changed unnoticed:
     /// after a failure of the store, and after a loss of commits.
-    pub(crate) fn row_changes(&self) -> watch::Receiver<()> {
+    pub fn row_changes(&self) -> watch::Receiver<()> {
         self.health.row_changes.subscribe()
     }
 
-    pub(crate) fn stats(&self) -> StorageStats {
+    /// The counters of the store, as of its last flush.
+    pub fn stats(&self) -> StorageStats {
         self.health.stats()
     }
 
@@ -290,7 +287,7 @@ impl Storage {
     }
 
     /// Changes rows atomically, and waits until that is durable.
-    pub(crate) async fn update_meta<T: Send + 'static>(
+    pub async fn update_meta<T: Send + 'static>(
         &self,
         update: impl FnOnce(&mut Meta<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, NodeError> {
@@ -298,7 +295,7 @@ impl Storage {
     }
 
     /// Makes a change that frees space, also on a full disk, and waits until it is durable.
-    pub(crate) async fn shrink<T: Send + 'static>(
+    pub async fn shrink<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut Store) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, NodeError> {
@@ -309,7 +306,7 @@ impl Storage {
 
     /// Stores a record on this node alone, and waits until it is durable. It is tried even while the
     /// store fails, as a small record may still fit on a full disk.
-    pub(crate) async fn insert(&self, record: Record) -> Result<(), NodeError> {
+    pub async fn insert(&self, record: Record) -> Result<(), NodeError> {
         let put = move |writer: &mut Writer| writer.insert(&record);
         let verdict = self.submit(Write::Removal, Box::new(put)).await.await?;
         if verdict.is_acknowledgement() {
@@ -320,14 +317,14 @@ impl Storage {
     }
 
     /// Whether all applications allow the deletion of expired records now.
-    pub(crate) async fn may_delete(&self) -> Result<bool, NodeError> {
+    pub async fn may_delete(&self) -> Result<bool, NodeError> {
         let ask = Box::new(Writer::may_delete);
         self.submit(Write::Removal, ask).await.await
     }
 
     /// Waits until a change is queued, so that later writes follow it. The returned future waits
     /// until it is durable.
-    pub(crate) async fn enqueue<T: Send + 'static>(
+    pub async fn enqueue<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut Store) -> Result<T, StoreError> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, NodeError>> {

@@ -11,19 +11,20 @@ use super::error::{NodeFailure, panic_message};
 
 /// The lasting tasks of one node. Clones report to the same supervisor.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Tasks {
+pub struct Tasks {
     /// The first failure.
     failure: watch::Sender<Option<NodeFailure>>,
 }
 
 /// Aborts its task when it is dropped.
 #[derive(Debug)]
-pub(crate) struct TaskGuard {
+pub struct TaskGuard {
     _task: JoinSet<()>,
 }
 
 impl TaskGuard {
-    pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Self {
+    /// Spawns the task on the current runtime.
+    pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Self {
         Self {
             _task: JoinSet::from_iter([task]),
         }
@@ -32,7 +33,7 @@ impl TaskGuard {
 
 impl Tasks {
     /// Wraps a task that runs as long as the node. If it panics or ends earlier, the node stops.
-    pub(crate) fn lasting(
+    pub fn lasting(
         &self,
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
@@ -45,7 +46,7 @@ impl Tasks {
     }
 
     /// Wraps a task that ends once its work is done. If it panics, the node stops.
-    pub(crate) fn finite(
+    pub fn finite(
         &self,
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,

@@ -6,6 +6,7 @@
 //! of its computations.
 //!
 //! ```
+//! # use kad_dht as kad_node;
 //! use std::time::Duration;
 //!
 //! use kad_node::{Node, PutOptions, testing};
@@ -68,21 +69,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
 use kad_core::{Keypair, NodeId, UnixTime};
-use kad_net::Transport;
 pub use kad_net::access_link::AccessLink;
 pub use kad_net::memory::Delivery;
 use kad_net::memory::{self, Conditions, MemoryTransport};
+use kad_net::{Transport, WireAddress as _};
 use kad_store::MemoryBackend;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::machine::{Disk, Machine, START, WallClock};
-use crate::dht::environment::Environment;
+use crate::environment::Environment;
 use crate::{Builder, Node, SpawnError};
-
-/// A node of a [`Network`].
-pub type TestNode = Node<SocketAddr>;
 
 /// The running nodes through which a new node joins, unless its builder has bootstrap nodes.
 const BOOTSTRAP_NODES: usize = 3;
@@ -132,7 +129,7 @@ struct Entry {
     machine: Arc<Machine>,
     disk: Disk,
     /// `None` while the node starts, and after a crash.
-    node: Option<TestNode>,
+    node: Option<Node>,
 }
 
 impl Network {
@@ -159,7 +156,7 @@ impl Network {
     ///
     /// # Errors
     /// As for [`Builder::spawn_with`].
-    pub async fn start(&self, builder: Builder) -> Result<TestNode, SpawnError> {
+    pub async fn start(&self, builder: Builder) -> Result<Node, SpawnError> {
         self.start_behind(builder, AccessLink::IDEAL).await
     }
 
@@ -171,7 +168,7 @@ impl Network {
         &self,
         builder: Builder,
         link: AccessLink,
-    ) -> Result<TestNode, SpawnError> {
+    ) -> Result<Node, SpawnError> {
         let address = self.add_entry(None, builder, link);
         self.boot_and_join(address).await
     }
@@ -188,9 +185,9 @@ impl Network {
         &self,
         address: SocketAddr,
         builder: Builder,
-    ) -> Result<TestNode, SpawnError> {
+    ) -> Result<Node, SpawnError> {
         self.replace_entry(address, builder).await;
-        self.boot(address, Vec::new(), spawn_boxed).await
+        self.boot(address, Vec::new(), Builder::spawn_with).await
     }
 
     /// Like [`spawn_at`](Self::spawn_at), on the transport that `wrap` makes of the node's
@@ -204,7 +201,7 @@ impl Network {
         address: SocketAddr,
         builder: Builder,
         wrap: impl FnOnce(MemoryTransport) -> T,
-    ) -> Result<TestNode, SpawnError> {
+    ) -> Result<Node, SpawnError> {
         self.replace_entry(address, builder).await;
         let spawn =
             |builder: Builder, keypair, transport| builder.spawn_with(keypair, wrap(transport));
@@ -220,7 +217,7 @@ impl Network {
         &self,
         count: usize,
         builder: Builder,
-    ) -> Result<Vec<TestNode>, SpawnError> {
+    ) -> Result<Vec<Node>, SpawnError> {
         let mut nodes = Vec::with_capacity(count);
         for _ in 0..count {
             nodes.push(self.start(builder.clone()).await?);
@@ -231,8 +228,8 @@ impl Network {
     /// Stops a node as a loss of power does: it notifies no peer, and writes nothing more. Its
     /// store keeps the acknowledged records. All handles of the node then report that it has
     /// stopped.
-    pub async fn crash(&self, node: &TestNode) {
-        let address = node.local().address;
+    pub async fn crash(&self, node: &Node) {
+        let address = self.address(node);
         let running = self.with_entry(node, |entry| {
             entry.disk.cut_power();
             entry.node.take()
@@ -250,7 +247,7 @@ impl Network {
     ///
     /// # Errors
     /// As for [`Builder::spawn_with`].
-    pub async fn restart(&self, node: &TestNode) -> Result<TestNode, SpawnError> {
+    pub async fn restart(&self, node: &Node) -> Result<Node, SpawnError> {
         self.restart_with(node, |builder| builder).await
     }
 
@@ -262,9 +259,9 @@ impl Network {
     /// As for [`Builder::spawn_with`].
     pub async fn restart_with(
         &self,
-        node: &TestNode,
+        node: &Node,
         change: impl FnOnce(Builder) -> Builder,
-    ) -> Result<TestNode, SpawnError> {
+    ) -> Result<Node, SpawnError> {
         self.crash(node).await;
         let builder = change(self.with_entry(node, |entry| entry.builder.clone()));
         self.with_entry(node, |entry| {
@@ -277,7 +274,13 @@ impl Network {
             }
             entry.builder = builder;
         });
-        self.boot_and_join(node.local().address).await
+        self.boot_and_join(self.address(node)).await
+    }
+
+    /// The address of a node, as [`spawn_at`](Self::spawn_at) and a [`Delivery`] name it.
+    #[must_use]
+    pub fn address(&self, node: &Node) -> SocketAddr {
+        self.with_entry(node, |_| socket_of(node))
     }
 
     /// Lets virtual time pass, while the nodes and all other tasks run.
@@ -308,7 +311,7 @@ impl Network {
 
     /// Sets the wall clock of a node to this number of seconds ahead of the [correct
     /// time](Self::now), or behind it if negative. The timers of the node do not change.
-    pub fn set_clock_offset(&self, node: &TestNode, seconds: i64) {
+    pub fn set_clock_offset(&self, node: &Node, seconds: i64) {
         self.with_entry(node, |entry| entry.machine.set_clock_offset(seconds));
     }
 
@@ -343,8 +346,8 @@ impl Network {
 
     /// Separates these nodes from all other nodes until [`heal`](Self::heal), also across their
     /// restarts. A second call replaces the first.
-    pub fn partition<'a>(&self, nodes: impl IntoIterator<Item = &'a TestNode>) {
-        let addresses = nodes.into_iter().map(|node| self.address(node));
+    pub fn partition(&self, nodes: impl IntoIterator<Item: AsRef<Node>>) {
+        let addresses = nodes.into_iter().map(|node| self.address(node.as_ref()));
         self.0.transport.partition(addresses);
     }
 
@@ -355,12 +358,12 @@ impl Network {
 
     /// Separates a node from all other nodes until [`reconnect`](Self::reconnect) or its restart.
     /// The node keeps running.
-    pub fn disconnect(&self, node: &TestNode) {
+    pub fn disconnect(&self, node: &Node) {
         self.0.transport.disconnect(self.address(node));
     }
 
     /// Reverts [`disconnect`](Self::disconnect).
-    pub fn reconnect(&self, node: &TestNode) {
+    pub fn reconnect(&self, node: &Node) {
         self.0.transport.reconnect(self.address(node));
     }
 
@@ -425,10 +428,10 @@ impl Network {
     }
 
     /// Starts the process of an entry, and waits for its first attempt to join.
-    async fn boot_and_join(&self, address: SocketAddr) -> Result<TestNode, SpawnError> {
+    async fn boot_and_join(&self, address: SocketAddr) -> Result<Node, SpawnError> {
         let starting = self.0.starting.lock().await;
         let node = self
-            .boot(address, self.oldest_running(), spawn_boxed)
+            .boot(address, self.oldest_running(), Builder::spawn_with)
             .await?;
         drop(starting);
         // A node that cannot join keeps trying.
@@ -437,12 +440,12 @@ impl Network {
     }
 
     /// Starts the process of an entry. Bootstrap nodes of its builder replace `default_bootstrap`.
-    async fn boot<F: Future<Output = Result<TestNode, SpawnError>>>(
+    async fn boot<F: Future<Output = Result<Node, SpawnError>>>(
         &self,
         address: SocketAddr,
         default_bootstrap: Vec<SocketAddr>,
         spawn: impl FnOnce(Builder, Keypair, MemoryTransport) -> F,
-    ) -> Result<TestNode, SpawnError> {
+    ) -> Result<Node, SpawnError> {
         let entry = self.entries()[&address].clone();
         let mut builder = entry
             .builder
@@ -465,8 +468,7 @@ impl Network {
     /// The addresses of the first servers that still run.
     fn oldest_running(&self) -> Vec<SocketAddr> {
         let entries = self.entries();
-        let is_usable =
-            |node: &TestNode| !node.is_client() && node.stopped().now_or_never().is_none();
+        let is_usable = |node: &Node| !node.is_client() && node.stopped().now_or_never().is_none();
         let mut running = Vec::from_iter(
             entries
                 .iter()
@@ -480,17 +482,12 @@ impl Network {
             .collect()
     }
 
-    fn with_entry<T>(&self, node: &TestNode, change: impl FnOnce(&mut Entry) -> T) -> T {
+    fn with_entry<T>(&self, node: &Node, change: impl FnOnce(&mut Entry) -> T) -> T {
         let mut entries = self.entries();
         let entry = entries
-            .get_mut(&node.local().address)
-            .filter(|entry| node.environment().is_of(&*entry.machine));
+            .get_mut(&socket_of(node))
+            .filter(|entry| node.inner.environment.is_of(&*entry.machine));
         change(entry.expect("the node must belong to this network"))
-    }
-
-    /// The address of a node, which must belong to this network.
-    fn address(&self, node: &TestNode) -> SocketAddr {
-        self.with_entry(node, |_| node.local().address)
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Entry>> {
@@ -507,14 +504,9 @@ impl std::fmt::Debug for Network {
     }
 }
 
-/// Compiles the node in this crate, so that it is optimised if the dependencies of a test are.
-#[inline(never)]
-fn spawn_boxed(
-    builder: Builder,
-    keypair: Keypair,
-    transport: MemoryTransport,
-) -> BoxFuture<'static, Result<TestNode, SpawnError>> {
-    Box::pin(builder.spawn_with(keypair, transport))
+/// The one socket of a node on the transport in memory.
+fn socket_of(node: &Node) -> SocketAddr {
+    node.local().address.sockets()[0]
 }
 
 /// A public address. The first 20,480 nodes have a /16 of their own, and further nodes a /24.

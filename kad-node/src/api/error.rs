@@ -124,6 +124,10 @@ pub(super) async fn unknown_method() -> Problem {
     Problem::new(Code::UnknownMethod, "the route does not have this method")
 }
 
+#[deny(
+    clippy::wildcard_enum_match_arm,
+    reason = "each variant needs its own code"
+)]
 impl From<NodeError> for Problem {
     fn from(error: NodeError) -> Self {
         let problem = |code| Self::new(code, ErrorChain(&error));
@@ -180,6 +184,7 @@ impl From<NodeError> for Problem {
             }
             NodeError::Panicked(_) => problem(Code::Internal),
             NodeError::Store(_) => problem(Code::StoreFailed).with_hint(STORE_REMEDY),
+            _ => problem(Code::Internal),
         }
     }
 }
@@ -207,9 +212,14 @@ pub(super) const fn join_remedy(error: &JoinError) -> &'static str {
              --bootstrap HOST:PORT"
         }
         JoinError::Stopped => "start it again",
+        _ => "'kad-node status' says what to do",
     }
 }
 
+#[deny(
+    clippy::wildcard_enum_match_arm,
+    reason = "each variant needs its own code"
+)]
 impl From<PutFileError> for Problem {
     fn from(error: PutFileError) -> Self {
         let detail = ErrorChain(&error).to_string();
@@ -234,10 +244,15 @@ impl From<PutFileError> for Problem {
             PutFileError::MaxValueTooSmall { .. } => Self::new(Code::NetworkLimit, detail),
             PutFileError::Lost { .. } => Self::new(Code::TooFewCopies, detail),
             PutFileError::TooLarge => Self::new(Code::TooLarge, detail),
+            _ => Self::new(Code::Internal, detail),
         }
     }
 }
 
+#[deny(
+    clippy::wildcard_enum_match_arm,
+    reason = "each variant needs its own code"
+)]
 impl From<GetFileError> for Problem {
     fn from(error: GetFileError) -> Self {
         use GetFileError as Error;
@@ -274,6 +289,7 @@ impl From<GetFileError> for Problem {
             Error::TooLarge { .. } => Self::new(Code::TooLarge, detail),
             Error::DiskFull { .. } => Self::new(Code::NoSpace, detail),
             Error::Write(_) | Error::Target { .. } => Self::new(Code::Internal, detail),
+            _ => Self::new(Code::Internal, detail),
         }
     }
 }
@@ -293,6 +309,10 @@ impl From<DirectoryError> for Problem {
     }
 }
 
+#[deny(
+    clippy::wildcard_enum_match_arm,
+    reason = "each variant needs its own code"
+)]
 impl From<PinError> for Problem {
     fn from(error: PinError) -> Self {
         match error {
@@ -353,6 +373,7 @@ impl From<PinError> for Problem {
                  rm KEY'",
             ),
             PinError::Node(error) => error.into(),
+_ => Self::new(Code::Internal, error),
         }
     }
 }

@@ -27,7 +27,7 @@ use kad_core::{Keypair, NodeId};
 
 use super::types::{Problem, Timestamp, WriteQuery, Written};
 use super::{Api, OPENAPI, extract, metrics};
-use crate::{PutOptions, QuicAddress, Stored};
+use crate::{PutOptions, Stored};
 
 /// The largest k of any network.
 const MAX_COPIES: usize = 32;
@@ -169,7 +169,7 @@ impl Api {
         Ok(options.pin(pin).ttl(query.ttl.map_or(default, |ttl| ttl.0)))
     }
 
-    fn written(&self, stored: &Stored<QuicAddress>, owner: NodeId, is_pinned: bool) -> Written {
+    fn written(&self, stored: &Stored, owner: NodeId, is_pinned: bool) -> Written {
         Written {
             key: stored.key.to_string(),
             owner: owner.to_string(),

@@ -12,7 +12,7 @@ use super::Api;
 use super::types::{
     Contact, Health, HealthState, IgnoredAddress, Membership, Mode, NetworkKind, Status, Storage,
 };
-use crate::{DiskSpace, Node, NodeError, NodeStats, QuicAddress, StorageStats};
+use crate::{AppNode, DiskSpace, NodeError, NodeStats, QuicAddress, StorageStats};
 
 /// What the status says about a node that belongs to no network.
 pub const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, run 'kad-node member \
@@ -169,7 +169,7 @@ pub(super) fn short_of_space_warning(records: u64) -> Option<String> {
     })
 }
 
-pub(super) fn mode_of(node: &Node) -> Mode {
+pub(super) fn mode_of(node: &AppNode) -> Mode {
     if node.is_client() {
         Mode::Client
     } else {
@@ -187,7 +187,7 @@ pub(super) fn addresses(address: &QuicAddress) -> Vec<String> {
 }
 
 /// A contact with its name as a member.
-pub(super) fn named(node: &Node, contact: &crate::Contact<QuicAddress>) -> Contact {
+pub(super) fn named(node: &AppNode, contact: &crate::Contact<QuicAddress>) -> Contact {
     Contact {
         name: node
             .members()

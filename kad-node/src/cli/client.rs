@@ -26,7 +26,7 @@ use crate::api::types::{AUTHORITY_HEADER, Code, ISOLATED_HEADER, Problem, TUNNEL
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::failure::Failure;
 use crate::cli::output::warn;
-use crate::secrets;
+use crate::unstable::secrets;
 
 /// The largest page that the API returns.
 pub(crate) const PAGE_SIZE: u16 = 1000;

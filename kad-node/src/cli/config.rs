@@ -25,7 +25,7 @@ use crate::cli::failure::Failure;
 use crate::cli::log::LogFormat;
 use crate::files::Parity;
 use crate::members::JoinFile;
-use crate::{Builder, DEFAULT_NETWORK, Mdns, ModePolicy, NetworkKind, Peer, Scope};
+use crate::{Apps, Builder, DEFAULT_NETWORK, Mdns, ModePolicy, NetworkKind, Peer, Scope};
 
 /// Limit on the size of the file. The example with all its comments has 6 KB.
 const MAX_BYTES: u64 = 1 << 20;
@@ -421,7 +421,6 @@ impl Settings {
                 config.republish_interval = core.republish_interval;
                 config.max_queries = core.max_queries;
             })
-            .parity(self.parity.unwrap_or_default())
             .quic_limits(self.quic())
             .max_subkeys(self.limits.providers_per_key);
         if let Some(kind) = self.network_kind {
@@ -433,10 +432,18 @@ impl Settings {
         if let Some(key) = &self.standalone_key {
             builder = builder.join_standalone(key.clone());
         }
-        if let Some(file) = &self.membership {
-            builder = builder.membership(file.clone());
+        Ok(self.apps().attach(builder))
+    }
+
+    fn apps(&self) -> Apps {
+        let mut apps = Apps::new().parity(self.parity.unwrap_or_default());
+        if let Some(period) = self.undo_period {
+            apps = apps.undo_period(period);
         }
-        Ok(builder)
+        if let Some(file) = &self.membership {
+            apps = apps.membership(file.clone());
+        }
+        apps
     }
 
     /// A node that joins this network. It uses mDNS in the given mode, unless the settings disable

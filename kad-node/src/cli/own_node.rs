@@ -4,26 +4,33 @@ use std::time::Duration;
 
 use kad_core::Keypair;
 
+use crate::SpawnError;
 use crate::api::types::Code;
 use crate::cli::config::Settings;
 use crate::cli::failure::Failure;
 use crate::cli::key::client_key;
 use crate::cli::progress::Progress;
 use crate::cli::signals::Signals;
-use crate::{Builder, Mdns, Mode, ModePolicy, Node};
+use crate::{AppNode, Builder, Mdns, Mode, ModePolicy};
 
 /// Limit on the shutdown of a node. Peers are notified at once; the rest only waits for unanswered
 /// dials.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// Starts a node whose builder comes from the [`Settings`], and so has the applications.
+pub(crate) async fn spawn(builder: Builder) -> Result<AppNode, SpawnError> {
+    let node = builder.spawn().await?;
+    Ok(AppNode::of(node).expect("the settings attach the applications"))
+}
+
 /// Joins the network, or becomes its first server, and runs `work`. A signal cancels the join.
 pub(crate) async fn with_own_node<T>(
     builder: Builder,
-    work: impl AsyncFnOnce(&Node) -> Result<T, Failure>,
+    work: impl AsyncFnOnce(&AppNode) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let join = async {
         let _progress = Progress::waiting("joining the network");
-        let node = builder.spawn().await?;
+        let node = spawn(builder).await?;
         let mut mode = node.mode();
         tokio::select! {
             biased;
@@ -39,8 +46,8 @@ pub(crate) async fn with_own_node<T>(
 
 /// Runs `work` until it ends or the node stops. Then shuts the node down.
 pub(crate) async fn run<T>(
-    node: &Node,
-    work: impl AsyncFnOnce(&Node) -> Result<T, Failure>,
+    node: &AppNode,
+    work: impl AsyncFnOnce(&AppNode) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let result = tokio::select! {
         biased;
@@ -88,6 +95,7 @@ mod tests {
     use kad_net::WireAddress as _;
 
     use super::*;
+    use crate::Node;
 
     #[tokio::test]
     async fn a_command_fails_when_its_node_ends() {
@@ -99,7 +107,7 @@ mod tests {
         let client = local()
             .mode(ModePolicy::Client)
             .bootstrap(first.local().address.sockets()[0]);
-        let outcome = with_own_node(client, async |node: &Node| {
+        let outcome = with_own_node(crate::Apps::new().attach(client), async |node: &AppNode| {
             node.shutdown().await.unwrap();
             std::future::pending::<Result<(), Failure>>().await
         });

@@ -15,7 +15,7 @@ use crate::cli::output::{CommandResult, Output};
 use crate::cli::own_node::{self, client};
 use crate::cli::saved_settings::SavedSettings;
 use crate::members::NameOrId;
-use crate::{Mdns, Node, NodeError, Peer, WireAddress as _};
+use crate::{AppNode, Mdns, NodeError, Peer, WireAddress as _};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  kad-node ping home\n  kad-node ping 192.0.2.7:4000")]
@@ -76,10 +76,8 @@ pub(crate) async fn execute(Args { target, network }: Args) -> CommandResult {
     resolved.map_err(|reason| {
         Failure::usage(ErrorChain(&reason)).with_hint("check the name, or give an IP address")
     })?;
-    let node = client(settings.network_builder()?, client_key(None)?)
-        .mdns(Mdns::Off)
-        .spawn()
-        .await?;
+    let builder = client(settings.network_builder()?, client_key(None)?).mdns(Mdns::Off);
+    let node = own_node::spawn(builder).await?;
     own_node::run(&node, async |node| ping(node, &peer).await).await
 }
 
@@ -101,7 +99,7 @@ async fn ping_member(client: &Client, target: Target) -> CommandResult {
     }
 }
 
-async fn ping(node: &Node, peer: &Peer) -> CommandResult {
+async fn ping(node: &AppNode, peer: &Peer) -> CommandResult {
     // The handshake comes first, so that the ping takes one round trip.
     let hint = "check the address, that the node is running, and that --network is the same; a \
                 member answers only members";

@@ -37,9 +37,10 @@ use crate::cli::key::client_key;
 use crate::cli::log::Log;
 use crate::cli::member;
 use crate::cli::output::{CommandResult, Output};
+use crate::cli::own_node;
 use crate::cli::saved_settings::{self, SavedSettings};
 use crate::cli::signals::{Signals, catch_signal};
-use crate::{Backend, DenyList, JoinError, Node, SpawnError};
+use crate::{AppNode, Backend, DenyList, JoinError, SpawnError};
 
 /// Open files for four listeners with 2,048 connections each, the store and tunnels. macOS allows
 /// no more.
@@ -98,7 +99,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         tasks.spawn(serve(socket, api.router()));
     }
     let addresses = listeners.serve(&api, settings, &mut tasks);
-    tasks.spawn(systemd::report_running(node.clone()));
+    tasks.spawn(systemd::report_running(node.clone().into()));
     tasks.spawn(watch_joining(node.clone()));
     tasks.spawn(reload(node.clone(), settings.deny.clone(), hangup));
     let first_lines = tokio::spawn(print(announce(&node, settings, data, addresses)));
@@ -150,7 +151,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     Ok(Output::default())
 }
 
-fn duplicate_key(node: &Node) -> Failure {
+fn duplicate_key(node: &AppNode) -> Failure {
     let failure = Failure::usage("another running process uses the key of this node");
     failure
         .with_hint("to move the node here, stop that process first")
@@ -195,7 +196,7 @@ async fn spawn(
     args: &Args,
     start: &Start,
     backend: Option<Arc<dyn Backend>>,
-) -> Result<Node, Failure> {
+) -> Result<AppNode, Failure> {
     let settings = &start.settings;
     let data = start.data.as_ref();
     let saved_key = match data {
@@ -221,11 +222,13 @@ async fn spawn(
     } else if store.is_none() {
         tracing::info!("there is no data directory: identity, records and contacts are not saved");
     }
-    let node = builder.spawn().await.map_err(|error| match error {
-        // The hints for a `SpawnError` are about the data directory.
-        SpawnError::Store(error) if store.is_some() => Failure::from(error),
-        error => error.into(),
-    })?;
+    let node = own_node::spawn(builder)
+        .await
+        .map_err(|error| match error {
+            // The hints for a `SpawnError` are about the data directory.
+            SpawnError::Store(error) if store.is_some() => Failure::from(error),
+            error => error.into(),
+        })?;
     if let Some(data) = data {
         if let (Some(file), Some(_)) = (&settings.membership, &settings.join) {
             let saved = member::files::save(file, data);
@@ -273,7 +276,7 @@ async fn print(output: Output) {
 /// Waits for `stop`. If the node stops before, or one of the daemon's `tasks` panics, the command
 /// fails, so that a service manager restarts it.
 async fn wait_for_stop<T>(
-    node: &Node,
+    node: &AppNode,
     tasks: &mut JoinSet<()>,
     stop: impl Future<Output = T>,
 ) -> Result<T, Failure> {
@@ -303,7 +306,7 @@ async fn first_panic(tasks: &mut JoinSet<()>) -> Option<task::JoinError> {
 }
 
 /// Logs once if there is no node to join. The node logs everything else itself.
-async fn watch_joining(node: Node) {
+async fn watch_joining(node: AppNode) {
     if node.is_standalone() {
         tracing::info!("{STANDALONE_HINT}");
         return;
@@ -315,7 +318,7 @@ async fn watch_joining(node: Node) {
 }
 
 /// Reloads the deny list on SIGHUP. An invalid file changes nothing.
-async fn reload(node: Node, deny: Option<PathBuf>, mut hangup: Signal) {
+async fn reload(node: AppNode, deny: Option<PathBuf>, mut hangup: Signal) {
     while hangup.recv().await.is_some() {
         let Some(path) = deny.clone() else {
             tracing::info!(
@@ -349,19 +352,18 @@ mod tests {
     use crate::Mdns;
 
     use super::*;
+    use crate::Node;
 
-    async fn start() -> Node {
-        Node::builder()
+    async fn start() -> AppNode {
+        let builder = Node::builder()
             .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
             .port_mapping(false)
-            .mdns(Mdns::Off)
-            .spawn()
-            .await
-            .unwrap()
+            .mdns(Mdns::Off);
+        crate::Apps::new().spawn(builder).await.unwrap()
     }
 
     /// The failure of a daemon that gets no signal for a minute.
-    async fn failure_of(node: &Node, mut tasks: JoinSet<()>) -> Failure {
+    async fn failure_of(node: &AppNode, mut tasks: JoinSet<()>) -> Failure {
         let signal = tokio::time::sleep(Duration::from_secs(60));
         wait_for_stop(node, &mut tasks, signal).await.unwrap_err()
     }

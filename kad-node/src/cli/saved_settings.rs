@@ -7,6 +7,7 @@ use std::{fs, io};
 use kad_core::Keypair;
 use serde::{Deserialize, Serialize};
 
+use crate::AppNode;
 use crate::api::MEMBER_FILE;
 use crate::api::types::Code;
 use crate::cli::config::keys::{Keys, is_part_of};
@@ -14,7 +15,7 @@ use crate::cli::config::{KindSetting, Settings};
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::failure::Failure;
 use crate::members::JoinFile;
-use crate::{Node, secrets};
+use crate::unstable::secrets;
 
 const FILE_NAME: &str = "settings.toml";
 
@@ -129,7 +130,7 @@ impl SavedSettings {
     ///
     /// No URL with a password gets here: a store refuses to open with such a URL.
     pub(crate) fn save(
-        node: &Node,
+        node: &AppNode,
         settings: &Settings,
         changes: &Changes,
         previous: Option<&Self>,

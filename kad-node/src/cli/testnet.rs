@@ -18,7 +18,7 @@ use serde::Serialize;
 use self::content::Content;
 use self::network::{Holders, Network};
 use self::route::Route;
-use crate::Node;
+use crate::AppNode;
 use crate::cli::failure::Failure;
 use crate::cli::format::counted;
 use crate::cli::output::{self, CommandResult, Output};
@@ -195,7 +195,7 @@ async fn store(network: &Network, content: &Content) -> Result<Key, Failure> {
 }
 
 /// Returns the number of hops to the closest node.
-async fn look_up(reader: &Node, key: Key) -> Result<usize, Failure> {
+async fn look_up(reader: &AppNode, key: Key) -> Result<usize, Failure> {
     let step = Step::begin("3. A lookup closes in on the key (FIND_NODE)").await?;
     let route = Route::trace(reader, key).await?;
     step.end(route.to_string()).await?;
@@ -227,7 +227,7 @@ async fn kill(
     Ok((stored, surviving))
 }
 
-async fn read(reader: &Node, content: &Content, key: Key) -> Result<(), Failure> {
+async fn read(reader: &AppNode, content: &Content, key: Key) -> Result<(), Failure> {
     let step = Step::begin("5. The value is read (FIND_VALUE)").await?;
     content.verify(reader, key).await?;
     step.end(format!(

@@ -211,7 +211,7 @@ impl MutableRecord {
         }
     }
 
-    fn client(&self, number: usize, node: &Node) -> Client<QuicAddress> {
+    fn client(&self, number: usize, node: &Node) -> Client {
         Client::new(number, node, &self.owner, &self.history)
     }
 

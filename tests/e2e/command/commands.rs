@@ -37,7 +37,13 @@ fn a_key_file_is_never_overwritten_and_its_secret_never_printed() {
     );
     let shown = run(&["admin", "key", "show", path(&file)]).text();
     assert!(shown.contains(&text(&made["id"])) && shown.contains(&text(&made["public_key"])));
-    assert!(!shown.contains(secret.trim().trim_start_matches(kad_node::secrets::PREFIX)));
+    assert!(
+        !shown.contains(
+            secret
+                .trim()
+                .trim_start_matches(kad_node::unstable::secrets::PREFIX)
+        )
+    );
 
     let sentence = run(&["admin", "key", "new", "--json", "--out", path(&file)]).failure(2);
     assert!(sentence.contains("never overwritten"), "{sentence}");

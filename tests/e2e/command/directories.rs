@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use kad_node::secrets::PREFIX;
+use kad_node::unstable::secrets::PREFIX;
 use nix::sys::signal::Signal;
 
 use crate::command::process::{Daemon, finish, http, kad_node, noise, path, run, text, until};

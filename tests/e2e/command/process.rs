@@ -248,7 +248,10 @@ impl Daemon {
     pub(crate) fn spawn(command: &mut Command) -> Self {
         let mut child = command
             .arg("--json")
-            .env("RUST_LOG", "info,kad_node=debug")
+            .env(
+                "RUST_LOG",
+                "info,kad_dht=debug,kad_apps=debug,kad_node=debug",
+            )
             .spawn()
             .unwrap();
         let stdout = read_lines(child.stdout.take().unwrap());

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use kad_core::record::mutable_key;
 use kad_core::{Key, Keypair};
-use kad_net::WireAddress;
 use kad_node::{MutableOptions, Node, NodeError, PutOptions, Stored};
 
 use crate::history::check::{Action, History, Version, WriteResult};
@@ -20,21 +19,16 @@ pub(crate) fn key_of(owner: &Keypair) -> Key {
     mutable_key(owner.node_id(), SALT)
 }
 
-pub(crate) struct Client<A> {
+pub(crate) struct Client {
     number: usize,
-    node: Node<A>,
+    node: Node,
     owner: Keypair,
     history: Arc<History>,
 }
 
-impl<A: WireAddress> Client<A> {
+impl Client {
     /// The history distinguishes clients by their numbers.
-    pub(crate) fn new(
-        number: usize,
-        node: &Node<A>,
-        owner: &Keypair,
-        history: &Arc<History>,
-    ) -> Self {
+    pub(crate) fn new(number: usize, node: &Node, owner: &Keypair, history: &Arc<History>) -> Self {
         Self {
             number,
             node: node.clone(),
@@ -88,7 +82,7 @@ impl<A: WireAddress> Client<A> {
         began: u64,
         version: Version,
         expected: Option<u64>,
-        outcome: &Result<Stored<A>, NodeError>,
+        outcome: &Result<Stored, NodeError>,
     ) -> WriteResult {
         let result = match outcome.as_ref().map_err(NodeError::reason) {
             Ok(_) => WriteResult::Acknowledged,

@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use futures::future::{join, join_all};
 use futures::stream::{BoxStream, StreamExt as _};
 use kad_core::{Keypair, Parameters};
-use kad_node::testing::{self, Network, TestNode};
+use kad_node::testing::{self, Network};
 use kad_node::{Change, KvOptions, MutableOptions, Node, NodeError, WatchOptions, mutable_key};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -31,7 +31,7 @@ struct World {
     subject: Subject,
     network: Network,
     /// Each node with its number in the history. A restarted node is a new client.
-    clients: Vec<(usize, TestNode)>,
+    clients: Vec<(usize, Node)>,
     history: Arc<History>,
     owner: Keypair,
 }
@@ -99,7 +99,7 @@ impl World {
     }
 
     /// The live versions that a watch reports.
-    fn watch(&self, node: &TestNode) -> BoxStream<'static, Result<Option<u64>, NodeError>> {
+    fn watch(&self, node: &Node) -> BoxStream<'static, Result<Option<u64>, NodeError>> {
         fn live<T>(change: Change<T>, version: fn(T) -> u64) -> Option<u64> {
             match change {
                 Change::Written(value) => Some(version(value)),

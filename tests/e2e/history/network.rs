@@ -1,13 +1,13 @@
 //! Nodes in virtual time, and clients that write and read one record through them and record the
 //! history.
 
-use std::net::SocketAddr;
+use crate::support::socket;
 use std::sync::Arc;
 
 use futures::future::join_all;
 use kad_core::{Distance, Duration, Keypair, Parameters};
 use kad_node::Node;
-use kad_node::testing::{Network, TestNode};
+use kad_node::testing::Network;
 use kad_store::store::PutRule;
 
 use crate::history::check::History;
@@ -22,7 +22,7 @@ const MAX_ROUNDS: usize = 30;
 /// A network, and the history of one record of it.
 pub(crate) struct World {
     pub(crate) network: Network,
-    pub(crate) nodes: Vec<TestNode>,
+    pub(crate) nodes: Vec<Node>,
     pub(crate) history: Arc<History>,
     owner: Keypair,
 }
@@ -67,7 +67,7 @@ impl World {
     }
 
     /// A client that acts through one of the nodes.
-    pub(crate) fn client(&self, node: usize) -> Client<SocketAddr> {
+    pub(crate) fn client(&self, node: usize) -> Client {
         Client::new(node, &self.nodes[node], &self.owner, &self.history)
     }
 
@@ -79,7 +79,7 @@ impl World {
     /// Makes a node join again through another one.
     pub(crate) async fn rejoin(&self, node: usize, other: usize) {
         self.nodes[node]
-            .bootstrap(&[self.nodes[other].local().address.into()])
+            .bootstrap(&[socket(&self.nodes[other]).into()])
             .await
             .unwrap();
     }
@@ -89,7 +89,7 @@ impl World {
     pub(crate) async fn converge(&self, nodes: impl Iterator<Item = usize>) -> u64 {
         // Each read reaches only some of the holders and repairs in the background, so it may take
         // more than one.
-        let clients: Vec<Client<SocketAddr>> = nodes.map(|node| self.client(node)).collect();
+        let clients: Vec<Client> = nodes.map(|node| self.client(node)).collect();
         let mut before = Vec::new();
         for _ in 0..MAX_ROUNDS {
             let quiescent_from = self.history.now();

@@ -1,15 +1,16 @@
 //! Which addresses from peers a node uses, and the default space of its store.
 
+use crate::support::socket;
 use std::net::SocketAddr;
 
 use kad_core::Key;
-use kad_node::testing::{self, Network, TestNode};
+use kad_node::testing::{self, Network};
 use kad_node::{Builder, DiskSpace, NetworkKind, Node, Scope};
 
 const PUBLIC: [u8; 4] = [8, 8, 8, 8];
 const PRIVATE: [u8; 4] = [10, 0, 0, 1];
 
-async fn start(network: &Network, ip: [u8; 4], builder: Builder) -> TestNode {
+async fn start(network: &Network, ip: [u8; 4], builder: Builder) -> Node {
     let node = network.spawn_at((ip, 4000).into(), builder).await.unwrap();
     // The first node has no bootstrap node.
     let _ = node.joined().await;
@@ -22,8 +23,8 @@ fn a_public_peer_cannot_direct_a_node_at_a_private_address_unless_that_is_allowe
         let through_public = || Node::builder().bootstrap(SocketAddr::from((PUBLIC, 4000)));
         let public = start(&network, PUBLIC, Node::builder()).await;
         let private = start(&network, PRIVATE, through_public()).await;
-        public.ping(*private.local()).await.unwrap();
-        let finds_private = async |node: &TestNode| {
+        public.ping(private.local().clone()).await.unwrap();
+        let finds_private = async |node: &Node| {
             let closest = node.closest(Key::default()).await.unwrap();
             closest.contacts.contains(private.local())
         };
@@ -40,7 +41,7 @@ fn a_public_peer_cannot_direct_a_node_at_a_private_address_unless_that_is_allowe
             .iter()
             .map(|it| (it.address, it.returned_by))
             .collect();
-        assert_eq!(ignored, [(private.local().address, public.local().address)]);
+        assert_eq!(ignored, [(socket(&private), socket(&public))]);
 
         let trusting = start(&network, [10, 0, 0, 3], through_public().scope(Scope::Any)).await;
         assert!(finds_private(&trusting).await);

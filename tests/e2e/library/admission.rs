@@ -5,6 +5,7 @@
 #[path = "../../../kad-node/examples/stakes.rs"]
 mod stakes;
 
+use crate::support::{contact, socket};
 use std::future::{pending, ready};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use kad_net::wire::admission::{Introduce, Introduction};
-use kad_node::testing::{self, Network, TestNode};
+use kad_node::testing::{self, Network};
 use kad_node::{
     Access, Applicant, Builder, Bytes, CallError, ConnectionError, Key, MAX_METADATA, ModePolicy,
     Node, NodeId, PeerRule, Protocol, PutOptions, Transport as _,
@@ -20,7 +21,7 @@ use kad_node::{
 use tokio::time::{sleep, timeout};
 
 use self::stakes::{FULL_STAKE, Stakes};
-use super::support::{
+use crate::support::{
     MINUTE, Messages, copies, eventually, has_contact, join, keypair, on_loopback,
 };
 
@@ -43,7 +44,7 @@ fn with_role(builder: Builder, role: &'static str) -> Builder {
     builder.handler(echo(), |call| ready(Some(call.payload)))
 }
 
-async fn staker(network: &Network, stakes: &Stakes, number: u16) -> TestNode {
+async fn staker(network: &Network, stakes: &Stakes, number: u16) -> Node {
     stakes.set(keypair(number).node_id(), FULL_STAKE);
     let builder = stakes::builder(stakes, keypair(number));
     let node = network.start(builder).await.unwrap();
@@ -89,7 +90,7 @@ fn a_peer_that_loses_its_stake_is_evicted_and_a_new_staker_is_admitted() {
             let copies = copies(&nodes, key).await;
             assert!(copies >= 20, "{copies}");
         }
-        assert!(losers[0].ping(*nodes[0].local()).await.is_err());
+        assert!(losers[0].ping(nodes[0].local().clone()).await.is_err());
         let written = losers[1].put("by a client", PutOptions::default()).await;
         assert!(nodes[0].get(written.unwrap().key).await.unwrap().is_some());
 
@@ -117,7 +118,7 @@ fn a_network_without_a_rule_needs_no_extra_round_trip() {
             let address = ([203, 0, 113, 1], 4000).into();
             let second = network.spawn_at(address, builder).await.unwrap();
             let began = network.elapsed();
-            second.ping(*first.local()).await.unwrap();
+            second.ping(first.local().clone()).await.unwrap();
             let requests = messages.take_requests(&second);
             let introductions = requests.get(&INTRODUCE).copied();
             (
@@ -183,8 +184,8 @@ fn a_refused_peer_cannot_see_the_metadata_of_a_node_that_requires_a_proof() {
         });
         let stranger = Node::builder().metadata("curious").proof("guess");
         let stranger = network.spawn_at(address, stranger).await.unwrap();
-        assert!(stranger.ping(*nodes[0].local()).await.is_err());
-        assert!(nodes[0].ping(*stranger.local()).await.is_err());
+        assert!(stranger.ping(nodes[0].local().clone()).await.is_err());
+        assert!(nodes[0].ping(stranger.local().clone()).await.is_err());
         assert!(!is_leaked.load(Relaxed));
     });
 }
@@ -243,7 +244,7 @@ fn admitted_peers_are_served_while_1000_peers_are_refused_or_make_the_rule_hang_
                 network.add_transport(keypair(number).node_id(), (host, 4000 + number).into());
             let metadata = vec![b"rrhp"[usize::from(number % 4)]; MAX_METADATA];
             let frame = Introduce::Metadata(metadata.into()).encode().unwrap();
-            let victim = *nodes[0].local();
+            let victim = contact(&nodes[0]);
             let refusals = refusals.clone();
             tokio::spawn(async move {
                 loop {
@@ -311,12 +312,12 @@ fn a_restarted_node_and_its_peers_admit_each_other_again() {
         let builder = with_role(Node::builder(), "full");
         let nodes = network.start_many(3, builder).await.unwrap();
         network.crash(&nodes[2]).await;
-        let address = nodes[2].local().address;
+        let address = socket(&nodes[2]);
         let builder = with_role(Node::builder(), "full").keypair(nodes[2].keypair().clone());
         let restarted = network.spawn_at(address, builder).await.unwrap();
         // The peer still has its verdict, and the new process has none.
-        nodes[0].ping(*restarted.local()).await.unwrap();
-        restarted.ping(*nodes[1].local()).await.unwrap();
+        nodes[0].ping(restarted.local().clone()).await.unwrap();
+        restarted.ping(nodes[1].local().clone()).await.unwrap();
     });
 }
 
@@ -414,7 +415,7 @@ fn a_peer_that_moves_to_another_host_is_judged_again() {
                 .spawn_at((host, 4000).into(), builder)
                 .await
                 .unwrap();
-            assert_eq!(peer.ping(*server.local()).await.is_ok(), is_served);
+            assert_eq!(peer.ping(server.local().clone()).await.is_ok(), is_served);
             network.crash(&peer).await;
         }
     });
@@ -435,7 +436,7 @@ fn a_peer_that_keeps_changing_its_role_causes_at_most_one_repair_a_minute() {
         for role in ["full", "client"].repeat(60) {
             let builder = with_role(Node::builder(), role).keypair(keypair(1));
             let peer = network.spawn_at(address, builder).await.unwrap();
-            peer.ping(*victim.local()).await.unwrap();
+            peer.ping(victim.local().clone()).await.unwrap();
             network.sleep(Duration::from_secs(5)).await;
         }
         let repairs = repairs().await - before;

@@ -13,16 +13,16 @@ mod kv_shell;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use kad_node::testing::{self, Network, TestNode};
+use kad_node::testing::{self, Network};
 use kad_node::{
     Builder, Checked, ModePolicy, Node, PutOptions, RecordType, RecordTypeId, UnixTime,
 };
 
 use self::authorities::{Authority, AuthorityRecord, Chain};
 use self::cells::Cell;
-use super::support::{HOUR, MINUTE, eventually_within, with_k};
+use crate::support::{HOUR, MINUTE, eventually_within, with_k};
 
-async fn held(node: &TestNode) -> usize {
+async fn held(node: &Node) -> usize {
     node.local_records(None).count().await
 }
 
@@ -130,7 +130,7 @@ fn an_authority_in_client_mode_is_reached_by_its_id() {
 
 /// The requests and the bytes of repair that all nodes cause in an idle hour. It is the median of five
 /// hours, as a node also counts its copies twice a day.
-async fn idle_traffic(network: &Network, nodes: &[TestNode]) -> [u64; 2] {
+async fn idle_traffic(network: &Network, nodes: &[Node]) -> [u64; 2] {
     let mut totals = Vec::new();
     for hour in 0..=5 {
         if hour > 0 {

@@ -1,5 +1,6 @@
 //! Bans of ids and subnets.
 
+use crate::support::socket;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use kad_node::{
 };
 use tokio::time::timeout;
 
-use super::support::{
+use crate::support::{
     HOUR, MINUTE, copies, eventually_within, has_contact, join, keypair, on_loopback, with_k,
 };
 
@@ -30,12 +31,12 @@ fn repair_replaces_the_copies_of_a_banned_peer_which_returns_when_the_ban_ends()
         assert_eq!(copies(&nodes, stored.key).await, 3);
 
         for (number, node) in nodes.iter().enumerate() {
-            let subnet = Subnet::new(banned.local().address.ip(), 24).unwrap();
+            let subnet = Subnet::new(socket(&banned).ip(), 24).unwrap();
             let targets: [BanTarget; 2] = [banned.id().into(), subnet.into()];
             let ban = node.ban(targets[number % 2], HOUR).await.unwrap();
             assert_eq!(node.bans(), [ban]);
             assert!(!has_contact(node, banned.id()).await);
-            assert!(banned.ping(*node.local()).await.is_err());
+            assert!(banned.ping(node.local().clone()).await.is_err());
         }
         network.sleep(MINUTE).await;
         assert!(copies(&nodes, stored.key).await >= 4);
@@ -60,7 +61,7 @@ fn a_ban_outlasts_a_crash_until_it_is_lifted() {
         network.crash(&nodes[1]).await;
         let node = network.restart(&nodes[1]).await.unwrap();
         assert_eq!(node.bans(), [ban]);
-        let pinged = nodes[2].ping(*node.local()).await;
+        let pinged = nodes[2].ping(node.local().clone()).await;
         assert!(
             matches!(pinged, Err(NodeError::Query(QueryError::NotAdmitted))),
             "{pinged:?}"
@@ -72,7 +73,7 @@ fn a_ban_outlasts_a_crash_until_it_is_lifted() {
 
         assert!(node.unban(nodes[2].id()).await.unwrap());
         assert!(!node.unban(nodes[2].id()).await.unwrap());
-        nodes[2].ping(*node.local()).await.unwrap();
+        nodes[2].ping(node.local().clone()).await.unwrap();
     });
 }
 
@@ -93,7 +94,7 @@ fn a_node_on_the_deny_list_of_all_others_gets_no_copies() {
         assert_eq!(copies(&denied, stored.key).await, 0);
 
         nodes[0].set_deny_list(DenyList::default()).await.unwrap();
-        denied[0].ping(*nodes[0].local()).await.unwrap();
+        denied[0].ping(nodes[0].local().clone()).await.unwrap();
     });
 }
 

@@ -16,7 +16,7 @@ use kad_node::{Builder, CallError, Key, MAX_CALL_BYTES, ModePolicy, Node, Protoc
 use tokio::sync::watch;
 
 use self::pieces::Cache;
-use super::support::{MINUTE, Messages, eventually, join, keypair, noise, on_loopback};
+use crate::support::{MINUTE, Messages, eventually, join, keypair, noise, on_loopback};
 
 const CALL: u8 = 0x0a;
 
@@ -200,7 +200,7 @@ fn hanging_calls_from_one_subnet_block_neither_the_handler_nor_the_dht() {
             network.sleep(Duration::from_secs(1)).await;
             let began = network.elapsed();
             assert_eq!(nodes[2].call(server, &slow, "hi").await.unwrap(), "hi");
-            nodes[2].ping(*server).await.unwrap();
+            nodes[2].ping(server.clone()).await.unwrap();
             assert!(network.elapsed() - began < Duration::from_secs(1));
         };
         let (results, ()) = tokio::join!(flood, honest);

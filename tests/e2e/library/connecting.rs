@@ -161,7 +161,7 @@ async fn a_peer_that_restarted_at_another_address_is_found_by_its_new_peer_recor
     drop(connect(&dialler, &target, "test/1").await);
     let old_address = target.local().address.clone();
     // A power failure leaves its peer record unchanged, which `dialler` has just cached.
-    assert!(target.blackhole());
+    assert!(kad_node::unstable::Internals::of(&target).blackhole());
     let (target, _listener) = start_target().await;
     assert_ne!(target.local().address, old_address);
     // Less than the lifetime of the cached peer record.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kad_core::QueryError;
 use kad_node::{CrawlOptions, NodeError, testing};
 
-use super::support::with_k;
+use crate::support::with_k;
 
 /// Small buckets, so that no node knows all others.
 const K: u16 = 8;

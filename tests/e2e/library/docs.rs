@@ -12,7 +12,7 @@ use kad_core::raw::Config;
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{NatConfig, QuicLimits};
 use kad_node::files::{GetFileOptions, PutFileOptions};
-use kad_node::{CrawlOptions, KvOptions, MutableOptions, Node, PutOptions};
+use kad_node::{Apps, CrawlOptions, KvOptions, MutableOptions, Node, PutOptions};
 use kad_store::{Limits, RedbConfig};
 
 #[test]
@@ -39,16 +39,11 @@ fn every_default_matches_its_documented_value() {
         "duplicate_type",
         "environment",
         "closed_network",
-        "application_settings",
+        "applications",
     ] {
         settings.remove(&format!("Builder.{internal}"));
     }
-    // These are among the `application_settings`.
-    for setting in ["Builder.membership", "Builder.parity"] {
-        settings.insert(setting.to_owned(), "none".to_owned());
-    }
-    let undo_period = format!("{:?}", kad_node::files::DEFAULT_UNDO_PERIOD);
-    settings.insert("Builder.undo_period".to_owned(), undo_period);
+    flatten(&mut settings, &Apps::new(), &[]);
     flatten(&mut settings, &PutOptions::default(), &[]);
     flatten(&mut settings, &MutableOptions::default(), &["put"]);
     flatten(&mut settings, &KvOptions::default(), &[]);

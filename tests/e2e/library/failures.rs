@@ -1,5 +1,6 @@
 //! A node stops and says why if one of its tasks fails, and errors keep their causes.
 
+use crate::support::apps::{app, with_apps};
 use std::error::Error as _;
 use std::io;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ fn faulty(
             }
         },
     };
-    (Node::builder().store(backend), is_faulty)
+    (with_apps(Node::builder()).store(backend), is_faulty)
 }
 
 #[tokio::test]
@@ -59,7 +60,7 @@ fn a_panic_in_the_task_of_an_application_stops_the_node() {
 
     impl tracing::Subscriber for PanicsAtWarnings {
         fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
-            metadata.target() == "kad_node::services" && *metadata.level() == tracing::Level::WARN
+            metadata.target() == "kad_apps::services" && *metadata.level() == tracing::Level::WARN
         }
 
         fn event(&self, _: &tracing::Event<'_>) {
@@ -136,7 +137,7 @@ fn a_panic_in_a_read_fails_only_that_request() {
         network.sleep(Duration::from_secs(60)).await;
         is_faulty.store(true, Ordering::SeqCst);
         node.get(stored.key).await.unwrap_err();
-        let listed = node.pins().list(PinFilter::All, None, 1).await;
+        let listed = app(node.clone()).pins().list(PinFilter::All, None, 1).await;
         assert!(matches!(listed, Err(NodeError::Panicked(message)) if message == "unreadable"));
         is_faulty.store(false, Ordering::SeqCst);
         assert!(node.get(stored.key).await.unwrap().is_some());
@@ -164,7 +165,11 @@ fn errors_of_the_store_and_of_peers_keep_their_causes() {
         assert_eq!(cause.downcast_ref(), Some(&MemoryError::Unreachable));
 
         is_faulty.store(true, Ordering::SeqCst);
-        let error = node.pins().list(PinFilter::All, None, 1).await.unwrap_err();
+        let error = app(node.clone())
+            .pins()
+            .list(PinFilter::All, None, 1)
+            .await
+            .unwrap_err();
         assert!(error.source().is_some());
         let NodeError::Store(cause) = error else {
             panic!("{error}")

@@ -1,5 +1,6 @@
 //! Peers that try to turn repair against honest nodes.
 
+use crate::support::contact;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -10,10 +11,10 @@ use kad_core::record::{Content, Record};
 use kad_net::memory::MemoryTransport;
 use kad_net::wire::{Codec, Scope};
 use kad_net::{Reply as _, Transport as _};
-use kad_node::testing::{self, Network, TestNode};
+use kad_node::testing::{self, Network};
 use kad_node::{Node, PutOptions};
 
-use super::support::{HOUR, MINUTE, copies, keypair, noise};
+use crate::support::{HOUR, MINUTE, copies, keypair, noise};
 
 /// A peer without a node, in a subnet of its own.
 struct Attacker {
@@ -23,7 +24,7 @@ struct Attacker {
 }
 
 impl Attacker {
-    fn new(network: &Network, number: u8, victim: &TestNode) -> Self {
+    fn new(network: &Network, number: u8, victim: &Node) -> Self {
         let address = SocketAddr::from(([66, number, 0, 1], 4000));
         Self {
             network: network.clone(),
@@ -32,12 +33,12 @@ impl Attacker {
         }
     }
 
-    async fn send(&self, to: &TestNode, is_client: bool, request: &Request) {
+    async fn send(&self, to: &Node, is_client: bool, request: &Request) {
         let frame = self
             .codec
             .encode_request(self.network.now(), is_client, request);
         self.transport
-            .request(to.local(), frame.unwrap())
+            .request(&contact(to), frame.unwrap())
             .await
             .unwrap();
     }

@@ -8,49 +8,47 @@ use std::path::{Path, PathBuf};
 /// A path of modules below the root of the crate.
 type Module = Vec<String>;
 
-/// The top-level modules of `kad-node` in layers. A module imports only modules of earlier layers.
-/// All that `lib.rs` re-exports counts as `dht`.
-const LAYERS: &[&[&str]] = &[
-    &["as_text", "private", "table"],
-    &["atomic_file"],
-    &["secrets"],
-    &["dht"],
-    &["crawl", "members", "testing"],
-    &["files", "services"],
-    &["api", "applications"],
-    &["cli"],
+/// The sources of the libraries. `kad-node/src` has the HTTP API and the CLI.
+const LIBRARIES: [&str; 5] = [
+    "kad-core/src",
+    "kad-net/src",
+    "kad-store/src",
+    "kad-node/dht/src",
+    "kad-node/apps/src",
 ];
 
-/// The files of `kad-node` that serve only real sockets, interfaces, files or clients, or that are
-/// the environment itself.
+/// The modules of the DHT node and of the applications that serve only real sockets, interfaces or
+/// files, or that are the environment itself.
 const OUTSIDE_VIRTUAL_TIME: &[&str] = &[
-    "api",
-    "cli",
-    "dht/connectivity/interfaces",
-    "dht/connectivity/mainline",
-    "dht/connectivity/port_mapping",
-    "dht/environment",
-    "dht/identity",
+    "connectivity/interfaces",
+    "connectivity/mainline",
+    "connectivity/port_mapping",
+    "environment",
+    "identity",
     "files/directory",
     "files/partial_file",
     "services",
 ];
 
+/// The compiler checks the order of the crates. These pairs of modules share a crate.
 #[test]
-fn each_module_of_the_node_imports_only_lower_layers() {
-    let files = source_files("kad-node/src");
-    let layer_of = |name: &str| {
-        let layer = LAYERS.iter().position(|layer| layer.contains(&name));
-        layer.unwrap_or_else(|| panic!("the module {name} has no layer"))
-    };
+fn no_module_imports_a_module_that_is_built_on_it() {
+    let forbidden = [
+        ("kad-node/apps/src", "members", "files"),
+        ("kad-node/apps/src", "members", "services"),
+        ("kad-node/apps/src", "files", "services"),
+        ("kad-node/apps/src", "services", "files"),
+        ("kad-node/src", "api", "cli"),
+    ];
     let mut wrong = BTreeSet::new();
-    for (module, path) in &files {
-        let Some(from) = module.first() else { continue };
-        for import in imports(&fs::read_to_string(path).expect("sources are text")) {
-            let target = resolve(module, import, &files);
-            let to = target.first().map_or("dht", String::as_str);
-            if to != from && layer_of(to) >= layer_of(from) {
-                wrong.insert(format!("{} imports {to}", module.join("/")));
+    for (root, from, to) in forbidden {
+        let files = source_files(root);
+        let is_in = |module: &Module, name| module.first().is_some_and(|first| first == name);
+        for (module, path) in files.iter().filter(|(module, _)| is_in(module, from)) {
+            for import in imports(&fs::read_to_string(path).expect("sources are text")) {
+                if is_in(&resolve(module, import, &files), to) {
+                    wrong.insert(format!("{} imports {to}", module.join("/")));
+                }
             }
         }
     }
@@ -71,7 +69,8 @@ fn a_node_gets_its_clocks_random_numbers_and_threads_from_its_environment() {
         "thread::",
     ];
     let mut found = Vec::new();
-    for (module, path) in source_files("kad-node/src") {
+    let files = ["kad-node/dht/src", "kad-node/apps/src"].map(source_files);
+    for (module, path) in files.into_iter().flatten() {
         let module = module.join("/");
         if OUTSIDE_VIRTUAL_TIME
             .iter()
@@ -96,12 +95,7 @@ fn a_node_gets_its_clocks_random_numbers_and_threads_from_its_environment() {
 #[test]
 fn no_source_files_import_each_other_in_a_cycle() {
     let mut cycles = Vec::new();
-    for root in [
-        "kad-core/src",
-        "kad-net/src",
-        "kad-store/src",
-        "kad-node/src",
-    ] {
+    for root in LIBRARIES.into_iter().chain(["kad-node/src"]) {
         let files = in_cycles(&source_files(root)).into_iter();
         cycles.extend(files.map(|module| format!("{root}/{}", module.join("/"))));
     }
@@ -115,14 +109,8 @@ fn no_source_files_import_each_other_in_a_cycle() {
 /// daemon.
 #[test]
 fn messages_of_the_libraries_name_no_flag_or_command() {
-    for krate in ["kad-core", "kad-net", "kad-store", "kad-node"] {
-        let mut files = source_files(&format!("{krate}/src"));
-        files.retain(|module, _| {
-            module
-                .first()
-                .is_none_or(|name| name != "api" && name != "cli")
-        });
-        for path in files.values() {
+    for root in LIBRARIES {
+        for path in source_files(root).values() {
             let text = fs::read_to_string(path).expect("sources are text");
             let mut code = text
                 .lines()

@@ -1,28 +1,29 @@
 //! Joining, leaving and finding each other again.
 
+use crate::support::socket;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use kad_core::{Key, NodeId};
-use kad_node::testing::{self, Network, TestNode};
+use kad_node::testing::{self, Network};
 use kad_node::{Builder, JoinState, ModePolicy, Node, PutOptions};
 use tokio::time::timeout;
 
-use super::support::{HOUR, MINUTE, eventually_within};
+use crate::support::{HOUR, MINUTE, eventually_within};
 
 /// A node whose only bootstrap node is `first`.
-fn through(first: &TestNode) -> Builder {
-    Node::builder().bootstrap(first.local().address)
+fn through(first: &Node) -> Builder {
+    Node::builder().bootstrap(socket(first))
 }
 
-async fn join(network: &Network, builder: Builder) -> TestNode {
+async fn join(network: &Network, builder: Builder) -> Node {
     let node = network.start(builder).await.unwrap();
     node.joined().await.unwrap();
     node
 }
 
 /// Servers that have joined through the first server a minute ago.
-async fn servers(network: &Network, count: usize) -> Vec<TestNode> {
+async fn servers(network: &Network, count: usize) -> Vec<Node> {
     network.set_latency(Duration::from_millis(1)..=Duration::from_millis(3));
     let mut nodes = vec![network.start(Node::builder()).await.unwrap()];
     for _ in 1..count {
@@ -32,13 +33,13 @@ async fn servers(network: &Network, count: usize) -> Vec<TestNode> {
     nodes
 }
 
-async fn knows(node: &TestNode, id: NodeId) -> bool {
+async fn knows(node: &Node, id: NodeId) -> bool {
     let contacts = node.contacts().await.unwrap();
     contacts.iter().any(|(_, contact)| contact.id == id)
 }
 
 /// How long a new client takes to join, and for a lookup.
-async fn measure_client(network: &Network, first: &TestNode) -> (Duration, Duration) {
+async fn measure_client(network: &Network, first: &Node) -> (Duration, Duration) {
     let began = network.elapsed();
     let client = join(network, through(first).mode(ModePolicy::Client)).await;
     let joined = network.elapsed() - began;
@@ -83,7 +84,7 @@ fn two_partitions_merge_after_their_bootstrap_node_restarted_without_contacts() 
     testing::run(1, async |network| {
         let old = servers(&network, 4).await;
         // Another node at its address has no contacts, so a node that joins through it finds none.
-        let address = old[0].local().address;
+        let address = socket(&old[0]);
         let first = network.spawn_at(address, Node::builder()).await.unwrap();
         let newcomer = join(&network, through(&first)).await;
         assert!(!knows(&newcomer, old[1].id()).await);
@@ -146,8 +147,8 @@ fn a_node_is_found_again_after_a_copy_with_its_key_has_stopped_and_after_it_has_
                 .iter()
                 .find(|(_, contact)| contact.id == original.id());
             assert_eq!(
-                known.map(|(_, contact)| contact.address),
-                Some(original.local().address)
+                known.map(|(_, contact)| contact.address.clone()),
+                Some(original.local().address.clone())
             );
         }
         // A node whose address changes is found at the new one at once.
@@ -160,8 +161,8 @@ fn a_node_is_found_again_after_a_copy_with_its_key_has_stopped_and_after_it_has_
                 .iter()
                 .find(|(_, contact)| contact.id == moved.id());
             assert_eq!(
-                known.map(|(_, contact)| contact.address),
-                Some(moved.local().address)
+                known.map(|(_, contact)| contact.address.clone()),
+                Some(moved.local().address.clone())
             );
         }
     });

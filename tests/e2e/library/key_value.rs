@@ -6,37 +6,39 @@ use futures::future::join_all;
 use kad_core::record::{MAX_CLOCK_SKEW, MAX_KEY, MAX_MUTABLE_VALUE};
 use kad_core::{KeyValueVersion, Parameters};
 use kad_node::files::pins::PinKind;
-use kad_node::testing::{self, Network, TestNode};
+use kad_node::testing::{self, Network};
 use kad_node::{
     Builder, Bytes, Change, KvOptions, ModePolicy, NetworkKind, Node, NodeError, Pair, PutOptions,
     Record, RecordError, Watch, WatchOptions,
 };
 use tokio::time::timeout;
 
-use super::support::{HOUR, MINUTE, eventually_within, pins, with_k};
+use crate::support::apps::pins;
+use crate::support::apps::{app, with_apps};
+use crate::support::{HOUR, MINUTE, eventually_within, with_k};
 
 const LONGEST: Duration = Duration::from_secs(4 * 3600);
 
 /// A node of a network whose records live for at most four hours.
 fn short_lived() -> Builder {
-    Node::builder().parameters(Parameters {
+    with_apps(Node::builder()).parameters(Parameters {
         k: 4,
         max_lifetime: LONGEST,
         ..Parameters::default()
     })
 }
 
-async fn start(network: &Network, count: usize, builder: Builder) -> Vec<TestNode> {
+async fn start(network: &Network, count: usize, builder: Builder) -> Vec<Node> {
     network.set_latency(Duration::from_millis(30)..=Duration::from_millis(70));
-    network.start_many(count, builder).await.unwrap()
+    network.start_many(count, with_apps(builder)).await.unwrap()
 }
 
-async fn put(node: &TestNode, key: &str, value: &str, ttl: Option<Duration>) -> u64 {
+async fn put(node: &Node, key: &str, value: &str, ttl: Option<Duration>) -> u64 {
     let options = KvOptions::default().ttl(ttl);
     node.kv().put(key, value, options).await.unwrap().seq
 }
 
-async fn get(node: &TestNode, key: &str) -> Option<Bytes> {
+async fn get(node: &Node, key: &str) -> Option<Bytes> {
     node.kv().get(key).await.unwrap().map(|pair| pair.value)
 }
 
@@ -207,7 +209,11 @@ fn a_value_is_renewed_with_its_version_also_after_a_crash() {
             panic!("one pin")
         };
         assert_eq!((pin.kind, pin.label.as_str()), (PinKind::Pair, "city"));
-        writer.pins().remove(pin.key, None).await.unwrap();
+        app(writer.clone())
+            .pins()
+            .remove(pin.key, None)
+            .await
+            .unwrap();
         network.sleep(LONGEST + MINUTE).await;
         assert_eq!(get(&nodes[0], "city").await, None);
     });

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use kad_core::record::{mutable_key, put_status};
 use kad_core::{Keypair, Kind, Verdict};
-use kad_node::testing::{self, Network, TestNode};
+use kad_node::Node;
+use kad_node::testing::{self, Network};
 use kad_node::{Change, MutableOptions, NodeError, PutOptions, WatchOptions};
 use kad_store::store::PutRule;
 
-use super::support::{MINUTE, with_k};
+use crate::support::{MINUTE, with_k};
 
 /// Claims to hold a later version than was ever written.
 fn malicious_rule() -> PutRule {
@@ -20,12 +21,12 @@ fn malicious_rule() -> PutRule {
 }
 
 /// `count` nodes with 8 replicas per record. The last `malicious` of them lie.
-async fn nodes(network: &Network, count: u8, malicious: u8) -> Vec<TestNode> {
+async fn nodes(network: &Network, count: u8, malicious: u8) -> Vec<Node> {
     nodes_with(network, count, malicious, &malicious_rule()).await
 }
 
 /// `count` nodes with 8 replicas per record. The last `faulty` nodes use `put_rule`.
-async fn nodes_with(network: &Network, count: u8, faulty: u8, put_rule: &PutRule) -> Vec<TestNode> {
+async fn nodes_with(network: &Network, count: u8, faulty: u8, put_rule: &PutRule) -> Vec<Node> {
     let mut nodes = Vec::new();
     for number in 0..count {
         // With these keys, the faulty nodes are holders of the records that the tests write.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
-use kad_net::quic::QuicAddress;
 use kad_node::{Mode, ModePolicy, Node, NodeAddresses};
 
 /// Long enough for a busy machine.
@@ -29,8 +28,8 @@ async fn node(choice: ModePolicy, first: Option<&Node>) -> Node {
 async fn wait_until_found(
     node: &Node,
     other: &Node,
-    wanted: impl Fn(&NodeAddresses<QuicAddress>) -> bool,
-) -> NodeAddresses<QuicAddress> {
+    wanted: impl Fn(&NodeAddresses) -> bool,
+) -> NodeAddresses {
     let polling = async {
         loop {
             let found = node.find_node(other.id()).await.unwrap();

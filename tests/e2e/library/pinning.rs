@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::{Key, Keypair, NetworkId, Parameters, Record, Rules, UnixTime};
-use kad_node::testing::{self, Network, TestNode};
+use kad_node::testing::{self, Network};
 use kad_node::{DEFAULT_NETWORK, MutableOptions, Node, NodeError, PutOptions};
 use kad_store::{Limits, MIN_COUNTED_BYTES, MemoryBackend, Put, Store};
 
-use super::support::{HOUR, eventually_within};
+use crate::support::{HOUR, eventually_within};
 
 const PIN: fn() -> PutOptions = || PutOptions::default().pin(true);
 
 /// A node limited to the given number of its own records, and another that accepts all records.
-async fn pair(network: &Network, own: u64) -> (TestNode, TestNode) {
+async fn pair(network: &Network, own: u64) -> (Node, Node) {
     let other = network.start(Node::builder()).await.unwrap();
     let limited = Node::builder().max_storage(own * MIN_COUNTED_BYTES + 100);
     (network.start(limited).await.unwrap(), other)

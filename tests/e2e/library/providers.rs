@@ -1,5 +1,6 @@
 //! Tests of providers and their addresses.
 
+use crate::support::socket;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use kad_core::{Key, Keypair};
 use kad_net::WireAddress as _;
 use kad_net::wire::Scope;
-use kad_node::testing::{self, Network, TestNode};
+use kad_node::testing::{self, Network};
 use kad_node::{Node, NodeError, PutOptions};
 
 const KEY: Key = Key::from_limbs([1, 2, 3, 4]);
@@ -17,7 +18,7 @@ fn keypair(n: u8) -> Keypair {
 }
 
 /// Four nodes with the keys 1 to 4.
-async fn nodes(network: &Network) -> Vec<TestNode> {
+async fn nodes(network: &Network) -> Vec<Node> {
     let mut nodes = Vec::new();
     for n in 1..=4 {
         nodes.push(
@@ -60,7 +61,7 @@ fn an_announcement_has_an_address_only_if_the_providing_node_signed_it() {
         assert_eq!(found.len(), announced.len());
         for (provider, (n, payload, has_address)) in found.iter().zip(announced) {
             assert_eq!(provider.payload[..], *payload, "of {n}");
-            let address = has_address.then(|| nodes[usize::from(n) - 1].local().address);
+            let address = has_address.then(|| nodes[usize::from(n) - 1].local().address.clone());
             assert_eq!(provider.address, address, "of {n}");
         }
         let contact = found[0].contact().expect("it says where it is");
@@ -104,7 +105,7 @@ fn many_announcements_are_made_and_withdrawn_like_single_ones() {
                 assert_eq!(found.payload[..], *payload, "of {n}");
                 assert_eq!(
                     found.address,
-                    has_address.then_some(through.local().address),
+                    has_address.then_some(through.local().address.clone()),
                     "of {n}"
                 );
             }
@@ -259,7 +260,7 @@ fn a_pinned_announcement_gets_the_present_address_of_its_node() {
         let builder = Node::builder()
             .keypair(keypair(70))
             .store(backend)
-            .bootstrap(nodes[0].local().address);
+            .bootstrap(socket(&nodes[0]));
         let first = network
             .spawn_at(([11, 70, 0, 1], 4000).into(), builder.clone())
             .await
@@ -282,7 +283,7 @@ fn a_pinned_announcement_gets_the_present_address_of_its_node() {
             .unwrap();
         network.sleep(Duration::from_secs(60)).await;
         let found = nodes[1].providers(KEY, 10).await.unwrap();
-        assert_eq!(found[0].address, Some(moved.local().address));
+        assert_eq!(found[0].address, Some(moved.local().address.clone()));
         assert_eq!(found[0].payload, "here");
     });
 }

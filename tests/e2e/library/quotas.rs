@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use kad_core::raw::Source;
 use kad_core::{Key, Keypair};
-use kad_node::testing::{self, TestNode};
+use kad_node::testing::{self};
 use kad_node::{Builder, NetworkKind, Node, NodeError, PutOptions};
 use kad_store::{Limits, MIN_COUNTED_BYTES, MemoryBackend, Scan, Store, StoredRecord};
 
-use super::support::HOUR;
+use crate::support::HOUR;
+use crate::support::apps::{StartApp as _, with_apps};
 
 /// A node whose peers may use its whole store.
 fn trusting() -> Builder {
@@ -89,7 +90,7 @@ fn an_address_group_at_its_limit_is_refused_and_others_are_not() {
             first.put(format!("of one {n}"), options).await.unwrap();
         }
         third.put("of another", options).await.unwrap();
-        let sent_by = |node: &TestNode| {
+        let sent_by = |node: &Node| {
             let source = Source::of(node.local());
             held(&backend)
                 .iter()
@@ -137,7 +138,7 @@ fn the_writer_takes_the_copy_of_a_chunk_that_a_full_holder_refuses() {
                 .keypair(Keypair::from_secret(&[n; 32]))
                 .copies(2)
                 .max_storage(max_storage);
-            nodes.push(network.start(builder).await.unwrap());
+            nodes.push(network.start_app(with_apps(builder)).await.unwrap());
         }
         // With these keys, the writer is the last node in the order of some of these chunks.
         let file: Vec<u8> = (0..16)

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use kad_core::record::MAX_TYPED_VALUE;
-use kad_node::testing::{self, TestNode};
+use kad_node::Node;
+use kad_node::testing::{self};
 use kad_node::{
     Builder, Bytes, Checked, Decision, Entry, Keypair, Kind, KvOptions, Listing, ModePolicy,
     MutableOptions, NodeError, PutOptions, RecordError, RecordOrigin, RecordType, RecordTypeId,
@@ -15,7 +16,9 @@ use kad_node::{
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::support::{HOUR, MINUTE, eventually_within, pins, with_k};
+use crate::support::apps::pins;
+use crate::support::apps::with_apps;
+use crate::support::{HOUR, MINUTE, eventually_within, with_k};
 
 /// Scores as `PLAYER=DIGIT`. The highest score of each player lasts for an hour.
 struct Scores;
@@ -59,18 +62,18 @@ fn values(entries: Listing<Entry>) -> Vec<Bytes> {
     values
 }
 
-async fn scores(node: &TestNode, key: &str) -> Vec<Bytes> {
+async fn scores(node: &Node, key: &str) -> Vec<Bytes> {
     values(node.records::<Scores>().get(key).await.unwrap())
 }
 
-async fn score(node: &TestNode, key: &str, value: &str) -> Result<(), NodeError> {
+async fn score(node: &Node, key: &str, value: &str) -> Result<(), NodeError> {
     node.records::<Scores>()
         .put(key, value, PutOptions::default())
         .await
         .map(drop)
 }
 
-async fn held(node: &TestNode) -> usize {
+async fn held(node: &Node) -> usize {
     node.local_records(None).count().await
 }
 
@@ -163,7 +166,7 @@ fn a_pin_is_renewed_by_the_type_or_by_a_signer_or_else_fails() {
         let stranger = Keypair::from_secret(&[9; 32]);
         let nodes = network.start_many(4, player()).await.unwrap();
         let writer = network
-            .start(player().signer(signer.clone()))
+            .start(with_apps(player()).signer(signer.clone()))
             .await
             .unwrap();
         let pinned = PutOptions::default().ttl(HOUR).pin(true);

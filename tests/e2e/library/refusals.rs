@@ -8,7 +8,7 @@ use kad_node::{
     RecordOrigin, Validator, testing,
 };
 
-use super::support::eventually;
+use crate::support::eventually;
 
 /// Rejects "bad".
 struct Strict;

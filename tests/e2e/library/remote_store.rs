@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use kad_node::AppNode;
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::PinState;
 use kad_node::{
@@ -13,9 +14,11 @@ use kad_test_support::remote::{Fault, Remote, rows};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{sleep, timeout};
 
-use super::support::{CHUNK, eventually, noise, on_loopback, pins, read};
+use crate::support::apps::{SpawnApp as _, with_apps};
+use crate::support::apps::{on_loopback, pins, read};
+use crate::support::{CHUNK, eventually, noise};
 
-use crate::members;
+use crate::support::members;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -27,11 +30,11 @@ fn on(database: &Remote) -> Builder {
 }
 
 /// A node in client mode, which has only what it pins.
-async fn client_of(server: &Node, builder: Builder) -> Node {
+async fn client_of(server: &AppNode, builder: Builder) -> AppNode {
     let node = builder
         .mode(ModePolicy::Client)
         .bootstrap(server.local().address.sockets()[0])
-        .spawn()
+        .spawn_app()
         .await
         .unwrap();
     node.joined().await.unwrap();
@@ -39,12 +42,12 @@ async fn client_of(server: &Node, builder: Builder) -> Node {
 }
 
 /// A node on the database, and a peer with a store in memory.
-async fn pair(database: &Remote) -> (Node, Node) {
-    let peer = on_loopback().peer_record(false).spawn().await.unwrap();
+async fn pair(database: &Remote) -> (AppNode, AppNode) {
+    let peer = on_loopback().peer_record(false).spawn_app().await.unwrap();
     let node = on(database)
         .network_kind(NetworkKind::Own)
         .bootstrap(peer.local().address.sockets()[0])
-        .spawn()
+        .spawn_app()
         .await
         .unwrap();
     node.joined().await.unwrap();
@@ -55,14 +58,14 @@ async fn pair(database: &Remote) -> (Node, Node) {
     (node, peer)
 }
 
-async fn put(node: &Node, value: &str) -> Key {
+async fn put(node: &AppNode, value: &str) -> Key {
     node.put(value, PutOptions::default().wait_for_all(true))
         .await
         .unwrap()
         .key
 }
 
-async fn put_many(node: &Node, values: usize, ttl: Duration) {
+async fn put_many(node: &AppNode, values: usize, ttl: Duration) {
     let values = (0..values).map(|number| number.to_string());
     let options = PutOptions::default().ttl(ttl);
     assert_eq!(
@@ -146,7 +149,7 @@ async fn a_hang_of_a_minute_and_its_end_are_noticed_within_5_s() {
 async fn a_slow_disk_fails_no_put_and_does_not_hide_the_only_copy() {
     let disk = Remote::default();
     disk.state().is_exclusive = true;
-    let node = on(&disk).spawn().await.unwrap();
+    let node = on(&disk).spawn_app().await.unwrap();
     let key = put(&node, "old").await;
     disk.take_calls();
     disk.set_fault(Some(Fault::Hangs));
@@ -171,7 +174,7 @@ async fn a_slow_disk_fails_no_put_and_does_not_hide_the_only_copy() {
 #[tokio::test]
 async fn a_slow_database_delays_the_read_of_the_only_copy() {
     let database = Remote::default();
-    let node = on(&database).spawn().await.unwrap();
+    let node = on(&database).spawn_app().await.unwrap();
     let key = put(&node, "value").await;
     database.set_fault(Some(Fault::Hangs));
     let stall = async {
@@ -186,7 +189,7 @@ async fn a_slow_database_delays_the_read_of_the_only_copy() {
 #[tokio::test]
 async fn a_failing_database_is_not_reported_as_a_missing_record_or_a_missing_peer() {
     let database = Remote::default();
-    let node = on(&database).spawn().await.unwrap();
+    let node = on(&database).spawn_app().await.unwrap();
     let value = put(&node, "value").await;
     let owner = Keypair::from_secret(&[2; 32]);
     let record = node.put_mutable(&owner, b"name", "value", MutableOptions::default());
@@ -202,7 +205,7 @@ async fn a_failing_database_is_not_reported_as_a_missing_record_or_a_missing_pee
     let stored = node.put("other", PutOptions::default()).await;
     assert!(matches!(stored, Err(NodeError::Store(_))), "{stored:?}");
 
-    let peer = on_loopback().peer_record(false).spawn().await.unwrap();
+    let peer = on_loopback().peer_record(false).spawn_app().await.unwrap();
     node.ping(peer.local().clone()).await.unwrap();
     check().await;
     assert!(node.get(Key::from_bytes([7; 32])).await.unwrap().is_none());
@@ -211,10 +214,10 @@ async fn a_failing_database_is_not_reported_as_a_missing_record_or_a_missing_pee
 #[tokio::test]
 async fn one_commit_beyond_its_time_limit_delays_a_put_with_or_without_a_peer() {
     let databases = [Remote::default(), Remote::default()];
-    let sole = on(&databases[0]).spawn().await.unwrap();
+    let sole = on(&databases[0]).spawn_app().await.unwrap();
     let (paired, _peer) = pair(&databases[1]).await;
     let bytes = noise(0, 30 * CHUNK);
-    let put = async |node: &Node, database: &Remote| {
+    let put = async |node: &AppNode, database: &Remote| {
         database.state().slow_commit = Some(14 * SECOND);
         let put = node
             .pins()
@@ -228,8 +231,8 @@ async fn one_commit_beyond_its_time_limit_delays_a_put_with_or_without_a_peer() 
 #[tokio::test]
 async fn a_second_node_is_refused_and_a_node_that_has_lost_its_store_stops() {
     let database = Remote::default();
-    let node = on(&database).spawn().await.unwrap();
-    let second = on(&database.connect()).spawn().await;
+    let node = on(&database).spawn_app().await.unwrap();
+    let second = on(&database.connect()).spawn_app().await;
     assert!(
         matches!(second, Err(SpawnError::Store(StoreError::InUse))),
         "{second:?}"
@@ -249,18 +252,18 @@ async fn a_second_node_is_refused_and_a_node_that_has_lost_its_store_stops() {
 #[ignore = "timing: .ci/long slow"]
 async fn a_partitioned_node_is_replaced_within_20_s_and_stops_within_5_s_of_its_return() {
     let database = Remote::default();
-    let old = on(&database).spawn().await.unwrap();
+    let old = on(&database).spawn_app().await.unwrap();
     let key = put(&old, "value").await;
     database.set_fault(Some(Fault::Hangs));
     let began = Instant::now();
-    let new = within(20 * SECOND, "takeover", on(&database.connect()).spawn())
+    let new = within(20 * SECOND, "takeover", on(&database.connect()).spawn_app())
         .await
         .unwrap();
     assert!(began.elapsed() >= TAKEOVER_DELAY);
     database.set_fault(None);
     within(5 * SECOND, "the loser stops", old.stopped()).await;
     new.shutdown().await.unwrap();
-    let third = within(2 * SECOND, "restart", on(&database).spawn())
+    let third = within(2 * SECOND, "restart", on(&database).spawn_app())
         .await
         .unwrap();
     assert!(third.get(key).await.unwrap().is_some());
@@ -290,7 +293,7 @@ async fn repair_restores_200_records_that_a_failover_has_lost() {
 #[tokio::test]
 async fn pinned_files_are_checked_and_completed_after_lost_commits() {
     let database = Remote::default();
-    let server = on_loopback().spawn().await.unwrap();
+    let server = on_loopback().spawn_app().await.unwrap();
     // A client fetches nothing by repair.
     let node = client_of(&server, on(&database)).await;
     let bytes = noise(1, 9 * CHUNK);
@@ -327,7 +330,7 @@ async fn pinned_files_are_checked_and_completed_after_lost_commits() {
 #[tokio::test]
 async fn an_upload_fails_if_the_database_has_lost_its_first_chunks() {
     let database = Remote::default();
-    let node = on(&database).spawn().await.unwrap();
+    let node = on(&database).spawn_app().await.unwrap();
     let standby = database.standby();
     let (mut input, reader) = tokio::io::duplex(99 * CHUNK);
     let failover = async {
@@ -352,7 +355,7 @@ async fn an_upload_fails_if_the_database_has_lost_its_first_chunks() {
 #[tokio::test]
 async fn storing_500_values_again_takes_at_most_30_calls() {
     let database = Remote::default();
-    let node = on(&database).spawn().await.unwrap();
+    let node = on(&database).spawn_app().await.unwrap();
     let client = client_of(&node, on_loopback().peer_record(false)).await;
     database.set_fault(Some(Fault::Slow(Duration::from_millis(20))));
     put_many(&client, 500, 3600 * SECOND).await;
@@ -368,7 +371,7 @@ async fn storing_500_values_again_takes_at_most_30_calls() {
 #[tokio::test]
 async fn a_pinned_put_reads_no_chunk_few_rows_and_its_entries_in_batches() {
     let database = Remote::default();
-    let node = on(&database).spawn().await.unwrap();
+    let node = on(&database).spawn_app().await.unwrap();
     database.set_fault(Some(Fault::Slow(Duration::from_millis(20))));
     database.take_calls();
     let file = node
@@ -407,15 +410,15 @@ async fn a_node_without_a_data_directory_finds_its_peers_pins_and_kind_of_networ
         .unwrap();
     node.shutdown().await.unwrap();
 
-    let node = on(&database).spawn().await.unwrap();
+    let node = on(&database).spawn_app().await.unwrap();
     node.joined().await.unwrap();
     node.shutdown().await.unwrap();
-    assert!(peer.blackhole());
+    assert!(kad_node::unstable::Internals::of(&peer).blackhole());
 
     // Without the recorded kind, a public address would make the network open.
     let node = on(&database)
         .external_address("8.8.8.8:4000".parse().unwrap())
-        .spawn()
+        .spawn_app()
         .await
         .unwrap();
     assert_eq!(node.network_kind(), NetworkKind::Own);
@@ -432,8 +435,8 @@ async fn a_node_without_a_data_directory_finds_its_peers_pins_and_kind_of_networ
 async fn a_store_belongs_to_its_first_node_and_network_until_it_is_reassigned() {
     let folder = tempfile::tempdir().unwrap();
     for base in [
-        Node::builder().store(Remote::default()),
-        Node::builder().data(folder.path()),
+        with_apps(Node::builder()).store(Remote::default()),
+        with_apps(Node::builder()).data(folder.path()),
     ] {
         let node = |key| base.clone().keypair(Keypair::from_secret(&[key; 32]));
         let member = |key, network| {
@@ -442,7 +445,7 @@ async fn a_store_belongs_to_its_first_node_and_network_until_it_is_reassigned() 
                 .listen("127.0.0.1:0".parse().unwrap())
         };
         let run = async |builder: Builder| {
-            Ok::<_, SpawnError>(builder.spawn().await?.shutdown().await.unwrap())
+            Ok::<_, SpawnError>(builder.spawn_app().await?.shutdown().await.unwrap())
         };
         run(node(1).standalone_by_default(Keypair::from_secret(&[9; 32])))
             .await
@@ -465,7 +468,7 @@ async fn a_store_belongs_to_its_first_node_and_network_until_it_is_reassigned() 
 async fn a_member_without_a_data_directory_starts_with_the_members_and_revocations_of_its_store() {
     let builder =
         members::builder(members::join_file("server", true), &[]).store(Remote::default());
-    let node = builder.clone().spawn().await.unwrap();
+    let node = builder.clone().spawn_app().await.unwrap();
     let authority = members::authority();
     let mut ids = Vec::new();
     for name in ["home", "stolen"] {
@@ -481,7 +484,7 @@ async fn a_member_without_a_data_directory_starts_with_the_members_and_revocatio
         .await
         .unwrap();
     node.shutdown().await.unwrap();
-    let node = builder.spawn().await.unwrap();
+    let node = builder.spawn_app().await.unwrap();
     assert_eq!(node.members().id_of(&"home".parse().unwrap()), Some(ids[0]));
     assert!(node.members().is_revoked(ids[1]));
 }
@@ -491,14 +494,14 @@ async fn a_member_whose_store_fails_applies_a_revocation() {
     let database = Remote::default();
     let others = members::network(["server", "stolen"]).await;
     let home = members::builder(members::join_file("home", true), &others).store(database.clone());
-    let home = home.spawn().await.unwrap();
+    let home = home.spawn_app().await.unwrap();
     let [server, stolen] = others;
     eventually("home counts", async || {
         server.storing_nodes().await.unwrap().len() == 2
     })
     .await;
     // A thief's node would not pass on its revocation.
-    assert!(stolen.blackhole());
+    assert!(kad_node::unstable::Internals::of(&stolen).blackhole());
     database.set_fault(Some(Fault::Refuses));
     eventually("home answers no peer", async || {
         server.ping(home.local().clone()).await.is_err()

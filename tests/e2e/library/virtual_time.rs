@@ -1,20 +1,22 @@
 //! The promises of `kad_node::testing`.
 
+use crate::support::apps::{StartApp as _, with_apps};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
+use kad_node::AppNode;
 use kad_node::files::PutFileOptions;
-use kad_node::testing::{self, Network, TestNode};
+use kad_node::testing::{self, Network};
 use kad_node::{Key, Keypair, MutableOptions, Node, NodeError, Parameters, PutOptions};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-async fn is_found(node: &TestNode, key: Key) -> bool {
+async fn is_found(node: &Node, key: Key) -> bool {
     node.get(key).await.unwrap().is_some()
 }
 
@@ -31,7 +33,10 @@ fn trace(seed: u64, count: usize) -> (u64, blake3::Hash) {
             hasher.update(message.frame);
         });
         network.set_latency(Duration::from_millis(10)..=Duration::from_millis(150));
-        let mut nodes = network.start_many(count, Node::builder()).await.unwrap();
+        let mut nodes = network
+            .start_apps(count, with_apps(Node::builder()))
+            .await
+            .unwrap();
         network.set_loss(0.05);
         write_and_read(&nodes, 0).await;
         network.partition(&nodes[..count / 3]);
@@ -42,7 +47,7 @@ fn trace(seed: u64, count: usize) -> (u64, blake3::Hash) {
         network.sleep(5 * MINUTE).await;
         network.heal();
         for node in nodes.iter_mut().step_by(10) {
-            *node = network.restart(node).await.unwrap();
+            *node = network.restart_app(node).await.unwrap();
         }
         network.set_clock_offset(&nodes[1], 90);
         write_and_read(&nodes, 2).await;
@@ -53,7 +58,7 @@ fn trace(seed: u64, count: usize) -> (u64, blake3::Hash) {
 }
 
 /// Uses each kind of record on some nodes at the same time. Operations may fail.
-async fn write_and_read(nodes: &[TestNode], round: u8) {
+async fn write_and_read(nodes: &[AppNode], round: u8) {
     let work = nodes.iter().zip(nodes.iter().rev()).skip(1).step_by(11);
     let work = work.map(async |(writer, reader)| {
         let value = format!("round {round} of {}", writer.id());
@@ -179,8 +184,8 @@ fn an_unpinned_record_is_no_longer_renewed() {
             max_lifetime: 10 * MINUTE,
             ..Parameters::default()
         };
-        let builder = Node::builder().parameters(parameters);
-        let nodes = network.start_many(3, builder).await.unwrap();
+        let builder = with_apps(Node::builder()).parameters(parameters);
+        let nodes = network.start_apps(3, builder).await.unwrap();
         let [node, _, reader] = &nodes[..] else {
             unreachable!()
         };
@@ -270,7 +275,7 @@ fn a_record_crosses_a_partition_only_after_it_has_healed() {
 fn latency_and_loss_apply_from_the_next_request() {
     testing::run(7, async |network| {
         let nodes = network.start_many(2, Node::builder()).await.unwrap();
-        let ping = async || nodes[0].ping(*nodes[1].local()).await;
+        let ping = async || nodes[0].ping(nodes[1].local().clone()).await;
         network.set_latency(Duration::from_millis(40)..=Duration::from_millis(40));
         assert_eq!(ping().await.unwrap().rtt, Duration::from_millis(80));
         network.set_loss(1.0);

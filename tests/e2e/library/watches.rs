@@ -1,5 +1,6 @@
 //! Watches: holders that die or lie, networks that grow, providers, and limits.
 
+use crate::support::{contact, socket};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use kad_node::{
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::support::with_k;
+use crate::support::with_k;
 
 /// Shorter than the wait of a holder, so that a change cannot arrive through a timeout.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -39,7 +40,7 @@ fn key(salt: u16) -> Key {
     mutable_key(keypair(200).node_id(), &salt.to_be_bytes())
 }
 
-async fn write<A: WireAddress>(node: &Node<A>, salt: u16) -> u64 {
+async fn write(node: &Node, salt: u16) -> u64 {
     let options = MutableOptions::default().put(PutOptions::default().min_copies(1));
     node.put_mutable(&keypair(200), &salt.to_be_bytes(), "value", options)
         .await
@@ -193,7 +194,7 @@ fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_dropped
         node.stop_providing(&keypair(7), topic).await.unwrap();
         let (counter, mut sessions) = watch::channel(0);
         let address = SocketAddr::from(([8, 8, 8, 8], 4000));
-        let builder = server().bootstrap(node.local().address);
+        let builder = server().bootstrap(socket(&node));
         let lie = |transport| Liar(transport, lies.into(), counter);
         let liar = network.spawn_wrapped(address, builder, lie).await.unwrap();
         liar.joined().await.unwrap();
@@ -224,7 +225,7 @@ fn one_subnet_cannot_take_all_waiting_requests_and_a_refused_watch_still_gets_it
                 keypair(number).node_id(),
                 ([99, subnet, 0, number], 4000).into(),
             );
-            let to = *node.local();
+            let to = contact(&node);
             let first = peer
                 .request(&to, Watch::default().encode().unwrap())
                 .await
@@ -323,7 +324,7 @@ fn one_address_with_the_ids_closest_to_a_key_does_not_silence_its_watch() {
             let builder = server()
                 .keypair(sybil)
                 .put_rule(discarding.clone())
-                .bootstrap(nodes[0].local().address);
+                .bootstrap(socket(&nodes[0]));
             let sybil = network
                 .spawn_at(([99, 1, 1, 1], port).into(), builder)
                 .await

@@ -36,7 +36,7 @@ DIRECT = "direct now"
 DIRECT_PATH = re.compile(r"(?:direct now|connected): (?P<remote>\S+), (?P<kind>[^,]+)")
 
 # The log filter of listeners, and the message when they have published addresses at which they can be reached.
-LOG = os.environ.get("NATLAB_LOG", "info,kad_node::dht::connectivity::peer_record=debug")
+LOG = os.environ.get("NATLAB_LOG", "info,kad_dht::connectivity::peer_record=debug")
 # The log filter of connectors: no log, so that standard error has only their own output.
 CONNECTOR_LOG = os.environ.get("NATLAB_CONNECTOR_LOG", "")
 PEER_RECORD = re.compile(r"published the peer record of this node.*(relays=.?[0-9;m[]*[1-9]|candidates=.*serves)")

@@ -15,7 +15,7 @@ use super::*;
 /// Nodes that start at the same time.
 const NEWCOMERS: usize = 13;
 
-/// As in `kad-node/src/dht/connectivity/join/reachability_check.rs`.
+/// As in `kad-node/dht/src/connectivity/join/reachability_check.rs`.
 const BOOTSTRAP: usize = 4;
 const INITIAL_BOOTSTRAP: usize = 2;
 const INITIAL_CONTACTS: usize = 4;

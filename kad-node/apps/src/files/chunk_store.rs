@@ -3,32 +3,73 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::{Read, ReplicaClass, Slot};
+use kad_core::raw::{ReplicaClass, Slot};
 use kad_core::record::{Content, immutable_key};
 use kad_core::{ErrorChain, Key, Kind, QueryError, Record, UnixTime};
-use kad_net::WireAddress;
+use kad_dht::{Contact, CopyCount, QueryStats, QuicAddress};
 use tracing::Instrument as _;
 
 use super::CHUNK_ATTEMPTS;
-use crate::dht::environment::Environment;
-use crate::dht::{Check, HolderCounter, Renewed};
-use crate::{Node, NodeError, PutOptions, Stored, Value};
+use crate::AppNode;
+use kad_dht::unstable::Environment;
+use kad_dht::unstable::{Check, HolderCounter, Renewed};
+use kad_dht::{NodeError, PutOptions, Stored, Value};
+
+/// A chunk or an index node that was stored.
+#[derive(Debug, Clone)]
+pub(super) struct StoredChunk {
+    pub(super) key: Key,
+    pub(super) copies: CopyCount,
+    /// The peers that have acknowledged it.
+    pub(super) holders: Vec<Contact<QuicAddress>>,
+    pub(super) expires: UnixTime,
+    pub(super) stats: QueryStats,
+}
+
+impl From<Stored> for StoredChunk {
+    fn from(stored: Stored) -> Self {
+        Self {
+            key: stored.key,
+            copies: stored.copies,
+            holders: stored.holders,
+            expires: stored.expires,
+            stats: stored.stats,
+        }
+    }
+}
+
+/// A chunk or an index node that was found, and verified against its key.
+#[derive(Debug, Clone)]
+pub(super) struct FoundChunk {
+    pub(super) bytes: Bytes,
+    pub(super) content: Content,
+    pub(super) expires: UnixTime,
+    pub(super) stats: QueryStats,
+}
+
+impl From<Value> for FoundChunk {
+    fn from(value: Value) -> Self {
+        Self {
+            bytes: value.bytes,
+            content: value.content,
+            expires: value.expires,
+            stats: value.stats,
+        }
+    }
+}
 
 /// A store of immutable values.
 pub(super) trait ChunkStore: Sync {
-    /// Address of a holder.
-    type Address: Send;
-
     /// The clock, the random numbers and the threads.
     fn environment(&self) -> &Environment;
 
-    /// Stores a chunk or an index node, as [`Node::put`] stores a value.
+    /// Stores a chunk or an index node, as [`Node::put`](kad_dht::Node::put) stores a value.
     fn put(
         &self,
         content: Content,
         value: &Bytes,
         options: PutOptions,
-    ) -> impl Future<Output = Result<Stored<Self::Address>, NodeError>> + Send;
+    ) -> impl Future<Output = Result<StoredChunk, NodeError>> + Send;
 
     /// Extends the lifetime of stored values of one class.
     fn renew(
@@ -46,8 +87,8 @@ pub(super) trait ChunkStore: Sync {
         options: PutOptions,
     ) -> impl Future<Output = Option<u64>> + Send;
 
-    /// Finds a value, as [`Node::get`] does, but asks one node at a time.
-    fn get(&self, key: Key) -> impl Future<Output = Result<Option<Value>, NodeError>> + Send;
+    /// Finds a value, as [`Node::get`](kad_dht::Node::get) does, but asks one node at a time.
+    fn get(&self, key: Key) -> impl Future<Output = Result<Option<FoundChunk>, NodeError>> + Send;
 
     /// Whether a value has fewer than `min_replicas` of k replicas, scaled to its class, and fewer
     /// than the network could hold.
@@ -72,7 +113,7 @@ pub(super) trait ChunkStore: Sync {
     ) -> impl Future<Output = Result<(), NodeError>> + Send;
 }
 
-impl<A: WireAddress> Node<A> {
+impl AppNode {
     pub(super) fn chunk(
         &self,
         content: Content,
@@ -93,17 +134,15 @@ impl<A: WireAddress> Node<A> {
         &self,
         record: Record,
         options: PutOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<StoredChunk, NodeError> {
         let _permit = self.files_state().writes.acquire().await;
-        self.store(record, options).await
+        Ok(self.store(record, options).await?.into())
     }
 }
 
-impl<A: WireAddress> ChunkStore for Node<A> {
-    type Address = A;
-
+impl ChunkStore for AppNode {
     fn environment(&self) -> &Environment {
-        Self::environment(self)
+        self.internals().environment()
     }
 
     async fn put(
@@ -111,7 +150,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         content: Content,
         value: &Bytes,
         options: PutOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<StoredChunk, NodeError> {
         self.store_chunk(self.chunk(content, value, options.ttl)?, options)
             .await
     }
@@ -123,15 +162,18 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         expiry: UnixTime,
         options: PutOptions,
     ) -> Result<Renewed, NodeError> {
-        Self::renew(self, keys, replicas, expiry, options).await
+        self.internals()
+            .renew(keys, replicas, expiry, options)
+            .await
     }
 
     async fn capacity(&self, replicas: ReplicaClass, options: PutOptions) -> Option<u64> {
-        Self::capacity(self, replicas, options).await
+        self.internals().capacity(replicas, options).await
     }
 
-    async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
-        self.read_value(key, Read::Large).await
+    async fn get(&self, key: Key) -> Result<Option<FoundChunk>, NodeError> {
+        let value = self.internals().get_large(key).await?;
+        Ok(value.map(FoundChunk::from))
     }
 
     async fn is_under_replicated(
@@ -143,7 +185,10 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         if self.contacts().await?.is_empty() {
             return Err(QueryError::NoContacts.into());
         }
-        let wanted = self.config().scale_to(content.replicas(), min_replicas);
+        let wanted = self
+            .internals()
+            .config()
+            .scale_to(content.replicas(), min_replicas);
         let counter = HolderCounter::new(self, Check::Index, wanted);
         let count = counter.count(&[immutable_key(content, value)]).await?[0];
         // A small network has no other nodes that could hold it.
@@ -151,7 +196,9 @@ impl<A: WireAddress> ChunkStore for Node<A> {
     }
 
     async fn is_pinned(&self, key: Key) -> bool {
-        let entry = self.read_store(move |reader| reader.entry(&Slot::new(key, Kind::Immutable)));
+        let entry = self
+            .internals()
+            .read_store(move |reader| reader.entry(&Slot::new(key, Kind::Immutable)));
         match entry.await {
             Ok(entry) => entry.is_some_and(|entry| entry.own.is_some()),
             Err(error) => {
@@ -172,7 +219,7 @@ impl<A: WireAddress> ChunkStore for Node<A> {
         let record =
             Record::with_content(content, value, expires.max(now + ttl), self.rules(), now)?;
         let half = Duration::from_secs(expires.secs_since(now)).min(ttl) / 2;
-        self.pin_record(record, now + half).await
+        self.internals().republish_from(record, now + half).await
     }
 }
 
@@ -183,7 +230,7 @@ pub(super) async fn put_with_retries<C: ChunkStore>(
     value: &Bytes,
     options: PutOptions,
     retry_delay: Duration,
-) -> Result<Stored<C::Address>, NodeError> {
+) -> Result<StoredChunk, NodeError> {
     retry(
         retry_delay,
         || chunks.put(content, value, options),
@@ -201,8 +248,8 @@ pub(super) async fn get_with_retries(
     key: Key,
     must_exist: bool,
     retry_delay: Duration,
-) -> Result<Option<Value>, NodeError> {
-    let is_unavailable = |result: &Result<Option<Value>, NodeError>| match result {
+) -> Result<Option<FoundChunk>, NodeError> {
+    let is_unavailable = |result: &Result<Option<FoundChunk>, NodeError>| match result {
         Ok(found) => must_exist && found.is_none(),
         Err(error) => matches!(error, NodeError::Store(_)),
     };
@@ -239,16 +286,6 @@ pub(super) fn is_transient(error: &NodeError) -> bool {
         NodeError::Undecided => true,
         NodeError::Unconfirmed(reason) => is_transient(reason),
         NodeError::Query(query) => !matches!(query, QueryError::NoContacts),
-        NodeError::Record(_)
-        | NodeError::Denied(_)
-        | NodeError::StoreFull
-        | NodeError::NotRenewable
-        | NodeError::LifetimeTooShort { .. }
-        | NodeError::Conflict { .. }
-        | NodeError::Store(_)
-        | NodeError::TooManyBans(_)
-        | NodeError::Stopped
-        | NodeError::Panicked(_)
-        | NodeError::Peer(_) => false,
+        _ => false,
     }
 }

@@ -33,6 +33,7 @@ const SLICE_BYTES: usize = 4096;
 /// An erasure code: `10+6` adds 6 parity chunks to every 10 data chunks.
 ///
 /// ```
+/// # mod kad_node { pub use {kad_apps::*, kad_dht::*}; }
 /// use kad_node::files::ErasureCode;
 ///
 /// let code: ErasureCode = "10+6".parse()?;
@@ -60,6 +61,7 @@ pub const DEFAULT_CODE: ErasureCode = match ErasureCode::new(20, 5) {
 /// holds every chunk.
 ///
 /// ```
+/// # mod kad_node { pub use {kad_apps::*, kad_dht::*}; }
 /// use kad_node::files::{ErasureCode, Parity};
 ///
 /// assert_eq!("none".parse(), Ok(Parity::None));

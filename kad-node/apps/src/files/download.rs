@@ -8,16 +8,16 @@ use futures::{FutureExt as _, StreamExt as _};
 use kad_core::Key;
 use kad_core::record::Content;
 
+use super::chunk_store::FoundChunk;
 use super::chunk_store::{ChunkStore, get_with_retries};
 use super::fetcher::{FetchedStripe, Fetcher};
 use super::tree::{IndexError, Shape, Step, TreeReader};
 use super::{GetFileError, Plan, Totals};
-use crate::Value;
 
 /// The record with the key of a file: its topmost index node, or its only chunk.
 pub(super) struct Root {
     pub(super) key: Key,
-    pub(super) value: Value,
+    pub(super) value: FoundChunk,
     /// `None` for a file of one chunk.
     pub(super) reader: Option<TreeReader>,
 }

@@ -22,7 +22,7 @@ use chacha20poly1305::aead::{AeadInOut as _, KeyInit as _};
 use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
 use zeroize::Zeroizing;
 
-use crate::dht::environment::Environment;
+use kad_dht::unstable::Environment;
 
 /// Length of a secret in bytes: 256 bits.
 const SECRET_BYTES: usize = 32;

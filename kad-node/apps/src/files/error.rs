@@ -7,7 +7,7 @@ use kad_core::Key;
 
 use super::ErasureCode;
 use super::tree::IndexError;
-use crate::NodeError;
+use kad_dht::NodeError;
 
 /// Why a file was not stored. Chunks that were stored expire soon; see
 /// [`Files::put`](super::Files::put). Storing the same file again starts from the beginning and

@@ -11,13 +11,14 @@ use futures::stream::FuturesUnordered;
 use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, QueryError};
 
+use super::chunk_store::FoundChunk;
 use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
 use super::code::shard_length;
 use super::tree::{Position, Shape, Stripe, TreeReader};
 use super::window::Window;
 use super::{ErasureCode, GetFileError, Plan, Totals};
-use crate::dht::environment::Environment;
-use crate::{NodeError, Value};
+use kad_dht::NodeError;
+use kad_dht::unstable::Environment;
 
 /// Fetches the records of one file, with at most `plan.parallel` operations in flight.
 pub(super) struct Fetcher<'a, C> {
@@ -100,7 +101,7 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
 
     /// Counts a fetched index node, or the only chunk of a file, and maintains its replicas if
     /// requested.
-    pub(super) async fn finish_record(&self, value: &Value) -> Totals {
+    pub(super) async fn finish_record(&self, value: &FoundChunk) -> Totals {
         let mut totals = Totals::default();
         match value.content {
             Content::Index => totals.indexes = 1,
@@ -221,7 +222,7 @@ impl<'a, C: ChunkStore> Fetcher<'a, C> {
         Ok(())
     }
 
-    async fn get(&self, key: Key, retry: bool) -> Result<Option<Value>, NodeError> {
+    async fn get(&self, key: Key, retry: bool) -> Result<Option<FoundChunk>, NodeError> {
         if retry {
             self.window
                 .run(get_with_retries(
@@ -258,7 +259,7 @@ impl Shards<'_> {
     fn insert(
         &mut self,
         index: usize,
-        result: Result<Option<Value>, NodeError>,
+        result: Result<Option<FoundChunk>, NodeError>,
     ) -> Result<(), GetFileError> {
         let at = self.position(index);
         let key = at.key;

@@ -3,14 +3,13 @@
 use std::path::Path;
 
 use futures::TryStreamExt as _;
-use kad_net::WireAddress;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::{
     FetchedFile, Files, GetFileError, GetFileOptions, OpenFile, Progress, Reference, ResumableFile,
 };
 
-impl<A: WireAddress> Files<'_, A> {
+impl Files<'_> {
     /// Fetches the file with this key, or any immutable value, and writes it to `sink` in order. An
     /// encrypted file is decrypted with the secret of its [`Reference`].
     ///

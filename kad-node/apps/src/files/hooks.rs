@@ -5,7 +5,6 @@ use std::io;
 use futures::future::BoxFuture;
 use kad_core::raw::{Origin, Slot};
 use kad_core::{Key, Kind, NodeId, Record, Rules, UnixTime, Verdict};
-use kad_net::WireAddress;
 use kad_store::{Meta, Put, Reader, Store, StoreError};
 
 use super::pins::editor::{EditError, Editor};
@@ -15,11 +14,13 @@ use super::state::State;
 use super::tables::{
     self, FILES, NAMES, PINS_BY_KEY, PinRow, Reason, UNRETAINED, additions, leases, removals,
 };
-use crate::dht::hooks::{Application, HookFuture, StoreHooks};
+use crate::AppNode;
 use crate::members::shared_set::entry::{Collection, SignedEntry};
 use crate::members::shared_set::quota;
 use crate::members::{MemberName, PinList};
-use crate::{ApplicationProblem, DenyList, Node};
+use kad_dht::Node;
+use kad_dht::unstable::{Application, HookFuture, StoreHooks};
+use kad_dht::{ApplicationProblem, DenyList};
 
 impl StoreHooks for State {
     /// A member that cannot add a further pin refuses to pin a value.
@@ -133,36 +134,40 @@ fn as_store_error(error: EditError) -> StoreError {
     }
 }
 
-impl<A: WireAddress> Application<A> for State {
+impl Application for State {
     fn name(&self) -> &'static str {
         "pins"
     }
 
-    fn run(&self, node: Node<A>) -> BoxFuture<'static, ()> {
+    fn run(&self, node: Node) -> BoxFuture<'static, ()> {
+        let node = AppNode::attached(node);
         Box::pin(pinner::run(node))
     }
 
     fn before_health_check<'a>(
         &'a self,
-        node: &'a Node<A>,
+        node: &'a Node,
     ) -> HookFuture<'a, Option<ApplicationProblem>> {
-        Box::pin(async { node.pins().wait_for_new_pins().await.map(|()| None) })
+        let node = AppNode::attached(node.clone());
+        Box::pin(async move { node.pins().wait_for_new_pins().await.map(|()| None) })
     }
 
     fn check_health<'a>(
         &'a self,
-        node: &'a Node<A>,
+        node: &'a Node,
         is_degraded: bool,
     ) -> HookFuture<'a, Vec<ApplicationProblem>> {
-        Box::pin(node.pins().check_health(is_degraded))
+        let node = AppNode::attached(node.clone());
+        Box::pin(async move { node.pins().check_health(is_degraded).await })
     }
 
     fn check_loss_of<'a>(
         &'a self,
-        node: &'a Node<A>,
+        node: &'a Node,
         id: NodeId,
     ) -> HookFuture<'a, Option<ApplicationProblem>> {
-        Box::pin(node.pins().check_loss_of(id))
+        let node = AppNode::attached(node.clone());
+        Box::pin(async move { node.pins().check_loss_of(id).await })
     }
 }
 

@@ -6,43 +6,42 @@ use bytes::Bytes;
 use kad_core::raw::ReplicaClass;
 use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, UnixTime};
-use kad_net::WireAddress;
 use kad_store::{Meta, Prefetch, Store, StoreError};
 
 use super::chunk_store::ChunkStore;
-use crate::dht::Renewed;
-use crate::dht::environment::Environment;
+use super::chunk_store::{FoundChunk, StoredChunk};
+use crate::AppNode;
 use crate::files::state::LeaseUse;
 use crate::files::tables::PAGE_SIZE;
 use crate::files::tables::leases::{self, LeaseId};
-use crate::{Node, NodeError, PutOptions, Stored, Value};
+use kad_dht::unstable::Environment;
+use kad_dht::unstable::Renewed;
+use kad_dht::{NodeError, PutOptions};
 
 /// The exclusive use of a lease. If the lease has no file when this is dropped, the node releases
 /// the lease.
-pub(crate) struct Lease<'a, A> {
-    pub(super) node: &'a Node<A>,
+pub(crate) struct Lease<'a> {
+    pub(super) node: &'a AppNode,
     pub(crate) id: LeaseId,
     /// The rebuilds of the store when this use began.
     rebuilds: u64,
 }
 
-impl<'a, A: WireAddress> Lease<'a, A> {
+impl<'a> Lease<'a> {
     /// `None` if another task uses the lease.
-    pub(crate) fn try_lock(node: &'a Node<A>, id: LeaseId) -> Option<Self> {
+    pub(crate) fn try_lock(node: &'a AppNode, id: LeaseId) -> Option<Self> {
         let leases = &node.files_state().leases;
         let is_free = leases.send_if_modified(|used| {
             !used.contains_key(&id) && used.insert(id, LeaseUse::default()).is_none()
         });
-        let rebuilds = node.storage().stats().rebuilds;
+        let rebuilds = node.internals().storage().stats().rebuilds;
         is_free.then(|| Self { node, id, rebuilds })
     }
 
     /// Returns a check that fails if the database has lost commits during this use. Records that
     /// were acknowledged may be missing then, so the update that declares the file complete must
     /// begin with this check.
-    pub(crate) fn loss_check(
-        &self,
-    ) -> impl Fn(&Meta<'_>) -> Result<(), StoreError> + Copy + use<A> {
+    pub(crate) fn loss_check(&self) -> impl Fn(&Meta<'_>) -> Result<(), StoreError> + Copy + use<> {
         let rebuilds = self.rebuilds;
         move |meta| {
             if meta.rebuilds() == rebuilds {
@@ -56,7 +55,7 @@ impl<'a, A: WireAddress> Lease<'a, A> {
     }
 
     /// Waits until no other task uses the lease. With `cancel`, a download ends for that.
-    pub(crate) async fn lock(node: &'a Node<A>, id: LeaseId, cancel: bool) -> Self {
+    pub(crate) async fn lock(node: &'a AppNode, id: LeaseId, cancel: bool) -> Self {
         let leases = &node.files_state().leases;
         let mut changes = leases.subscribe();
         loop {
@@ -94,13 +93,13 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         // before the release.
         let stats = node.stats().await?;
         // Repair would fetch the records again for a node that holds every chunk of its network.
-        let holds_all =
-            node.is_storing() && (1..node.config().chunk_replicas).contains(&stats.core.contacts);
+        let holds_all = node.is_storing()
+            && (1..node.internals().config().chunk_replicas).contains(&stats.core.contacts);
         let keep = holds_all && !stats.storage.is_disk_full;
         let mut after = None;
         loop {
             let release = move |store: &mut Store| leases::release_page(store, id, after, keep);
-            after = node.storage().shrink(release).await?;
+            after = node.internals().storage().shrink(release).await?;
             if after.is_none() {
                 return Ok(());
             }
@@ -115,7 +114,13 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         let mut after = None;
         loop {
             let extend = move |store: &mut Store| leases::extend_page(store, id, after, expiry);
-            after = self.node.storage().enqueue(extend).await.await?;
+            after = self
+                .node
+                .internals()
+                .storage()
+                .enqueue(extend)
+                .await
+                .await?;
             if after.is_none() {
                 return Ok(());
             }
@@ -132,6 +137,7 @@ impl<'a, A: WireAddress> Lease<'a, A> {
         let id = self.id;
         let added = self
             .node
+            .internals()
             .storage()
             .enqueue(move |store| store.update_meta(|meta| leases::add(meta, id, key)))
             .await;
@@ -140,7 +146,7 @@ impl<'a, A: WireAddress> Lease<'a, A> {
     }
 }
 
-impl<A> Drop for Lease<'_, A> {
+impl Drop for Lease<'_> {
     fn drop(&mut self) {
         let transfers = self.node.files_state();
         transfers
@@ -150,11 +156,9 @@ impl<A> Drop for Lease<'_, A> {
     }
 }
 
-impl<A: WireAddress> ChunkStore for Lease<'_, A> {
-    type Address = A;
-
+impl ChunkStore for Lease<'_> {
     fn environment(&self) -> &Environment {
-        self.node.environment()
+        self.node.internals().environment()
     }
 
     async fn put(
@@ -162,7 +166,7 @@ impl<A: WireAddress> ChunkStore for Lease<'_, A> {
         content: Content,
         value: &Bytes,
         options: PutOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<StoredChunk, NodeError> {
         let record = self.node.chunk(content, value, options.ttl)?;
         self.add(record.key(), self.node.store_chunk(record, options))
             .await
@@ -180,10 +184,10 @@ impl<A: WireAddress> ChunkStore for Lease<'_, A> {
         let now = self.node.now();
         let due = now
             + (Duration::from_secs(expiry.secs_since(now)) / 2)
-                .min(self.node.config().republish_interval);
+                .min(self.node.internals().config().republish_interval);
         for page in renewed.outcomes.chunks(PAGE_SIZE) {
             let keys: Vec<Key> = page.iter().map(|(key, _)| *key).collect();
-            let storage = self.node.storage();
+            let storage = self.node.internals().storage();
             let queued = storage.enqueue(move |store| {
                 store.prefetch(&Prefetch::for_values(keys.iter().copied()))?;
                 keys.into_iter()
@@ -195,7 +199,7 @@ impl<A: WireAddress> ChunkStore for Lease<'_, A> {
     }
 
     async fn capacity(&self, replicas: ReplicaClass, options: PutOptions) -> Option<u64> {
-        let local = self.node.storage().stats().free_bytes;
+        let local = self.node.internals().storage().stats().free_bytes;
         Some(
             self.node
                 .capacity(replicas, options)
@@ -204,7 +208,7 @@ impl<A: WireAddress> ChunkStore for Lease<'_, A> {
         )
     }
 
-    async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
+    async fn get(&self, key: Key) -> Result<Option<FoundChunk>, NodeError> {
         ChunkStore::get(self.node, key).await
     }
 
@@ -227,6 +231,7 @@ impl<A: WireAddress> ChunkStore for Lease<'_, A> {
             return false;
         }
         let leased = node
+            .internals()
             .read_meta(move |meta| leases::RECORDS.get(meta, [id, key]))
             .await;
         let is_leased =

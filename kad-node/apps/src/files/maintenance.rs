@@ -11,7 +11,7 @@ use super::RepairStats;
 use super::chunk_store::{ChunkStore, put_with_retries};
 use super::fetcher::{Fetcher, Maintenance};
 use super::tree::{Format, Stripe};
-use crate::{NodeError, PutOptions};
+use kad_dht::{NodeError, PutOptions};
 
 /// A record with fewer replicas is stored again: three quarters of the default k, as many as a put
 /// waits for. The number is scaled down by the record's replica class, and in small networks.

@@ -18,6 +18,7 @@ const MAX_LENGTH: usize = 63;
 /// `_` and `-`, and begins with a letter or a digit.
 ///
 /// ```
+/// # mod kad_node { pub use {kad_apps::*, kad_dht::*}; }
 /// let name: kad_node::files::Name = format!("docs@{}", "0a".repeat(32)).parse()?;
 /// assert_eq!((name.salt(), name.owner().is_some()), ("docs", true));
 /// assert!("docs/index.html".parse::<kad_node::files::Name>().is_err());

@@ -12,7 +12,6 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use kad_core::Key;
 use kad_core::raw::Content;
-use kad_net::WireAddress;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit};
 use tokio::time::Instant;
@@ -46,7 +45,7 @@ pub struct OpenFile {
     totals: SharedTotals,
 }
 
-impl<A: WireAddress> Files<'_, A> {
+impl Files<'_> {
     /// Opens a file for reads of any range. Fetches its root, and the last chunk of an encrypted
     /// file, which has the size. Records in this node's store need no peer.
     ///

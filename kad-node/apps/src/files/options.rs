@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{DEFAULT_PARALLEL, GetFileError, Parity, Secret};
-use crate::PutOptions;
+use kad_dht::PutOptions;
 
 /// Options for storing a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct PutFileOptions {
     /// cannot tell that they do.
     pub secret: Option<Secret>,
     /// Parity chunks, which restore lost ones. Default `None`:
-    /// [the network's parity](crate::Builder::parity). Other parity gives the file another key. A
+    /// [the network's parity](crate::Apps::parity). Other parity gives the file another key. A
     /// file of one chunk has k copies and no parity, and a file of one stripe has no more parity
     /// chunks than data chunks.
     pub parity: Option<Parity>,

@@ -11,9 +11,9 @@ use tokio::fs::File;
 
 pub use self::resumable::ResumableFile;
 use super::{GetFileError, Reference};
-use crate::DiskSpace;
-use crate::atomic_file::{self, Existing, directory_of};
-use crate::private;
+use kad_dht::DiskSpace;
+use kad_dht::unstable::atomic_file::{self, Existing, directory_of};
+use kad_dht::unstable::private;
 
 /// The longest target name, in bytes, that the name of its partial file repeats. File systems allow
 /// names of 255 bytes.

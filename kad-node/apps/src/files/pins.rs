@@ -9,14 +9,16 @@
 //! its own, also while it reaches no other member. The chunks of a pinned file never expire on the
 //! members that hold them, and only a member that [asks for it](Pins::local) has a full copy.
 //!
-//! Each removal can be [undone](Pins::restore) for the [undo period](crate::Builder::undo_period).
+//! Each removal can be [undone](Pins::restore) for the [undo period](crate::Apps::undo_period).
 //!
 //! ```
+//! # mod kad_node { pub use {kad_apps::*, kad_dht::*}; }
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use kad_node::files::PutFileOptions;
 //! use kad_node::files::pins::PinFilter;
 //!
-//! let node = kad_node::Node::builder().listen("127.0.0.1:0".parse()?).spawn().await?;
+//! let builder = kad_node::Node::builder().listen("127.0.0.1:0".parse()?);
+//! let node = kad_node::Apps::new().spawn(builder).await?;
 //! let stored = node.pins().put("notes.txt", &b"to be kept"[..], PutFileOptions::default(), |_| ()).await?;
 //!
 //! let page = node.pins().list(PinFilter::All, None, 100).await?;
@@ -29,7 +31,7 @@
 //! # }
 //! ```
 //!
-//! Records that were written with [`PutOptions::pin`](crate::PutOptions::pin) are pins too, and so
+//! Records that were written with [`PutOptions::pin`](kad_dht::PutOptions::pin) are pins too, and so
 //! are the key-value pairs that the node renews.
 
 mod copies;
@@ -46,8 +48,6 @@ mod upkeep;
 
 use futures::future::try_join_all;
 use kad_core::{ErrorChain, Key, Keypair, NodeId, Record, UnixTime};
-use kad_net::WireAddress;
-use kad_net::quic::QuicAddress;
 use kad_store::Store;
 use tokio::io::AsyncRead;
 use tokio::sync::broadcast;
@@ -59,6 +59,7 @@ pub use self::health::{AffectedFiles, PinProblem};
 pub use self::list::{Cursor, MAX_PAGE, Pin, PinFilter, PinKind, PinPage, PinState};
 pub use self::names::{MAX_KEEP, Names, Version};
 pub use self::undo::{Collected, Recovered};
+use crate::AppNode;
 use crate::files::lease::Lease;
 use crate::files::tables::leases::LeaseId;
 use crate::files::tables::{
@@ -68,7 +69,7 @@ use crate::files::tables::{
 use crate::files::{GetFileError, Name, Progress, PutFileOptions, StoredFile};
 use crate::members::shared_set::Collection;
 use crate::members::{MemberError, NameOrId, ResolveError};
-use crate::{Node, NodeError};
+use kad_dht::NodeError;
 
 /// The entries of an edit that a member sends at once. The other members fetch any further entries.
 const MAX_SENT_ENTRIES: usize = 32;
@@ -80,15 +81,15 @@ const MAX_PREDECESSORS: usize = 16;
 /// The longest label, in characters.
 pub const MAX_LABEL: usize = 255;
 
-/// The pins of a node, as returned by [`Node::pins`].
+/// The pins of a node, as returned by [`AppNode::pins`](crate::AppNode::pins).
 #[derive(Clone)]
-pub struct Pins<'a, A = QuicAddress> {
-    node: &'a Node<A>,
+pub struct Pins<'a> {
+    node: &'a AppNode,
     is_local: bool,
     authority: Option<&'a Keypair>,
 }
 
-impl<A: Clone> Copy for Pins<'_, A> {}
+impl Copy for Pins<'_> {}
 
 /// The result of removing pins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -102,17 +103,17 @@ pub struct Unpinned {
 }
 
 /// A file that was stored, and is about to be pinned.
-struct Upload<'a, A> {
-    stored: StoredFile<A>,
+struct Upload<'a> {
+    stored: StoredFile,
     /// The lease with this node's full copy.
-    lease: Option<Lease<'a, A>>,
+    lease: Option<Lease<'a>>,
     min_copies: Option<usize>,
 }
 
-impl<A: WireAddress> Node<A> {
+impl AppNode {
     /// Adds, lists and removes pins.
     #[must_use]
-    pub fn pins(&self) -> Pins<'_, A> {
+    pub fn pins(&self) -> Pins<'_> {
         Pins {
             node: self,
             is_local: false,
@@ -121,7 +122,7 @@ impl<A: WireAddress> Node<A> {
     }
 }
 
-impl<'a, A: WireAddress> Pins<'a, A> {
+impl<'a> Pins<'a> {
     /// Whether a member keeps a full copy of the files that this handle pins, until their last pin
     /// is removed. Default false. A node that is not a member always keeps one.
     #[must_use]
@@ -144,7 +145,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
 
     /// The names of the node, with the settings of this handle.
     #[must_use]
-    pub const fn names(self) -> Names<'a, A> {
+    pub const fn names(self) -> Names<'a> {
         Names::new(self)
     }
 
@@ -163,7 +164,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         mut reader: impl AsyncRead + Unpin + Send,
         options: PutFileOptions,
         mut progress: impl FnMut(Progress) + Send,
-    ) -> Result<StoredFile<A>, PinError> {
+    ) -> Result<StoredFile, PinError> {
         let reason = labelled(label)?;
         let owner = self.local_owner();
         let tag = (!label.is_empty()).then(|| reason.tag(owner.as_ref()));
@@ -233,7 +234,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
 
     /// Removes this node's pin of a file with this label, or all its pins of a key. Removing the last
     /// pin ends a download, and lets the copies expire. Their bytes stay for the
-    /// [undo period](crate::Builder::undo_period). Works on a full disk, and reads no chunk.
+    /// [undo period](crate::Apps::undo_period). Works on a full disk, and reads no chunk.
     ///
     /// # Errors
     /// [`PinError::NotPinned`], [`PinError::OtherOwner`], [`PinError::CurrentVersion`], or
@@ -246,6 +247,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         self.refresh().await?;
         let all = self
             .node
+            .internals()
             .read_meta(move |meta| list::pins_of_file(meta, key));
         let mut pins = all.await?;
         pins.retain(|(_, pin)| only.as_ref().is_none_or(|only| *only == pin.reason));
@@ -299,6 +301,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
 
     async fn stop_renewing(self, key: Key, reason: Reason) -> Result<(), NodeError> {
         self.node
+            .internals()
             .storage()
             .shrink(move |store| tables::remove_signed(store, key, reason))
             .await
@@ -318,7 +321,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         };
         let mut total = 0;
         loop {
-            let count = self.node.storage().shrink(remove_page).await?;
+            let count = self.node.internals().storage().shrink(remove_page).await?;
             total += count as u64;
             if count < PAGE_SIZE {
                 return Ok(total);
@@ -373,7 +376,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         reader: &mut (dyn AsyncRead + Unpin + Send),
         mut options: PutFileOptions,
         progress: &mut (dyn FnMut(Progress) + Send),
-    ) -> Result<Upload<'a, A>, PinError> {
+    ) -> Result<Upload<'a>, PinError> {
         let files = self.node.files();
         let min_copies = options.put.min_copies;
         let is_encrypted = options.encrypt || options.secret.is_some();
@@ -398,7 +401,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
 
     /// The size of the largest among some files with a tag.
     async fn largest_file(self, tag: Key) -> Result<u64, NodeError> {
-        let largest = self.node.read_meta(move |meta| {
+        let largest = self.node.internals().read_meta(move |meta| {
             let mut largest = None;
             for ([_, key], _) in PINS.list(meta, &[tag], None, MAX_PREDECESSORS)? {
                 largest = largest.max(FILES.get(meta, [key])?.and_then(|file| file.bytes));
@@ -411,7 +414,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
     /// Adds the pin of an upload, in the same commit as `further`. Returns the entries of a member.
     async fn pin_upload(
         self,
-        upload: &mut Upload<'a, A>,
+        upload: &mut Upload<'a>,
         pin: PinRow,
         further: impl FnOnce(&mut Editor<'_>) -> Result<(), EditError> + Send + 'static,
     ) -> Result<Vec<Record>, PinError> {
@@ -435,7 +438,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
 
     /// Among members, waits until the pin of an upload has as many copies as its chunks need, and this
     /// node has retained its share.
-    async fn confirm(self, entries: Vec<Record>, upload: &Upload<'a, A>) -> Result<(), PinError> {
+    async fn confirm(self, entries: Vec<Record>, upload: &Upload<'a>) -> Result<(), PinError> {
         let file = upload.stored.key;
         if !self.node.is_member() {
             return Ok(());
@@ -452,6 +455,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
             let lease = Lease::lock(self.node, id, false).await;
             let is_unretained = self
                 .node
+                .internals()
                 .read_meta(move |meta| UNRETAINED.has_any(meta, file));
             if is_unretained.await? {
                 self.download(file, lease, &mut |_| ()).await?;
@@ -512,7 +516,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
         let discard = move |store: &mut Store| {
             store.update_meta(|meta| additions::discard_pin(meta, key, &pin))
         };
-        self.node.storage().shrink(discard).await?;
+        self.node.internals().storage().shrink(discard).await?;
         self.node.files_state().on_pin_changed(key);
         if let Some(lease) = lease
             && !self.contains(key).await?
@@ -556,7 +560,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
                 Err(EditError::Store(error)) => Err(error),
             }
         };
-        let storage = self.node.storage();
+        let storage = self.node.internals().storage();
         let (edited, collection) = match queue {
             Queue::Writes => (storage.enqueue(change).await.await?, Collection::Additions),
             Queue::Removals => (storage.shrink(change).await?, Collection::Removals),
@@ -590,6 +594,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
 
     async fn set_partial(self, file: Key, is_partial: bool) -> Result<(), NodeError> {
         self.node
+            .internals()
             .storage()
             .update_meta(move |meta| tables::set_partial(meta, file, is_partial))
             .await?;
@@ -620,12 +625,13 @@ impl<'a, A: WireAddress> Pins<'a, A> {
     async fn download(
         self,
         key: Key,
-        lease: Lease<'_, A>,
+        lease: Lease<'_>,
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<Option<Result<(), PinError>>, NodeError> {
         let id = lease.id;
         let file = self
             .node
+            .internals()
             .read_meta(move |meta| FILES.get(meta, [key]))
             .await?;
         let Some(file) = file.filter(|file| file.lease == id) else {
@@ -650,6 +656,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
             .map_err(|error| ErrorChain(error).to_string());
         let check = lease.loss_check();
         self.node
+            .internals()
             .storage()
             .update_meta(move |meta| {
                 check(meta).and_then(|()| tables::end_attempt(meta, key, id, recorded))
@@ -664,15 +671,16 @@ impl<'a, A: WireAddress> Pins<'a, A> {
     }
 
     /// Outside a network of members, brings back the records of a file whose pin was restored.
-    async fn revive(self, key: Key, lease: &Lease<'_, A>) -> Result<(), NodeError> {
+    async fn revive(self, key: Key, lease: &Lease<'_>) -> Result<(), NodeError> {
         let is_restored = self
             .node
+            .internals()
             .read_meta(move |meta| UNRETAINED.has_any(meta, key));
         if !is_restored.await? {
             return Ok(());
         }
         lease.revive().await?;
-        let revived = self.node.storage().update_meta(move |meta| {
+        let revived = self.node.internals().storage().update_meta(move |meta| {
             UNRETAINED.remove(meta, [key]);
             Ok(())
         });
@@ -681,7 +689,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
 
     /// Records a failed attempt for a file whose download has panicked.
     async fn record_panic(self, key: Key) {
-        let recorded = self.node.storage().update_meta(move |meta| {
+        let recorded = self.node.internals().storage().update_meta(move |meta| {
             let Some(file) = FILES.get(meta, [key])? else {
                 return Ok(());
             };
@@ -711,6 +719,7 @@ impl<'a, A: WireAddress> Pins<'a, A> {
     async fn lease_of(self, key: Key) -> Result<Option<LeaseId>, NodeError> {
         let file = self
             .node
+            .internals()
             .read_meta(move |meta| FILES.get(meta, [key]))
             .await?;
         Ok(file.map(|file| file.lease))

@@ -8,7 +8,7 @@ use kad_core::{Key, Kind, Rules};
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::tree::{self, SizeLimits};
-use crate::DenyList;
+use kad_dht::DenyList;
 
 /// The records below denied index nodes that no other stored file has. Blocks, and takes about 50
 /// bytes of memory for each index node and each returned record.

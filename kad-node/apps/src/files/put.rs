@@ -10,10 +10,10 @@ use futures::stream::FuturesUnordered;
 use kad_core::raw::{ID_BYTES, NetworkKind, ReplicaClass};
 use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, QueryError, UnixTime};
-use kad_net::WireAddress;
 use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use super::chunk_store::StoredChunk;
 use super::chunk_store::{ChunkStore, put_with_retries};
 use super::encryption::{Cipher, OVERHEAD_OF_LAST_CHUNK, SaltedSecret};
 use super::lease::Lease;
@@ -21,13 +21,13 @@ use super::tree::{Format, IndexNode, Shape, SizeLimits, TreeBuilder};
 use super::upload::{Tally, Upload};
 use super::window::Window;
 use super::{Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredFile};
-use crate::dht::environment::Environment;
-use crate::{CopyCount, NodeError, PutOptions, Stored};
+use kad_dht::unstable::Environment;
+use kad_dht::{CopyCount, NodeError, PutOptions};
 
 /// The bytes that a record adds to its immutable value: version, kind and content type.
 const RECORD_OVERHEAD: u64 = 3;
 
-impl<'a, A: WireAddress> Files<'a, A> {
+impl<'a> Files<'a> {
     /// Stores all bytes of `reader` as one file. The length need not be known, so pipes work too.
     ///
     /// Each record needs [enough copies](PutOptions::min_copies) within
@@ -58,7 +58,7 @@ impl<'a, A: WireAddress> Files<'a, A> {
         mut reader: impl AsyncRead + Unpin + Send,
         options: PutFileOptions,
         mut progress: impl FnMut(Progress) + Send,
-    ) -> Result<StoredFile<A>, PutFileError> {
+    ) -> Result<StoredFile, PutFileError> {
         if options.put.pin {
             let pins = self.node.pins().local(true);
             return Ok(pins.put("", reader, options, progress).await?);
@@ -72,7 +72,7 @@ impl<'a, A: WireAddress> Files<'a, A> {
         reader: &mut (dyn AsyncRead + Unpin + Send),
         options: PutFileOptions,
         progress: &mut (dyn FnMut(Progress) + Send),
-    ) -> Result<StoredFile<A>, PutFileError> {
+    ) -> Result<StoredFile, PutFileError> {
         self.put_into(self.node, reader, options.pin(false), progress)
             .await
     }
@@ -83,8 +83,8 @@ impl<'a, A: WireAddress> Files<'a, A> {
         reader: &mut (dyn AsyncRead + Unpin + Send),
         options: PutFileOptions,
         progress: &mut (dyn FnMut(Progress) + Send),
-    ) -> Result<(StoredFile<A>, Lease<'a, A>), PutFileError> {
-        let id = Key::from_bytes(self.node.environment().random());
+    ) -> Result<(StoredFile, Lease<'a>), PutFileError> {
+        let id = Key::from_bytes(self.node.internals().environment().random());
         let lease = Lease::lock(self.node, id, false).await;
         let stored = self
             .put_into(&lease, reader, options.pin(true), progress)
@@ -95,11 +95,11 @@ impl<'a, A: WireAddress> Files<'a, A> {
     /// Takes trait objects, so that the upload is not compiled again for each caller.
     async fn put_into(
         self,
-        chunks: &impl ChunkStore<Address = A>,
+        chunks: &impl ChunkStore,
         reader: &mut (dyn AsyncRead + Unpin + Send),
         mut options: PutFileOptions,
         progress: &mut (dyn FnMut(Progress) + Send),
-    ) -> Result<StoredFile<A>, PutFileError> {
+    ) -> Result<StoredFile, PutFileError> {
         if options.put.ttl > self.node.rules().max_lifetime {
             return Err(PutFileError::LifetimeTooLong);
         }
@@ -128,7 +128,7 @@ pub(super) async fn store<C: ChunkStore>(
     secret: Option<SaltedSecret>,
     mut reader: impl AsyncRead + Unpin + Send,
     mut progress: impl FnMut(Progress) + Send,
-) -> Result<StoredFile<C::Address>, PutFileError> {
+) -> Result<StoredFile, PutFileError> {
     options.put.wanted = ReplicaClass::Chunk;
     let mut chunker = Chunker::new(
         plan.limits,
@@ -286,7 +286,7 @@ fn counted_bytes(length: u64) -> u64 {
     (length + RECORD_OVERHEAD).max(MIN_COUNTED_BYTES)
 }
 
-impl<A> StoredFile<A> {
+impl StoredFile {
     fn empty(secret: Option<Secret>) -> Self {
         Self {
             key: Key::default(),
@@ -307,7 +307,7 @@ impl<A> StoredFile<A> {
     }
 
     /// Counts a stored record. The last one is the root; an empty file has one empty chunk.
-    fn add(&mut self, job: &Job, stored: Stored<A>) -> Progress {
+    fn add(&mut self, job: &Job, stored: StoredChunk) -> Progress {
         match job.kind {
             JobKind::Chunk { length, .. } => {
                 self.chunks += 1;
@@ -317,7 +317,7 @@ impl<A> StoredFile<A> {
             JobKind::Index { .. } => self.indexes += 1,
         }
         self.record_bytes += job.bytes.len() as u64;
-        self.stored_bytes += (job.bytes.len() * stored.replicas()) as u64;
+        self.stored_bytes += (job.bytes.len() * stored.copies.copies) as u64;
         self.requests += u64::from(stored.stats.requests);
         self.expires = self.expires.min(stored.expires);
         self.key = stored.key;
@@ -384,7 +384,7 @@ impl Job {
         plan: Plan,
         options: PutOptions,
         file_ttl: Duration,
-    ) -> Result<(Self, Stored<C::Address>), PutFileError> {
+    ) -> Result<(Self, StoredChunk), PutFileError> {
         let key = self.key;
         let put = |options| {
             put_with_retries(chunks, self.content, &self.bytes, options, plan.retry_delay)

@@ -6,7 +6,7 @@ use kad_core::Key;
 use zeroize::Zeroizing;
 
 use super::encryption::Secret;
-use crate::secrets;
+use kad_dht::unstable::secrets;
 
 /// Separates key and secret. Browsers do not send what follows it, and shells do not interpret it
 /// within a word.
@@ -19,6 +19,7 @@ const SEPARATOR: char = '#';
 /// logs by mistake.
 ///
 /// ```
+/// # mod kad_node { pub use {kad_apps::*, kad_dht::*}; }
 /// use kad_node::files::Reference;
 ///
 /// let text = format!("{}#{}", "0a".repeat(32), "5e".repeat(32));
@@ -72,7 +73,7 @@ impl Secret {
     }
 }
 
-/// Accepts 64 hexadecimal digits, and the text of a [secret file](crate::secrets).
+/// Accepts 64 hexadecimal digits, and the text of a [secret file](kad_dht::unstable::secrets).
 impl FromStr for Secret {
     type Err = ReferenceError;
 

@@ -9,7 +9,6 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use kad_core::Key;
-use kad_net::WireAddress;
 
 use super::chunk_store::ChunkStore;
 use super::download::{Download, Root};
@@ -17,7 +16,7 @@ use super::fetcher::{Fetcher, Maintenance};
 use super::lease::Lease;
 use super::tree::{MAX_CHUNK, Step};
 use super::{Files, GetFileError, Plan, Progress, RepairStats, Totals};
-use crate::DEFAULT_LIFETIME;
+use kad_dht::DEFAULT_LIFETIME;
 
 /// Chunks in flight for a pin or a repair. The file then holds two stripes with their parity in
 /// memory.
@@ -27,7 +26,7 @@ const PARALLEL_FOR_PIN: usize = 20;
 /// files.
 const SMALL_PIN: u64 = 20 * MAX_CHUNK;
 
-impl<A: WireAddress> Lease<'_, A> {
+impl Lease<'_> {
     /// Pins the records of a file that are not pinned yet, and restores their missing replicas.
     /// Returns the bytes of its data chunks. A file that `is_new` is refused at once if it does not
     /// fit into the store.
@@ -71,7 +70,7 @@ impl<A: WireAddress> Lease<'_, A> {
     /// Whether the chunks that the store lacks fit into it. Fetches only index nodes, and none if
     /// space is ample.
     async fn fits(&self, plan: Plan, root: &Root) -> Result<bool, GetFileError> {
-        let storage = self.node.storage().stats();
+        let storage = self.node.internals().storage().stats();
         let Some(mut tree) = root.reader.clone() else {
             return Ok(true);
         };
@@ -94,7 +93,9 @@ impl<A: WireAddress> Lease<'_, A> {
             match tree.step() {
                 Step::Stripe(stripe) => {
                     for (index, key) in stripe.keys().into_iter().enumerate() {
-                        if !self.node.reader().may_hold(key) && missing.insert(key.to_limbs()[0]) {
+                        if !self.node.internals().reader().may_hold(key)
+                            && missing.insert(key.to_limbs()[0])
+                        {
                             bytes += stripe.data.get(index).unwrap_or(&stripe.data[0]).length;
                         }
                     }
@@ -109,7 +110,7 @@ impl<A: WireAddress> Lease<'_, A> {
     }
 }
 
-impl<A: WireAddress> Files<'_, A> {
+impl Files<'_> {
     /// Restores missing replicas of a file. The nodes closest to each record are asked whether they
     /// hold it. A record with less than three quarters of its replicas is stored again for
     /// [`DEFAULT_LIFETIME`], from parity if necessary. An encrypted file needs no secret.

@@ -5,18 +5,17 @@
 use std::collections::HashSet;
 
 use kad_core::Key;
-use kad_net::WireAddress;
 
 use super::download::Root;
 use super::fetcher::Fetcher;
 use super::lease::Lease;
 use super::tree::Step;
 use super::{Files, GetFileError};
-use crate::NodeError;
-use crate::dht::{Check, HolderCounter};
 use crate::files::tables::{PAGE_SIZE, leases};
+use kad_dht::NodeError;
+use kad_dht::unstable::{Check, HolderCounter};
 
-impl<A: WireAddress> Lease<'_, A> {
+impl Lease<'_> {
     /// Adds all records of a file to the lease, and retains those that the store has, even if they
     /// have expired. It continues after a missing index node, and fails at the end.
     pub(crate) async fn retain_file(&self, key: Key) -> Result<(), GetFileError> {
@@ -84,6 +83,7 @@ impl<A: WireAddress> Lease<'_, A> {
         };
         let queued = self
             .node
+            .internals()
             .storage()
             .enqueue(move |store| leases::retain(store, id, &records))
             .await;
@@ -97,6 +97,7 @@ impl<A: WireAddress> Lease<'_, A> {
         let mut after = None;
         loop {
             let page = node
+                .internals()
                 .read_meta(move |meta| leases::RECORDS.list(meta, &[id], after, PAGE_SIZE))
                 .await?;
             let Some(&(last, ())) = page.last() else {
@@ -104,7 +105,7 @@ impl<A: WireAddress> Lease<'_, A> {
             };
             after = Some(last);
             let keys = page.into_iter().map(|([_, key], ())| key);
-            let keys = Vec::from_iter(keys.filter(|key| !node.reader().may_hold(*key)));
+            let keys = Vec::from_iter(keys.filter(|key| !node.internals().reader().may_hold(*key)));
             let counts = counter.count(&keys).await?;
             if let Some(position) = counts.iter().position(|count| count.holders == 0) {
                 return Ok(Some(keys[position]));
@@ -113,7 +114,7 @@ impl<A: WireAddress> Lease<'_, A> {
     }
 }
 
-impl<A: WireAddress> Files<'_, A> {
+impl Files<'_> {
     /// The bytes of the data chunks of a file. Fetches only its root.
     pub(crate) async fn size(self, key: Key) -> Result<u64, GetFileError> {
         Ok(Root::fetch(self.node, self.plan(1), key).await?.total())

@@ -8,11 +8,12 @@ use kad_core::{Key, UnixTime};
 use tokio::sync::{Mutex, Notify, Semaphore, broadcast, watch};
 
 use super::code::Parity;
-use crate::dht::environment::Environment;
+use crate::AppNode;
 use crate::files::tables::leases::LeaseId;
 use crate::members::JoinFile;
 use crate::members::shared_set::entry::Author;
-use crate::{Builder, Node, SpawnError};
+use kad_dht::SpawnError;
+use kad_dht::unstable::Environment;
 
 /// Chunks that all uploads have in flight, and chunks that all open files have in flight: three
 /// quarters of the requests that one peer accepts. Further chunks wait here, where the wait does
@@ -37,9 +38,6 @@ const MAX_CHANGES: usize = 256;
 
 /// How long the removal of a pin can be undone by default: 7 days.
 pub const DEFAULT_UNDO_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
-
-/// The setting of [`Builder::undo_period`].
-struct UndoPeriod(Duration);
 
 /// No semaphore is ever closed.
 pub(crate) struct State {
@@ -92,41 +90,26 @@ pub(crate) struct LeaseUse {
     pub(crate) is_cancelled: bool,
 }
 
-impl Builder {
-    /// The parity of the files that this node stores. Default 20+5. Give all nodes of a network the
-    /// same parity, so that a file has one key. Any node reads files with any parity.
-    #[must_use]
-    pub fn parity(self, parity: impl Into<Parity>) -> Self {
-        self.with_setting(parity.into())
-    }
-
-    /// How long the removal of a pin can be [undone](super::pins::Pins::restore), from the moment when
-    /// this node learns of it. Default 7 days. The chunks count towards
-    /// [`max_storage`](Self::max_storage) until then. A changed period also applies to earlier
-    /// removals.
-    #[must_use]
-    pub fn undo_period(self, period: Duration) -> Self {
-        self.with_setting(UndoPeriod(period))
-    }
-}
-
-impl<A> Node<A> {
+impl AppNode {
     pub(super) fn files_state(&self) -> &State {
-        self.application().expect("each node has the files")
+        self.state()
     }
 
     /// Lets the node repeat the failed downloads of pins at once.
     pub(super) fn retry_pins(&self) {
-        self.files_state()
-            .retry_before
-            .send_replace(self.environment().now());
+        self.files_state().retry_before.send_replace(self.now());
         self.files_state().pinner.notify_one();
     }
 }
 
 impl State {
-    pub(crate) fn new(builder: &Builder) -> Result<Self, SpawnError> {
-        let join_file = builder.setting::<JoinFile>();
+    /// Without a `parity`, the node uses that of its network.
+    pub(crate) fn new(
+        join_file: Option<&JoinFile>,
+        parity: Option<Parity>,
+        undo_period: Duration,
+        environment: &Environment,
+    ) -> Result<Self, SpawnError> {
         let of_network = match join_file {
             Some(file) => file
                 .parity
@@ -141,15 +124,13 @@ impl State {
             small_pins: Semaphore::new(MAX_SMALL_PINS),
             leases: watch::Sender::default(),
             pinner: Notify::new(),
-            retry_before: watch::Sender::new(builder.environment().now()),
+            retry_before: watch::Sender::new(environment.now()),
             changed_pins: broadcast::Sender::new(MAX_CHANGES),
             naming: Mutex::new(()),
-            parity: builder.setting().copied().unwrap_or(of_network),
-            undo_period: builder
-                .setting()
-                .map_or(DEFAULT_UNDO_PERIOD, |UndoPeriod(period)| *period),
+            parity: parity.unwrap_or(of_network),
+            undo_period,
             author: join_file.map(Author::of_member),
-            environment: builder.environment().clone(),
+            environment: environment.clone(),
             unreported: parking_lot::Mutex::default(),
         })
     }

@@ -29,7 +29,7 @@ use super::{
     CHUNK_ATTEMPTS, FetchedFile, GetFileError, GetFileOptions, OpenFile, Parity, Plan, Progress,
     PutFileError, PutFileOptions, Reference, ResumableFile, StoredFile, Totals, get, put, repair,
 };
-use crate::DEFAULT_LIFETIME;
+use kad_dht::DEFAULT_LIFETIME;
 
 const REPAIR: Maintenance = Maintenance::Repair(DEFAULT_LIFETIME);
 const PIN: Maintenance = Maintenance::Pin(DEFAULT_LIFETIME);
@@ -75,7 +75,7 @@ fn plain() -> PutFileOptions {
     PutFileOptions::default().parity(Parity::None)
 }
 
-async fn store(map: &Map, bytes: &[u8]) -> Result<StoredFile<u32>, PutFileError> {
+async fn store(map: &Map, bytes: &[u8]) -> Result<StoredFile, PutFileError> {
     put::store(map, plan(4), plain(), None, Pipe(bytes), |_| ()).await
 }
 

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
 use super::{CHUNK_ATTEMPTS, Plan, PutFileError, tree};
-use crate::{CopyCount, PutOptions};
+use kad_dht::{CopyCount, PutOptions};
 
 /// Index nodes whose chunks are renewed together: about 16,000 keys, which take 0.5 MiB.
 const INDEXES_PER_BATCH: usize = 2;

@@ -15,8 +15,8 @@ use kad_store::{Backend, Identity, Put, Scan, Store, StoreError, Table};
 use super::join_file::JoinFile;
 use super::pin_list::PinList;
 use super::shared_set::rows;
-use crate::SpawnError;
-use crate::dht::environment::Environment;
+use kad_dht::SpawnError;
+use kad_dht::unstable::Environment;
 
 /// The row that names the member to which the store belongs.
 const MEMBER_ROW: &str = "identity/member";
@@ -78,7 +78,7 @@ pub(super) fn check(
 pub(super) struct Adoption<'a> {
     pub(super) file: &'a JoinFile,
     pub(super) rules: &'a Rules,
-    pub(super) pins: Option<&'a dyn PinList>,
+    pub(super) pins: &'a dyn PinList,
     pub(super) environment: &'a Environment,
 }
 
@@ -111,9 +111,7 @@ impl Adoption<'_> {
             store.flush()?;
             scan = next.map(|next| page.after(next));
         }
-        if let Some(pins) = self.pins {
-            pins.adopt(store, old_id)?;
-        }
+        self.pins.adopt(store, old_id)?;
         store.update_meta(|meta| {
             meta.insert(MEMBER_ROW, member_row(file));
             Identity {
@@ -147,14 +145,11 @@ impl Adoption<'_> {
         {
             return Ok(());
         }
-        let mut is_name = false;
-        if let Some(pins) = self.pins {
-            pins.remove_signed(store, slot)?;
-            is_name = slot.kind == Kind::Mutable
-                && store
-                    .reader()
-                    .read_meta(|meta| pins.is_name(meta, slot.key))?;
-        }
+        self.pins.remove_signed(store, slot)?;
+        let is_name = slot.kind == Kind::Mutable
+            && store
+                .reader()
+                .read_meta(|meta| self.pins.is_name(meta, slot.key))?;
         store.remove(slot)?;
         // Members need neither peer records nor signed records for names.
         let is_obsolete = is_name || slot.kind == Kind::Mutable && raw.salt().is_empty();
@@ -165,10 +160,7 @@ impl Adoption<'_> {
         if let Some(record) = self.sign_again(&raw, lifetime) {
             let verdict = store.put(Put::pinned(&record, self.environment.now()))?;
             if verdict.is_acknowledgement() {
-                return match self.pins {
-                    Some(pins) => store.update_meta(|meta| pins.add_signed(meta, &record)),
-                    None => Ok(()),
-                };
+                return store.update_meta(|meta| self.pins.add_signed(meta, &record));
             }
         }
         tracing::warn!(key = %slot.key,

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use kad_core::{Keypair, NodeId};
-use kad_net::WireAddress;
+use kad_net::WireAddress as _;
 use kad_net::wire::Scope;
 
 use super::entries::{Entries, certificate_entry};
@@ -13,9 +13,9 @@ use super::membership::{MAX_MEMBERS, MemberName, Membership, Revocation};
 use super::pin_list::PinList;
 use super::reference::{NameOrId, ResolveError};
 use super::{Members, upkeep};
-use crate::identity::{self, KeyFileError};
 use crate::members::shared_set::entry::revocation_entry;
-use crate::{ApplicationProblem, NodeError, Peer, QuicAddress};
+use kad_dht::identity::{self, KeyFileError};
+use kad_dht::{ApplicationProblem, NodeError, Peer, QuicAddress};
 
 /// The addresses in a join file. The first member that answers supplies the other members.
 const MAX_BOOTSTRAP: usize = 16;
@@ -132,10 +132,10 @@ pub enum MemberError {
     Node(#[from] NodeError),
 }
 
-impl<A: WireAddress> Members<'_, A> {
+impl Members<'_> {
     /// The join file of this node as the first member of a new network, with its present key and
     /// parameters. Nothing changes until the node is started again with
-    /// [`Builder::membership`](crate::Builder::membership).
+    /// [`Apps::membership`](crate::Apps::membership).
     ///
     /// # Errors
     /// [`MemberError::AlreadyAMember`].
@@ -153,7 +153,7 @@ impl<A: WireAddress> Members<'_, A> {
             network,
             name,
             self.node.keypair().clone(),
-            self.node.config().stores,
+            self.node.internals().config().stores,
         ))
     }
 
@@ -213,9 +213,8 @@ impl<A: WireAddress> Members<'_, A> {
             identity::generate()?,
             options.stores,
         );
-        file.copies = node.config().chunk_replicas;
-        let pins = node.members_state().rows.pins();
-        file.parity = pins.map_or_else(|| own.parity.clone(), PinList::parity);
+        file.copies = node.internals().config().chunk_replicas;
+        file.parity = node.members_state().rows.pins().parity();
         file.revocations = membership.revocations();
         file.address = options.address;
         file.has_other_members = true;
@@ -255,7 +254,7 @@ impl<A: WireAddress> Members<'_, A> {
         let certificate = self.certificate_of(member)?;
         let id = certificate.id();
         let may_hold_copies = certificate.stores() && id != node.id() && !self.is_revoked(id);
-        if may_hold_copies && let Some(loss) = node.check_loss_of(id).await? {
+        if may_hold_copies && let Some(loss) = node.internals().check_loss_of(id).await? {
             let member = certificate.name().clone();
             return Err(MemberError::LastCopy { member, loss });
         }
@@ -292,7 +291,7 @@ impl<A: WireAddress> Members<'_, A> {
         membership.revoke(revocation);
         let entry = revocation_entry(revocation, node.rules(), node.now());
         let entry = entry.map_err(NodeError::from)?;
-        let saved = node.storage().insert(entry.clone()).await;
+        let saved = node.internals().storage().insert(entry.clone()).await;
         let notified = node.shared().offer(entry).await?.saturating_sub(1);
         // The task of the member saves the revocation once the store works again.
         if notified == 0 {
@@ -308,15 +307,14 @@ impl<A: WireAddress> Members<'_, A> {
         }
         let node = self.node.clone();
         let name = name.clone();
-        let read = self.node.read_meta(move |meta| {
+        let read = self.node.internals().read_meta(move |meta| {
             let pins = node.members_state().rows.pins();
-            pins.map_or(Ok(false), |pins| pins.has_pins_of(meta, &name))
+            pins.has_pins_of(meta, &name)
         });
         read.await
     }
 
     /// Checks that a key is the authority of this node's network, and that this node is not revoked.
-    #[cfg(feature = "files")]
     pub(crate) fn check_authority(&self, authority: &Keypair) -> Result<(), MemberError> {
         self.authorize(authority).map(drop)
     }
@@ -342,7 +340,7 @@ impl<A: WireAddress> Members<'_, A> {
         stores: bool,
     ) -> JoinFile {
         let mut file = JoinFile::new(authority, network, name, keypair, stores);
-        file.parameters = self.node.parameters();
+        file.parameters = self.node.internals().parameters();
         file
     }
 
@@ -350,7 +348,7 @@ impl<A: WireAddress> Members<'_, A> {
     /// then public addresses, then private addresses.
     async fn addresses(&self, own: &JoinFile, entries: &Entries) -> Result<Vec<Peer>, NodeError> {
         let node = self.node;
-        let mut sockets = Vec::from_iter(node.given_external_address());
+        let mut sockets = Vec::from_iter(node.internals().given_external_address());
         for peer in node
             .peers()
             .await?
@@ -383,6 +381,7 @@ impl<A: WireAddress> Members<'_, A> {
             let has_family = |ip: &IpAddr| ip.is_ipv4() == bound.is_ipv4();
             let mut requested = self
                 .node
+                .internals()
                 .requested_addresses()
                 .iter()
                 .map(SocketAddr::ip)
@@ -402,6 +401,6 @@ impl<A: WireAddress> Members<'_, A> {
 }
 
 /// Whether an address only says that its node is reached through a relay.
-fn is_relayed(address: &impl WireAddress) -> bool {
+fn is_relayed(address: &QuicAddress) -> bool {
     QuicAddress::new(address.sockets()).is_some_and(|address| address.is_relayed())
 }

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use futures::future::BoxFuture;
 use kad_core::raw::Content;
 use kad_core::{ErrorChain, QueryError, Record, RecordError, Rules, Verdict};
-use kad_net::WireAddress;
 use kad_store::{Backend, Meta, Put, Store, StoreError};
 use tokio::sync::Mutex;
 
@@ -19,13 +18,15 @@ use super::shared_set::entry::revocation_in;
 use super::shared_set::gossip;
 use super::shared_set::rows::SharedRows;
 use super::{adoption, upkeep};
-use crate::dht::ClosedNetwork;
-use crate::dht::environment::Environment;
-use crate::dht::hooks::{Application, HookFuture, StoreHooks};
-use crate::{ApplicationProblem, Builder, HealthState, Node, NodeError, SpawnError};
+use crate::AppNode;
+use kad_dht::Node;
+use kad_dht::unstable::ClosedNetwork;
+use kad_dht::unstable::Environment;
+use kad_dht::unstable::{Application, HookFuture, StoreHooks};
+use kad_dht::{ApplicationProblem, HealthState, NodeError, SpawnError};
 
 /// A reason why a member is not healthy; see
-/// [`Problem::downcast_ref`](crate::Problem::downcast_ref).
+/// [`Problem::downcast_ref`](kad_dht::Problem::downcast_ref).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MemberProblem {
@@ -43,7 +44,7 @@ impl From<MemberProblem> for ApplicationProblem {
             MemberProblem::Revoked => HealthState::Unhealthy,
             MemberProblem::NotShared => HealthState::Degraded,
         };
-        Self::new(state, problem)
+        kad_dht::unstable::problem(state, problem)
     }
 }
 
@@ -64,31 +65,36 @@ pub(super) struct Member {
 }
 
 impl State {
-    /// Also applies the join file to the builder.
-    pub(crate) fn new(mut builder: Builder, pins: Option<Arc<dyn PinList>>) -> (Builder, Self) {
-        let member = builder.setting::<JoinFile>().map(|file| Member {
+    pub(crate) fn new(
+        file: Option<&JoinFile>,
+        pins: Arc<dyn PinList>,
+        environment: &Environment,
+    ) -> Self {
+        let member = file.map(|file| Member {
             membership: file.membership(),
             file: file.clone(),
         });
-        if let Some(Member { file, membership }) = &member {
-            builder = builder.closed_network(ClosedNetwork {
-                id: file.network_id(),
-                parameters: file.parameters,
-                keypair: file.keypair().clone(),
-                gate: membership.gate().clone(),
-                copies: file.copies,
-                stores: file.certificate().stores(),
-                bootstrap: file.bootstrap.clone(),
-                mainline_seed: file.mainline_seed,
-            });
-        }
-        let state = Self {
+        Self {
             member,
             rows: SharedRows::new(pins),
             adding: Mutex::default(),
-            environment: builder.environment().clone(),
-        };
-        (builder, state)
+            environment: environment.clone(),
+        }
+    }
+
+    /// The settings of the node that result from its join file.
+    pub(crate) fn closed_network(&self) -> Option<ClosedNetwork> {
+        let Member { file, membership } = self.member.as_ref()?;
+        Some(ClosedNetwork {
+            id: file.network_id(),
+            parameters: file.parameters,
+            keypair: file.keypair().clone(),
+            gate: membership.gate().clone(),
+            copies: file.copies,
+            stores: file.certificate().stores(),
+            bootstrap: file.bootstrap.clone(),
+            mainline_seed: file.mainline_seed,
+        })
     }
 
     /// Records whether the node has compared the shared set with another member.
@@ -155,17 +161,18 @@ impl StoreHooks for State {
         self.rows.report_changes();
     }
 
-    fn may_delete(&self, meta: &Meta<'_>) -> Result<bool, StoreError> {
-        Ok(self.member.is_none() || self.rows.knows_all_pins(meta)?)
+    fn may_delete(&self, _: &Meta<'_>) -> Result<bool, StoreError> {
+        Ok(self.member.is_none() || self.rows.knows_all_pins())
     }
 }
 
-impl<A: WireAddress> Application<A> for State {
+impl Application for State {
     fn name(&self) -> &'static str {
         "members"
     }
 
-    fn run(&self, node: Node<A>) -> BoxFuture<'static, ()> {
+    fn run(&self, node: Node) -> BoxFuture<'static, ()> {
+        let node = AppNode::attached(node);
         Box::pin(async move {
             let Some(member) = &node.members_state().member else {
                 return pending().await;
@@ -177,11 +184,13 @@ impl<A: WireAddress> Application<A> for State {
         })
     }
 
-    fn before_write<'a>(&'a self, node: &'a Node<A>) -> HookFuture<'a, ()> {
-        Box::pin(node.shared().check_has_met_members())
+    fn before_write<'a>(&'a self, node: &'a Node) -> HookFuture<'a, ()> {
+        let node = AppNode::attached(node.clone());
+        Box::pin(async move { node.shared().check_has_met_members().await })
     }
 
-    fn before_leave<'a>(&'a self, node: &'a Node<A>) -> HookFuture<'a, ()> {
+    fn before_leave<'a>(&'a self, node: &'a Node) -> HookFuture<'a, ()> {
+        let node = AppNode::attached(node.clone());
         Box::pin(async move {
             if node.is_member() && !node.shared().is_replicated().await? {
                 return Err(NodeError::from(QueryError::Unanswered));
@@ -192,8 +201,9 @@ impl<A: WireAddress> Application<A> for State {
 
     fn before_health_check<'a>(
         &'a self,
-        node: &'a Node<A>,
+        node: &'a Node,
     ) -> HookFuture<'a, Option<ApplicationProblem>> {
+        let node = AppNode::attached(node.clone());
         Box::pin(async move {
             if node.members().is_revoked(node.id()) {
                 return Ok(Some(MemberProblem::Revoked.into()));

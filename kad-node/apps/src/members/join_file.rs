@@ -12,19 +12,16 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::membership::{Certificate, MemberName, Membership, Revocation};
-use crate::Peer;
-use crate::atomic_file::{self, Existing};
+use kad_dht::Peer;
+use kad_dht::unstable::atomic_file::{self, Existing};
 
 /// The copies of a chunk in a new network of members.
 pub const DEFAULT_COPIES: usize = 3;
 
-/// A longer file cannot be parsed. The revocations of 4,096 members take 820 kB.
-pub(crate) const MAX_BYTES: u64 = 1 << 20;
-
 const SEED_CONTEXT: &str = "nautilus-kad 2026-12 mainline seed";
 
 /// All that one member needs to join its network, for
-/// [`Builder::membership`](crate::Builder::membership). It contains the member's private key, and
+/// [`Apps::membership`](crate::Apps::membership). It contains the member's private key, and
 /// serialises as JSON.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "Fields", into = "Fields")]
@@ -55,6 +52,9 @@ pub struct JoinFile {
 }
 
 impl JoinFile {
+    /// A longer file cannot be parsed. The revocations of 4,096 members take 820 kB.
+    pub const MAX_BYTES: u64 = 1 << 20;
+
     /// Certifies `keypair` as the member `name` of the network of `authority`, with the default
     /// parameters. The first call with a new authority creates a network. `stores` says whether the
     /// member holds copies for others.
@@ -88,7 +88,9 @@ impl JoinFile {
     /// Errors of the operating system, and [`io::ErrorKind::InvalidData`] for any other content.
     pub fn read(path: &Path) -> io::Result<Self> {
         let mut bytes = Zeroizing::new(Vec::new());
-        File::open(path)?.take(MAX_BYTES).read_to_end(&mut bytes)?;
+        File::open(path)?
+            .take(Self::MAX_BYTES)
+            .read_to_end(&mut bytes)?;
         let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
         // The parser's message could quote a private key.
         let fields: Fields = serde_json::from_slice(&bytes)

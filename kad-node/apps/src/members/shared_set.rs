@@ -13,18 +13,18 @@ pub(super) mod rows;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-#[cfg(feature = "services")]
 use bytes::Bytes;
 use futures::future::join_all;
 use kad_core::outcome::Synchronized;
 use kad_core::raw::ReplicaClass;
 use kad_core::{Contact, QueryError, Record};
-use kad_net::WireAddress;
+use kad_net::quic::QuicAddress;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub(crate) use self::entry::Collection;
-use crate::{JoinState, Node, NodeError, PutOptions};
+use crate::AppNode;
+use kad_dht::{JoinState, NodeError, PutOptions};
 
 /// The longest wait for a member if this node has compared the set before, so that a failed member
 /// delays little.
@@ -40,23 +40,27 @@ const AGREEMENT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The shared set of a member.
 #[derive(Clone)]
-pub(crate) struct SharedSet<'a, A> {
-    node: &'a Node<A>,
+pub(crate) struct SharedSet<'a> {
+    node: &'a AppNode,
 }
 
-impl<A: Clone> Copy for SharedSet<'_, A> {}
+impl Copy for SharedSet<'_> {}
 
-impl<A: WireAddress> Node<A> {
-    pub(crate) fn shared(&self) -> SharedSet<'_, A> {
+impl AppNode {
+    pub(crate) fn shared(&self) -> SharedSet<'_> {
         SharedSet { node: self }
     }
 }
 
-impl<A: WireAddress> SharedSet<'_, A> {
+impl SharedSet<'_> {
     /// Adds an entry, also while no other member answers. Returns the number of members that are
     /// known to have it, with this node.
     pub(crate) async fn insert(self, entry: Record) -> Result<usize, NodeError> {
-        self.node.storage().insert(entry.clone()).await?;
+        self.node
+            .internals()
+            .storage()
+            .insert(entry.clone())
+            .await?;
         self.offer(entry).await
     }
 
@@ -90,17 +94,16 @@ impl<A: WireAddress> SharedSet<'_, A> {
     }
 
     /// The verified values of a collection other than those of pins.
-    #[cfg(feature = "services")]
     pub(crate) async fn list(self, collection: Collection) -> Result<Vec<Bytes>, NodeError> {
         self.node
+            .internals()
             .read_meta(move |meta| rows::list(meta, collection))
             .await
     }
 
     /// Since when this node has followed the changes of other members; `None` if it has seen none.
-    #[cfg(feature = "files")]
     pub(crate) async fn known_since(self) -> Result<Option<kad_core::UnixTime>, NodeError> {
-        self.node.read_meta(rows::first_arrival).await
+        self.node.internals().read_meta(rows::first_arrival).await
     }
 
     /// Changes when the collection has a new entry.
@@ -109,7 +112,6 @@ impl<A: WireAddress> SharedSet<'_, A> {
     }
 
     /// Lets the other members fetch entries that this node has written to its store directly.
-    #[cfg(feature = "files")]
     pub(crate) fn on_appended(self, collection: Collection) {
         self.node.members_state().rows.changes[collection as usize].send_replace(());
     }
@@ -179,7 +181,7 @@ impl<A: WireAddress> SharedSet<'_, A> {
     /// Whether another member has the same entries as this node, or gets them within
     /// [`AGREEMENT_TIMEOUT`].
     pub(crate) async fn is_replicated(self) -> Result<bool, NodeError> {
-        let agree = |contact: Contact<A>| {
+        let agree = |contact: Contact<QuicAddress>| {
             Box::pin(async move {
                 while !self.compare(contact.clone()).await?.was_same {
                     sleep(AGREEMENT_INTERVAL).await;
@@ -195,8 +197,8 @@ impl<A: WireAddress> SharedSet<'_, A> {
         Ok(matches!(timeout(AGREEMENT_TIMEOUT, first).await, Ok(Ok(_))))
     }
 
-    async fn compare(self, contact: Contact<A>) -> Result<Synchronized, NodeError> {
-        let outcome = self.node.synchronize(contact).await?;
+    async fn compare(self, contact: Contact<QuicAddress>) -> Result<Synchronized, NodeError> {
+        let outcome = self.node.internals().synchronize(contact).await?;
         self.set_current(true);
         Ok(outcome)
     }
@@ -206,13 +208,13 @@ impl<A: WireAddress> SharedSet<'_, A> {
     }
 
     /// Up to k contacts whose last request did not fail, the closest first.
-    async fn answering(self) -> Result<Vec<Contact<A>>, NodeError> {
+    async fn answering(self) -> Result<Vec<Contact<QuicAddress>>, NodeError> {
         let mut peers = self.node.peers().await?;
         peers.retain(|peer| peer.failures == 0);
         peers.sort_unstable_by_key(|peer| peer.contact.id.distance(self.node.id().to_key()));
         Ok(peers
             .into_iter()
-            .take(self.node.config().k)
+            .take(self.node.internals().config().k)
             .map(|peer| peer.contact)
             .collect())
     }

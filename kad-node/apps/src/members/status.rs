@@ -9,7 +9,8 @@ use super::Members;
 use super::authority::MemberError;
 use super::membership::Certificate;
 use super::reference::NameOrId;
-use crate::{Contact, NodeError, PathReport, WireAddress};
+use kad_dht::{Contact, NodeError, PathReport};
+use kad_net::quic::QuicAddress;
 
 /// A member that is not found, or does not answer, within this time is offline.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,7 +38,7 @@ pub struct MemberStatus {
     pub free_bytes: Option<u64>,
 }
 
-impl<A: WireAddress> Members<'_, A> {
+impl Members<'_> {
     /// Asks all members, and returns them by name, the revoked members last. Takes at most 3 s for
     /// every 32 members.
     ///
@@ -86,7 +87,9 @@ impl<A: WireAddress> Members<'_, A> {
         };
         if id == node.id() {
             status.version = Some(env!("CARGO_PKG_VERSION").to_owned());
-            status.free_bytes = node.is_storing().then(|| node.storage().stats().free_bytes);
+            status.free_bytes = node
+                .is_storing()
+                .then(|| node.internals().storage().stats().free_bytes);
         } else if !status.is_revoked {
             let mut contacts = node.peers().await?.into_iter().map(|peer| peer.contact);
             let contact = contacts.find(|contact| contact.id == id);
@@ -99,7 +102,11 @@ impl<A: WireAddress> Members<'_, A> {
     }
 
     /// Fills in what the member answers.
-    async fn measure(&self, contact: Option<Contact<A>>, status: &mut MemberStatus) -> Option<()> {
+    async fn measure(
+        &self,
+        contact: Option<Contact<QuicAddress>>,
+        status: &mut MemberStatus,
+    ) -> Option<()> {
         let node = self.node;
         let id = status.certificate.id();
         let contact = match contact {

@@ -8,15 +8,16 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt as _};
 use kad_core::ErrorChain;
 
-use kad_net::WireAddress;
+use kad_net::WireAddress as _;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::entries::{Entries, certificate_entry};
 use super::join_file::JoinFile;
 use super::membership::Membership;
+use crate::AppNode;
 use crate::members::shared_set::entry::{Collection, revocation_entry};
-use crate::{Node, NodeError, Peer};
+use kad_dht::{NodeError, Peer};
 
 /// The pause between two rounds of dials, and after a failure of the store.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
@@ -25,11 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 const MAX_DIALS: usize = 16;
 
 /// Runs until it is dropped, and does nothing more once the node is revoked.
-pub(super) async fn run<A: WireAddress>(
-    node: &Node<A>,
-    membership: &Membership,
-    file: &JoinFile,
-) -> Infallible {
+pub(super) async fn run(node: &AppNode, membership: &Membership, file: &JoinFile) -> Infallible {
     let entries = watch::Sender::default();
     let connect = async {
         loop {
@@ -44,8 +41,8 @@ pub(super) async fn run<A: WireAddress>(
     pending().await
 }
 
-async fn follow_changes<A: WireAddress>(
-    node: &Node<A>,
+async fn follow_changes(
+    node: &AppNode,
     membership: &Membership,
     file: &JoinFile,
     entries: &watch::Sender<Entries>,
@@ -82,8 +79,8 @@ async fn follow_changes<A: WireAddress>(
 
 /// Loads the entries of the store, and saves what the node knows only from its join file or from a
 /// closed connection.
-async fn reconcile<A: WireAddress>(
-    node: &Node<A>,
+async fn reconcile(
+    node: &AppNode,
     membership: &Membership,
     file: &JoinFile,
 ) -> Result<Entries, NodeError> {
@@ -91,22 +88,20 @@ async fn reconcile<A: WireAddress>(
     for revocation in membership.revocations() {
         if !entries.revoked.contains(&revocation.id()) {
             let entry = revocation_entry(revocation, node.rules(), node.now())?;
-            node.storage().insert(entry).await?;
+            node.internals().storage().insert(entry).await?;
         }
     }
     if !entries.certified.contains_key(&node.id()) {
         let entry = certificate_entry(file, node.now())?;
-        node.storage().insert(entry).await?;
+        node.internals().storage().insert(entry).await?;
     }
     Ok(entries)
 }
 
-pub(super) async fn load<A: WireAddress>(
-    node: &Node<A>,
-    membership: &Membership,
-) -> Result<Entries, NodeError> {
+pub(super) async fn load(node: &AppNode, membership: &Membership) -> Result<Entries, NodeError> {
     let membership = membership.clone();
-    node.read_meta(move |meta| Entries::load(meta, &membership))
+    node.internals()
+        .read_meta(move |meta| Entries::load(meta, &membership))
         .await
 }
 
@@ -114,7 +109,7 @@ pub(super) async fn load<A: WireAddress>(
 /// cannot dial a member behind a NAT, and a server that is reached through a relay cannot relay for
 /// this node. A member without peers also dials the addresses of its join file, where a new server
 /// may have replaced a lost server.
-async fn dial<A: WireAddress>(node: &Node<A>, file: &JoinFile, entries: &watch::Sender<Entries>) {
+async fn dial(node: &AppNode, file: &JoinFile, entries: &watch::Sender<Entries>) {
     let mut online = node.peers().await.unwrap_or_default();
     online.retain(|peer| peer.failures == 0);
     let mut targets = if online.is_empty() {

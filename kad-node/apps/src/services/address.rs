@@ -6,8 +6,9 @@ use std::str::FromStr;
 use kad_core::{Key, NodeId};
 use kad_net::quic::{Admission, Protocol};
 
+use crate::AppNode;
 use crate::members::{MemberName, NameOrId};
-use crate::{Node, topic_key};
+use kad_dht::topic_key;
 
 /// The longest name of a service in bytes. It is part of a protocol name, which has at most 64.
 const MAX_NAME: usize = 40;
@@ -70,7 +71,7 @@ impl ServiceName {
 
 /// What a list of allowed peers says about a peer. The transport of a member has refused all nodes
 /// but members.
-pub(super) fn admission(node: &Node, allowed: &[Allowed], peer: NodeId) -> Admission {
+pub(super) fn admission(node: &AppNode, allowed: &[Allowed], peer: NodeId) -> Admission {
     let by_entry = |entry: &Allowed| match entry {
         Allowed::Anyone if node.is_member() => Admission::Named,
         Allowed::Anyone => Admission::Public,

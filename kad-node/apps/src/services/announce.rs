@@ -9,7 +9,8 @@ use kad_core::ErrorChain;
 use tokio::time::{sleep, timeout};
 
 use super::address::ServiceName;
-use crate::{Node, PutOptions};
+use crate::AppNode;
+use kad_dht::PutOptions;
 
 /// How long an announcement outlasts its node. It is renewed after half of this time.
 const LIFETIME: Duration = Duration::from_secs(600);
@@ -21,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(15);
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Never returns.
-pub(super) async fn repeatedly(node: Node, name: ServiceName) {
+pub(super) async fn repeatedly(node: AppNode, name: ServiceName) {
     let lifetime = LIFETIME.min(node.rules().max_lifetime);
     let options = PutOptions::default().ttl(lifetime);
     loop {
@@ -36,7 +37,7 @@ pub(super) async fn repeatedly(node: Node, name: ServiceName) {
     }
 }
 
-pub(super) async fn withdraw(node: &Node, name: &ServiceName) {
+pub(super) async fn withdraw(node: &AppNode, name: &ServiceName) {
     // After a failure, the announcement expires.
     let _ = timeout(
         WITHDRAW_TIMEOUT,

@@ -16,8 +16,8 @@ use super::Services;
 use super::address::ServiceName;
 use super::definition::Naming;
 use super::error::ServiceError;
-use crate::NodeError;
 use crate::members::shared_set::entry::{Collection, SignedEntry};
+use kad_dht::NodeError;
 
 /// A verified statement of a member about a name. The order of the fields decides which claim is
 /// the latest.

@@ -21,7 +21,7 @@ use super::server::{CHECK, DOWN, FULL, OPEN, READY, SPARE_STREAMS};
 use super::splice::{ResetOnDrop, Transferred};
 use super::tunnel::Tunnel;
 use super::{Services, claims};
-use crate::Node;
+use crate::AppNode;
 
 /// The time for a provider, besides its round trip, before the next provider is asked too (RFC
 /// 8305, section 5).
@@ -238,7 +238,7 @@ pub(super) async fn exchange(mut tunnel: Tunnel, request: u8) -> Result<Tunnel, 
 }
 
 async fn forward(
-    node: Node,
+    node: AppNode,
     (socket, client): (TcpStream, SocketAddr),
     address: ServiceAddress,
 ) -> Forwarded {

@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use super::error::{ServiceError, TunnelError};
 use super::tunnel::Tunnel;
-use crate::{ConnectError, Node};
+use crate::AppNode;
+use kad_dht::ConnectError;
 
 /// A connection without tunnels is closed once it has opened none for this long. Its keep-alives
 /// would cost more than another handshake.
@@ -105,9 +106,9 @@ impl SharedConnection {
 impl Acceptor {
     /// `rule` gets a handle of the node that does not keep it running.
     pub(super) fn new(
-        node: &Node,
+        node: &AppNode,
         protocol: Protocol,
-        rule: impl Fn(&Node, NodeId) -> Admission + Send + Sync + 'static,
+        rule: impl Fn(&AppNode, NodeId) -> Admission + Send + Sync + 'static,
     ) -> Result<Self, ServiceError> {
         let handle = node.for_background();
         let remote = node.listen_with(protocol.clone(), move |peer| rule(&handle, peer));
@@ -129,7 +130,7 @@ impl Acceptor {
 }
 
 /// Opens a tunnel to an acceptor of this node.
-pub(super) async fn open_local(node: &Node, protocol: &Protocol) -> Result<Tunnel, TunnelError> {
+pub(super) async fn open_local(node: &AppNode, protocol: &Protocol) -> Result<Tunnel, TunnelError> {
     let sender = node
         .services()
         .state()
@@ -154,7 +155,7 @@ pub(super) async fn open_remote(connection: &Arc<Connection>) -> Result<Tunnel, 
 
 /// Connects to a peer that may have just started.
 pub(super) async fn dial(
-    node: &Node,
+    node: &AppNode,
     peer: NodeId,
     protocol: Protocol,
 ) -> Result<Arc<Connection>, TunnelError> {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use super::address::{Allowed, ServiceName};
 use super::error::ServiceError;
 use super::target::Target;
-use crate::Node;
+use crate::AppNode;
 
 /// The default of [`Service::max_connections`]: ten times what PostgreSQL allows by default.
 pub const DEFAULT_MAX_CONNECTIONS: u16 = 1024;
@@ -43,7 +43,6 @@ pub struct Service {
 
 /// What the name of a service means without a member. `NAME@MEMBER` always leads to that member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Naming {
     /// The name leads to this member alone.
@@ -100,7 +99,7 @@ impl Service {
         }
     }
 
-    pub(super) fn check(&self, node: &Node) -> Result<(), ServiceError> {
+    pub(super) fn check(&self, node: &AppNode) -> Result<(), ServiceError> {
         // The store keeps the target as text.
         self.target.to_string().parse::<Target>()?;
         if !(1..=MAX_CONNECTIONS).contains(&self.max_connections) {
@@ -113,7 +112,7 @@ impl Service {
     }
 }
 
-pub(super) fn check_allowed(node: &Node, allow: &[Allowed]) -> Result<(), ServiceError> {
+pub(super) fn check_allowed(node: &AppNode, allow: &[Allowed]) -> Result<(), ServiceError> {
     if allow.is_empty() && !node.is_member() {
         return Err(ServiceError::NoneAllowed);
     }

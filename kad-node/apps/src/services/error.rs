@@ -4,7 +4,7 @@ use kad_net::quic;
 
 use super::address::{ParseError, ServiceName};
 use crate::members::{NameOrId, ResolveError};
-use crate::{ConnectError, NodeError};
+use kad_dht::{ConnectError, NodeError};
 
 /// Why an operation of [`Services`](super::Services) failed.
 #[derive(Debug, Clone, thiserror::Error)]

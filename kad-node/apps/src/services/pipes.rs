@@ -16,7 +16,7 @@ use super::connections::{Acceptor, Caller, dial, open_local, open_remote, retry_
 use super::definition::check_allowed;
 use super::error::{ServiceError, TunnelError};
 use super::tunnel::Tunnel;
-use crate::NodeError;
+use kad_dht::NodeError;
 
 const SECRET_CONTEXT: &str = "nautilus-kad 2026-12 invitation";
 

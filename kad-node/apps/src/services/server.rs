@@ -23,7 +23,7 @@ use super::connections::{Acceptor, Caller};
 use super::definition::Service;
 use super::error::ServiceError;
 use super::tunnel::Tunnel;
-use crate::Node;
+use crate::AppNode;
 
 /// Requests: connect to the target, or only report whether that is possible.
 pub(super) const OPEN: u8 = 0;
@@ -51,7 +51,7 @@ pub(super) struct RunningService {
 }
 
 struct Server {
-    node: Node,
+    node: AppNode,
     service: watch::Sender<Service>,
     open: AtomicUsize,
     /// The shares of hosts whose peers are not named, as new ids cost nothing.
@@ -73,7 +73,7 @@ struct Slot<'a> {
 struct AbortOnDrop(Arc<Connection>);
 
 impl RunningService {
-    pub(super) fn start(node: &Node, service: Service) -> Result<Self, ServiceError> {
+    pub(super) fn start(node: &AppNode, service: Service) -> Result<Self, ServiceError> {
         log_definition(node, &service);
         let protocol = service.name.protocol();
         let announcing = announce::repeatedly(node.for_background(), service.name.clone());
@@ -92,11 +92,13 @@ impl RunningService {
         })?;
         let mut tasks = JoinSet::new();
         tasks.spawn(
-            node.tasks()
+            node.internals()
+                .tasks()
                 .lasting("announcement of a service", announcing),
         );
         tasks.spawn(
-            node.tasks()
+            node.internals()
+                .tasks()
                 .lasting("service", server.clone().run(acceptor)),
         );
         Ok(Self { server, tasks })
@@ -129,7 +131,7 @@ impl RunningService {
 }
 
 fn log_definition(
-    node: &Node,
+    node: &AppNode,
     Service {
         name,
         target,

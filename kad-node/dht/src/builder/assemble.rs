@@ -18,24 +18,25 @@ use super::Builder;
 use super::connectivity::Connectivity;
 use super::open_store::OpenStore;
 use super::shutdown::Supervisor;
-use crate::dht::connectivity::mode::{Reachability, initial_mode};
-use crate::dht::connectivity::{mesh, saved_contacts};
-use crate::dht::engine::address_filter::AddressFilter;
-use crate::dht::engine::call_limits::CallLimits;
-use crate::dht::engine::call_streams;
-use crate::dht::engine::claims::Claims;
-use crate::dht::engine::driver::{Driver, DriverParts};
-use crate::dht::engine::handle::{DriverHandle, Startup};
-use crate::dht::engine::handlers::Handlers;
-use crate::dht::engine::holdings::{self, HoldingsServer};
-use crate::dht::engine::join_state::{JoinState, RecentContacts, TableState};
-use crate::dht::engine::postponed::repair_postponed;
-use crate::dht::engine::rpc::Rpc;
-use crate::dht::engine::watchers::{ChangeFeed, Watchers};
-use crate::dht::environment::Clock;
-use crate::dht::node::{
+use crate::connectivity::mode::{Reachability, initial_mode};
+use crate::connectivity::{mesh, saved_contacts};
+use crate::engine::address_filter::AddressFilter;
+use crate::engine::call_limits::CallLimits;
+use crate::engine::call_streams;
+use crate::engine::claims::Claims;
+use crate::engine::driver::{Driver, DriverParts};
+use crate::engine::handle::{DriverHandle, Startup};
+use crate::engine::handlers::Handlers;
+use crate::engine::holdings::{self, HoldingsServer};
+use crate::engine::join_state::{JoinState, RecentContacts, TableState};
+use crate::engine::postponed::repair_postponed;
+use crate::engine::rpc::Rpc;
+use crate::engine::watchers::{ChangeFeed, Watchers};
+use crate::environment::Clock;
+use crate::node::{
     Applications, Inner, PeerConnector, PinningWrites, RecordLocks, RunState, Subscriptions,
 };
+use crate::transport::DynTransport;
 use crate::{Mode, Node, SpawnError};
 
 /// Commands that wait for the driver; further callers wait until there is space.
@@ -44,11 +45,11 @@ const MAX_COMMANDS: usize = 256;
 const MAX_EVENTS: usize = 1024;
 
 /// How a starting node reaches its peers.
-pub(super) struct Network<T: Transport> {
-    pub(super) transport: Arc<T>,
+pub(super) struct Network {
+    pub(super) transport: DynTransport,
     pub(super) gate: Gate,
     /// `None` if the transport does not detect it.
-    pub(super) reachability: Option<watch::Receiver<Reachability<T::Address>>>,
+    pub(super) reachability: Option<watch::Receiver<Reachability>>,
     /// `transport` with its concrete type, if it is QUIC.
     pub(super) quic: Option<Arc<QuicTransport>>,
 }
@@ -56,13 +57,13 @@ pub(super) struct Network<T: Transport> {
 impl Builder {
     /// Opens the store without a data directory, and starts a node on another transport than its
     /// own QUIC.
-    pub(in crate::dht) async fn spawn_on<T: Transport>(
+    pub(crate) async fn spawn_on(
         mut self,
         keypair: Keypair,
-        transport: Arc<T>,
-        reachability: Option<watch::Receiver<Reachability<T::Address>>>,
-        applications: Applications<T::Address>,
-    ) -> Result<Node<T::Address>, SpawnError> {
+        transport: DynTransport,
+        reachability: Option<watch::Receiver<Reachability>>,
+        applications: Applications,
+    ) -> Result<Node, SpawnError> {
         let saved = self.saved_state(None).await?;
         let gate = self.open_gate(keypair.node_id(), &saved).await?;
         let store = self
@@ -78,20 +79,20 @@ impl Builder {
     }
 
     /// Starts a node on a transport that belongs to `keypair`.
-    pub(super) async fn assemble<T: Transport>(
+    pub(super) async fn assemble(
         self,
         keypair: Keypair,
-        network: Network<T>,
+        network: Network,
         store: OpenStore,
-        applications: Applications<T::Address>,
-    ) -> Result<Node<T::Address>, SpawnError> {
+        applications: Applications,
+    ) -> Result<Node, SpawnError> {
         let Network {
             transport,
             gate,
             reachability,
             quic,
         } = network;
-        let transport = Arc::new(Gated::new(transport, gate.clone()));
+        let transport = Arc::new(Gated::new(Arc::new(transport), gate.clone()));
         let id = keypair.node_id();
         let network = self.network_id();
         let rules = self.rules();

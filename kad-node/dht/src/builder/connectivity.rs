@@ -5,46 +5,44 @@ use std::sync::Arc;
 
 use kad_core::raw::Config;
 use kad_core::{Keypair, Rules};
-use kad_net::Transport;
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
 use tokio::sync::watch;
 
 use super::Builder;
 use super::local_network::LocalNetwork;
-use crate::dht::connectivity::duplicate::{self, Conflict};
-use crate::dht::connectivity::firewall;
-use crate::dht::connectivity::join::{Joiner, ReachabilityCheck};
+use crate::connectivity::duplicate::{self, Conflict};
+use crate::connectivity::firewall;
+use crate::connectivity::join::{Joiner, ReachabilityCheck};
 #[cfg(feature = "mainline")]
-use crate::dht::connectivity::mainline::{Dht, Rendezvous, Search};
-use crate::dht::connectivity::mode::{Reachability, update_mode};
-use crate::dht::connectivity::peer_record::{
-    MIN_WRITE_INTERVAL, PeerRecordPublisher, PublisherHandle,
-};
-use crate::dht::engine::handle::DriverHandle;
-use crate::dht::engine::join_state::{JoinState, RecentContacts, TableState};
-use crate::dht::storage::saved_state::SavedState;
-use crate::dht::tasks::Tasks;
+use crate::connectivity::mainline::{Dht, Rendezvous, Search};
+use crate::connectivity::mode::{Reachability, update_mode};
+use crate::connectivity::peer_record::{MIN_WRITE_INTERVAL, PeerRecordPublisher, PublisherHandle};
+use crate::engine::handle::DriverHandle;
+use crate::engine::join_state::{JoinState, RecentContacts, TableState};
+use crate::storage::saved_state::SavedState;
+use crate::tasks::Tasks;
+use crate::transport::NodeTransport;
 use crate::{Mode, ModePolicy};
 
 /// The parts of a starting node that these tasks need.
-pub(super) struct Connectivity<'a, T: Transport> {
+pub(super) struct Connectivity<'a> {
     pub(super) builder: &'a Builder,
     pub(super) keypair: &'a Keypair,
     pub(super) config: &'a Config,
-    pub(super) transport: &'a Arc<T>,
+    pub(super) transport: &'a Arc<NodeTransport>,
     /// `transport` with its concrete type, if it is QUIC.
     pub(super) quic: Option<&'a Arc<QuicTransport>>,
     /// `None` if the transport does not detect it.
-    pub(super) reachability: Option<&'a watch::Receiver<Reachability<T::Address>>>,
-    pub(super) engine: &'a DriverHandle<T::Address>,
+    pub(super) reachability: Option<&'a watch::Receiver<Reachability>>,
+    pub(super) engine: &'a DriverHandle,
     pub(super) tasks: &'a Tasks,
     pub(super) table_state: &'a watch::Receiver<TableState>,
     pub(super) join: &'a watch::Receiver<JoinState>,
     pub(super) mode: &'a watch::Receiver<Mode>,
 }
 
-impl<T: Transport> Connectivity<'_, T> {
+impl Connectivity<'_> {
     /// Reports whether another process uses this node's key.
     pub(super) fn detect_duplicate_key(&self) -> watch::Receiver<Conflict> {
         let (sender, conflict) = watch::channel(Conflict::None);
@@ -79,7 +77,7 @@ impl<T: Transport> Connectivity<'_, T> {
         &self,
         local_network: &LocalNetwork,
         saved: &SavedState,
-        recent_contacts: RecentContacts<T::Address>,
+        recent_contacts: RecentContacts,
         state: watch::Sender<JoinState>,
     ) {
         #[cfg(feature = "mainline")]
@@ -105,7 +103,7 @@ impl<T: Transport> Connectivity<'_, T> {
     /// Only a client that may become a server has to check its reachability before it joins. A
     /// server becomes such a client if a bootstrap name resolves to a public address after the
     /// start.
-    fn reachability_check(&self) -> Option<ReachabilityCheck<T::Address>> {
+    fn reachability_check(&self) -> Option<ReachabilityCheck> {
         let builder = self.builder;
         let has_name = builder
             .peers

@@ -9,8 +9,8 @@ use kad_net::admission::{Applicant, Gate, GateConfig, PeerRule};
 
 use super::Builder;
 use crate::SpawnError;
-use crate::dht::connectivity::saved_bans;
-use crate::dht::storage::saved_state::SavedState;
+use crate::connectivity::saved_bans;
+use crate::storage::saved_state::SavedState;
 
 const STANDALONE_CONTEXT: &str = "nautilus-kad 2026-12 standalone node";
 
@@ -44,6 +44,7 @@ impl Builder {
     /// not notified, and should run in [client mode](Self::mode).
     ///
     /// ```
+    /// # use kad_dht as kad_node;
     /// use kad_node::{Access, Applicant, Node};
     ///
     /// let builder = Node::builder().metadata("v2").admit_peers(|peer: Applicant| async move {

@@ -10,16 +10,17 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::Builder;
-use crate::dht::connectivity::interfaces::Interfaces;
+use crate::connectivity::interfaces::Interfaces;
 #[cfg(feature = "mdns")]
-use crate::dht::connectivity::mdns::{Announcement, Dialer, Discovery, MDNS_PORT};
-use crate::dht::connectivity::mode::Mode;
+use crate::connectivity::mdns::{Announcement, Dialer, Discovery, MDNS_PORT};
+use crate::connectivity::mode::Mode;
 #[cfg(feature = "port-mapping")]
-use crate::dht::connectivity::port_mapping::PortMapping;
-use crate::dht::engine::handle::WeakDriverHandle;
-use crate::dht::engine::join_state::TableState;
-use crate::dht::peer::MdnsAddresses;
-use crate::dht::tasks::Tasks;
+use crate::connectivity::port_mapping::PortMapping;
+use crate::engine::handle::WeakDriverHandle;
+use crate::engine::join_state::TableState;
+use crate::peer::MdnsAddresses;
+use crate::tasks::Tasks;
+use crate::transport::NodeTransport;
 
 /// Whether a node announces itself over mDNS, and joins through nodes that do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -80,11 +81,11 @@ impl LocalNetwork {
         not(feature = "mdns"),
         expect(unused_variables, reason = "most are for mDNS")
     )]
-    pub(super) fn start<T: Transport>(
+    pub(super) fn start(
         builder: &Builder,
         quic: &Arc<QuicTransport>,
-        transport: &Arc<T>,
-        engine: WeakDriverHandle<T::Address>,
+        transport: &Arc<NodeTransport>,
+        engine: WeakDriverHandle,
         table_state: &watch::Receiver<TableState>,
         mode: &watch::Receiver<Mode>,
         tasks: &Tasks,

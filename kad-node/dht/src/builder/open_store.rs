@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use kad_core::raw::NetworkKind;
 use kad_core::{ErrorChain, NodeId, Rules};
-use kad_net::WireAddress;
 use kad_store::{
     CallMonitor, Deadlines, Identity, Limits, Reader, RedbBackend, RedbConfig, Store, StoreError,
     TAKEOVER_DELAY,
 };
 
 use super::Builder;
-use crate::dht::node::Applications;
-use crate::dht::storage::data_directory::{DataDirectory, RECORDS_FILE};
-use crate::dht::storage::hooks::{AllStoreHooks, StoreHooks};
-use crate::dht::storage::policy::Policy;
-use crate::dht::storage::saved_state::SavedState;
-use crate::dht::storage::{Storage, StorageParts, purge};
-use crate::dht::tasks::Tasks;
-use crate::{Mode, NodeError, SpawnError, private};
+use crate::node::Applications;
+use crate::storage::data_directory::{DataDirectory, RECORDS_FILE};
+use crate::storage::hooks::{AllStoreHooks, StoreHooks};
+use crate::storage::policy::Policy;
+use crate::storage::saved_state::SavedState;
+use crate::storage::{Storage, StorageParts, purge};
+use crate::tasks::Tasks;
+use crate::unstable::private;
+use crate::{Mode, NodeError, SpawnError};
 
 /// A store that belongs to the starting node.
 pub(super) struct OpenStore {
@@ -59,11 +59,11 @@ impl Builder {
 
     /// Opens the store, starts its writer, and removes records on the deny list. `node` is `None`
     /// if the key of the node ends with its process.
-    pub(super) async fn open_store<A: WireAddress>(
+    pub(super) async fn open_store(
         &mut self,
         node: Option<NodeId>,
         saved: Arc<SavedState>,
-        applications: &Applications<A>,
+        applications: &Applications,
     ) -> Result<OpenStore, SpawnError> {
         // Invalid settings must not leave a claim behind.
         self.core_config(Mode::Server)?;
@@ -71,7 +71,7 @@ impl Builder {
         let identity = Identity { node, network };
         let rules = self.rules();
         let deny_list = self.deny_list.take().unwrap_or_default();
-        let policy = Arc::new(Policy::new::<A>(
+        let policy = Arc::new(Policy::new(
             self.validator.clone(),
             deny_list,
             self.closed_network.is_some(),

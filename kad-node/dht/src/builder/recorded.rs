@@ -6,7 +6,7 @@ use std::io;
 use kad_core::raw::NetworkKind;
 use serde::{Deserialize, Serialize};
 
-use crate::dht::storage::saved_state::{Document, SavedState};
+use crate::storage::saved_state::{Document, SavedState};
 use crate::{DiskSpace, SpawnError, StoreError};
 
 /// The default limit of the store in an open network, in bytes.
@@ -96,7 +96,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::dht::storage::data_directory::DataDirectory;
+    use crate::storage::data_directory::DataDirectory;
 
     #[test]
     fn the_default_space_is_half_of_the_disk_and_at_most_5_gb_in_an_open_network() {

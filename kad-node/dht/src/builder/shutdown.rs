@@ -9,23 +9,25 @@ use futures::stream::{self, StreamExt as _};
 use kad_core::raw::{Event, Input, Kademlia, Request, StoringNode};
 use kad_core::table::ClosestScratch;
 use kad_core::{Contact, ErrorChain, NetworkId};
+use kad_net::Transport;
+use kad_net::quic::QuicAddress;
 use kad_net::wire::Codec;
-use kad_net::{Transport, WireAddress};
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::local_network::LocalNetwork;
-use crate::dht::connectivity::saved_contacts;
-use crate::dht::engine::driver::DriverCommand;
-use crate::dht::engine::handle::{WeakDriverHandle, contacts_of};
-use crate::dht::environment::Environment;
-use crate::dht::error::{NodeFailure, panic_message};
-use crate::dht::node::{RunState, ShutdownFn, ShutdownReport};
-use crate::dht::storage::Storage;
-use crate::dht::storage::saved_state::SavedState;
-use crate::dht::tasks::Tasks;
+use crate::connectivity::saved_contacts;
+use crate::engine::driver::DriverCommand;
+use crate::engine::handle::{WeakDriverHandle, contacts_of};
+use crate::environment::Environment;
+use crate::error::{NodeFailure, panic_message};
+use crate::node::{RunState, ShutdownFn, ShutdownReport};
+use crate::storage::Storage;
+use crate::storage::saved_state::SavedState;
+use crate::tasks::Tasks;
+use crate::transport::NodeTransport;
 
 /// How often the contacts are saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(300);
@@ -41,13 +43,13 @@ const MAX_NOTIFIED: usize = 64;
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The contacts by their ids, and the storing nodes.
-type Lists<A> = (Vec<Contact<A>>, Vec<StoringNode<A>>);
+type Lists = (Vec<Contact<QuicAddress>>, Vec<StoringNode<QuicAddress>>);
 
 /// The task that saves the contacts regularly, and stops the node once a task has failed or the
 /// driver has ended, also because the last handle was dropped.
-pub(super) struct Supervisor<T: Transport> {
-    pub(super) engine: WeakDriverHandle<T::Address>,
-    pub(super) transport: Arc<T>,
+pub(super) struct Supervisor {
+    pub(super) engine: WeakDriverHandle,
+    pub(super) transport: Arc<NodeTransport>,
     pub(super) storage: Arc<Storage>,
     pub(super) codec: Codec,
     pub(super) network: NetworkId,
@@ -59,12 +61,12 @@ pub(super) struct Supervisor<T: Transport> {
     pub(super) state: watch::Sender<RunState>,
 }
 
-impl<T: Transport> Supervisor<T> {
+impl Supervisor {
     /// Starts the task, and returns a function that waits for its end.
     pub(super) fn start(
         self,
-        driver: JoinHandle<Kademlia<T::Address>>,
-        events: broadcast::Receiver<Event<T::Address>>,
+        driver: JoinHandle<Kademlia<QuicAddress>>,
+        events: broadcast::Receiver<Event<QuicAddress>>,
         local_network: LocalNetwork,
     ) -> ShutdownFn {
         let task = tokio::spawn(async move {
@@ -85,9 +87,9 @@ impl<T: Transport> Supervisor<T> {
     /// Runs until the driver has ended. Returns the state machine unless the driver has panicked.
     async fn supervise(
         &self,
-        mut driver: JoinHandle<Kademlia<T::Address>>,
-        events: broadcast::Receiver<Event<T::Address>>,
-    ) -> (Option<Kademlia<T::Address>>, Option<NodeFailure>) {
+        mut driver: JoinHandle<Kademlia<QuicAddress>>,
+        events: broadcast::Receiver<Event<QuicAddress>>,
+    ) -> (Option<Kademlia<QuicAddress>>, Option<NodeFailure>) {
         let mut failure = None;
         let ended = tokio::select! {
             biased;
@@ -130,7 +132,10 @@ impl<T: Transport> Supervisor<T> {
     }
 
     /// Saves both lists at intervals, and at each change of the storing nodes.
-    async fn save_changes(&self, mut events: broadcast::Receiver<Event<T::Address>>) -> Infallible {
+    async fn save_changes(
+        &self,
+        mut events: broadcast::Receiver<Event<QuicAddress>>,
+    ) -> Infallible {
         // `None` while the node waits for its first contact.
         let mut next_save = None;
         let mut saved = None;
@@ -159,7 +164,7 @@ impl<T: Transport> Supervisor<T> {
     /// transport.
     async fn close(
         &self,
-        machine: Option<Kademlia<T::Address>>,
+        machine: Option<Kademlia<QuicAddress>>,
         local_network: LocalNetwork,
     ) -> ShutdownReport {
         let mut farewell = Request::Ping;
@@ -193,8 +198,8 @@ impl<T: Transport> Supervisor<T> {
 
     /// Saves the lists of the running machine, unless they equal `saved`. Returns whether the node
     /// has contacts.
-    async fn save_if_changed(&self, saved: &mut Option<Lists<T::Address>>) -> bool {
-        let inspect = |machine: &Kademlia<T::Address>| {
+    async fn save_if_changed(&self, saved: &mut Option<Lists>) -> bool {
+        let inspect = |machine: &Kademlia<QuicAddress>| {
             (contacts_of(machine), machine.storing_nodes().to_vec())
         };
         let Some((contacts, storing_nodes)) = self.engine.inspect(inspect).await else {
@@ -217,8 +222,8 @@ impl<T: Transport> Supervisor<T> {
     /// Saves both lists. Without contacts, the saved contacts stay.
     async fn save(
         &self,
-        contacts: Vec<Contact<T::Address>>,
-        storing_nodes: Vec<StoringNode<T::Address>>,
+        contacts: Vec<Contact<QuicAddress>>,
+        storing_nodes: Vec<StoringNode<QuicAddress>>,
     ) {
         let saved = self.saved.clone();
         let storage = self.storage.clone();
@@ -239,7 +244,7 @@ impl<T: Transport> Supervisor<T> {
     /// Sends a request in client mode to contacts, which makes them remove this node from their
     /// routing tables. The transport authenticates the sender, so no node can do this for another
     /// one.
-    async fn notify(&self, contacts: Vec<Contact<T::Address>>, request: &Request) {
+    async fn notify(&self, contacts: Vec<Contact<QuicAddress>>, request: &Request) {
         let Ok(frame) = self
             .codec
             .encode_request(self.environment.now(), true, request)
@@ -259,7 +264,7 @@ impl<T: Transport> Supervisor<T> {
 }
 
 /// The contacts that refer other nodes to this one; none for a client.
-fn to_notify<A: WireAddress>(machine: &Kademlia<A>) -> Vec<Contact<A>> {
+fn to_notify(machine: &Kademlia<QuicAddress>) -> Vec<Contact<QuicAddress>> {
     if machine.is_client() {
         return Vec::new();
     }

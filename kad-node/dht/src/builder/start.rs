@@ -6,9 +6,9 @@ use std::sync::Arc;
 use kad_core::raw::NetworkKind;
 use kad_core::{ErrorChain, Keypair, NetworkId};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
-use kad_net::quic::{NatConfig, QuicAddress, QuicConfig, QuicTransport};
+use kad_net::quic::{NatConfig, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;
-use kad_net::{Transport, WireAddress as _};
+use kad_net::{BoxFuture, Transport, WireAddress as _};
 
 use super::assemble::Network;
 use super::bootstrap::BootstrapAddresses;
@@ -16,20 +16,65 @@ use super::local_network::{Mdns, is_loopback};
 use super::mainline::MainlineSettings;
 use super::recorded::Recorded;
 use super::{Builder, DEFAULT_LISTEN, network_kind};
-use crate::dht::connectivity::mode::Reachability;
-use crate::dht::connectivity::saved_contacts;
-use crate::dht::node::Applications;
-use crate::dht::storage::data_directory::DataDirectory;
-use crate::dht::storage::saved_state::{Document, SavedState};
+use crate::connectivity::mode::Reachability;
+use crate::connectivity::saved_contacts;
+use crate::node::Applications;
+use crate::storage::data_directory::DataDirectory;
+use crate::storage::saved_state::{Document, SavedState};
+use crate::transport::DynTransport;
 use crate::{ModePolicy, Node, SpawnError, identity};
 
 impl Builder {
-    /// Starts a node with the QUIC transport.
-    pub(crate) async fn start_quic(
-        mut self,
-        applications: Applications<QuicAddress>,
+    /// Starts a node with the QUIC transport, and returns while it joins the network. Queries wait
+    /// for the first contact, and [`Node::joined`] until the closest nodes know this one.
+    ///
+    /// # Errors
+    /// [`SpawnError`]; no file was overwritten.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub async fn spawn(self) -> Result<Node, SpawnError> {
+        self.spawn_boxed(None).await
+    }
+
+    /// Starts a node with another transport, which must belong to `keypair` and to the network of
+    /// this builder. The listening addresses, the data directory and everything else that concerns
+    /// QUIC and the local network have no effect.
+    ///
+    /// # Errors
+    /// [`SpawnError::OtherIdentity`] and [`SpawnError::OtherNetwork`] if it does not,
+    /// [`SpawnError::Store`] if the store cannot be read.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub async fn spawn_with(
+        self,
+        keypair: Keypair,
+        transport: impl Transport,
     ) -> Result<Node, SpawnError> {
-        self.apply_closed_network();
+        let transport = DynTransport::new(Arc::new(transport));
+        self.spawn_boxed(Some((keypair, transport))).await
+    }
+
+    /// The body of an `async fn` is compiled in each crate that awaits it. Boxed, the whole node is
+    /// compiled here once.
+    #[inline(never)]
+    fn spawn_boxed(
+        mut self,
+        custom: Option<(Keypair, DynTransport)>,
+    ) -> BoxFuture<'static, Result<Node, SpawnError>> {
+        Box::pin(async move {
+            let applications = self.create_applications()?;
+            match custom {
+                Some((keypair, transport)) => {
+                    self.start_with(keypair, transport, applications).await
+                }
+                None => self.start_quic(applications).await,
+            }
+        })
+    }
+
+    async fn start_quic(mut self, applications: Applications) -> Result<Node, SpawnError> {
         let has_lasting_key = self.keypair.is_some() || self.data.is_some();
         let data = self.data.clone();
         let given_keypair = self.keypair.take();
@@ -52,9 +97,7 @@ impl Builder {
         let network = self.network_id();
         let saved = self.saved_state(files).await?;
         let contacts = self
-            .with_saved(&saved, move |saved| {
-                saved_contacts::load::<QuicAddress>(saved, &network)
-            })
+            .with_saved(&saved, move |saved| saved_contacts::load(saved, &network))
             .await?;
         let contacts: Vec<_> = contacts
             .iter()
@@ -131,7 +174,7 @@ impl Builder {
             .nat
             .then(|| Reachability::follow(transport.reachability().network_report(), &store.tasks));
         let network = Network {
-            transport: transport.clone(),
+            transport: DynTransport::new(transport.clone()),
             gate,
             reachability,
             quic: Some(transport),
@@ -170,14 +213,12 @@ impl Builder {
         is_final.then_some(kind)
     }
 
-    /// Starts a node with another transport.
-    pub(crate) async fn start_with<T: Transport>(
+    async fn start_with(
         mut self,
         keypair: Keypair,
-        transport: T,
-        applications: Applications<T::Address>,
-    ) -> Result<Node<T::Address>, SpawnError> {
-        self.apply_closed_network();
+        transport: DynTransport,
+        applications: Applications,
+    ) -> Result<Node, SpawnError> {
         let keypair = self
             .closed_network
             .as_ref()
@@ -197,8 +238,7 @@ impl Builder {
             return Err(SpawnError::OtherNetwork);
         }
         self.standalone_key = None;
-        self.spawn_on(keypair, Arc::new(transport), None, applications)
-            .await
+        self.spawn_on(keypair, transport, None, applications).await
     }
 
     pub(super) fn network_id(&self) -> NetworkId {

@@ -8,15 +8,14 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use kad_net::WireAddress;
 use kad_net::quic::QuicTransport;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::backoff::Backoff;
 use super::mode::Mode;
-use crate::dht::engine::handle::WeakDriverHandle;
-use crate::dht::engine::join_state::{JoinState, wait_until};
+use crate::engine::handle::WeakDriverHandle;
+use crate::engine::join_state::{JoinState, wait_until};
 
 /// Contacts from which on the regular checks have priority. A joining node contacts 20 nodes.
 const SMALL_NETWORK: usize = 20;
@@ -31,9 +30,9 @@ const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 
 /// Repeats the test while the node is a client, until the node stops.
-pub(crate) async fn test_while_client<A: WireAddress>(
+pub(crate) async fn test_while_client(
     transport: Weak<QuicTransport>,
-    engine: WeakDriverHandle<A>,
+    engine: WeakDriverHandle,
     mode: watch::Receiver<Mode>,
     join: watch::Receiver<JoinState>,
 ) {
@@ -44,9 +43,9 @@ pub(crate) async fn test_while_client<A: WireAddress>(
     }
 }
 
-async fn repeat<A: WireAddress>(
+async fn repeat(
     transport: &Weak<QuicTransport>,
-    engine: &WeakDriverHandle<A>,
+    engine: &WeakDriverHandle,
     mode: &watch::Receiver<Mode>,
     join: &watch::Receiver<JoinState>,
 ) {

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::dht::tasks::Tasks;
+use crate::tasks::Tasks;
 
 /// The polling interval: short, so that a laptop that is opened elsewhere is connected again within
 /// seconds.

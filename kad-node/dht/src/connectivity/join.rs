@@ -14,6 +14,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::raw::{Command, MAX_SEEDS};
 use kad_core::{Contact, QueryError, outcome};
 use kad_net::Transport;
+use kad_net::quic::QuicAddress;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -22,11 +23,12 @@ use self::reachability_check::INITIAL_BOOTSTRAP_DIALS;
 pub(crate) use self::reachability_check::{CHECK_TIMEOUT, ReachabilityCheck};
 use super::backoff::Backoff;
 use super::mode::Reachability;
-use crate::dht::engine::handle::WeakDriverHandle;
-use crate::dht::engine::join_state::{JoinState, RecentContacts, TableState, wait_until};
-use crate::dht::environment::Environment;
-use crate::dht::error::{JoinError, NodeError};
-use crate::dht::peer::{Peer, PeerError, identify};
+use crate::engine::handle::WeakDriverHandle;
+use crate::engine::join_state::{JoinState, RecentContacts, TableState, wait_until};
+use crate::environment::Environment;
+use crate::error::{JoinError, NodeError};
+use crate::peer::{Peer, PeerError, identify};
+use crate::transport::NodeTransport;
 
 /// The delay after the first failed attempt; it doubles up to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -54,28 +56,28 @@ const MDNS_TIMEOUT: Duration = Duration::from_secs(3);
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 
 /// The task that joins the network.
-pub(crate) struct Joiner<T: Transport> {
-    pub(crate) transport: Arc<T>,
+pub(crate) struct Joiner {
+    pub(crate) transport: Arc<NodeTransport>,
     pub(crate) environment: Environment,
-    pub(crate) engine: WeakDriverHandle<T::Address>,
+    pub(crate) engine: WeakDriverHandle,
     pub(crate) table_state: watch::Receiver<TableState>,
     /// The bootstrap nodes.
     pub(crate) peers: Vec<Peer>,
     pub(crate) uses_mdns: bool,
-    pub(crate) reachability: Option<watch::Receiver<Reachability<T::Address>>>,
-    pub(crate) recent_contacts: RecentContacts<T::Address>,
+    pub(crate) reachability: Option<watch::Receiver<Reachability>>,
+    pub(crate) recent_contacts: RecentContacts,
     pub(crate) state: watch::Sender<JoinState>,
     /// True while joining through known nodes fails, which starts the search in the Mainline DHT;
     /// `None` if the node does not use it.
     pub(crate) bootstrap_failed: Option<watch::Sender<bool>>,
 }
 
-impl<T: Transport> Joiner<T> {
+impl Joiner {
     /// Joins, and joins again when necessary, until the node stops. `check` runs once, before the
     /// first bootstrap query.
     pub(crate) async fn run(
         self,
-        mut check: Option<ReachabilityCheck<T::Address>>,
+        mut check: Option<ReachabilityCheck>,
         mut network_changes: watch::Receiver<()>,
     ) {
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
@@ -162,7 +164,7 @@ impl<T: Transport> Joiner<T> {
     }
 
     /// The relays at which this node has a reservation.
-    fn relays(&self) -> Vec<Contact<T::Address>> {
+    fn relays(&self) -> Vec<Contact<QuicAddress>> {
         match &self.reachability {
             Some(reachability) => reachability.borrow().peer_record.relays.clone(),
             None => Vec::new(),
@@ -172,7 +174,7 @@ impl<T: Transport> Joiner<T> {
     /// Waits for a reservation at another relay, which shows that an outage is over; false if there
     /// will be none. Without it, a node is unreachable for up to [`MAX_RETRY_DELAY`] after an
     /// outage, as it publishes its new relays only once it has joined.
-    async fn wait_for_new_relay(&self, old: &[Contact<T::Address>]) -> bool {
+    async fn wait_for_new_relay(&self, old: &[Contact<QuicAddress>]) -> bool {
         let Some(reachability) = &self.reachability else {
             return false;
         };
@@ -236,7 +238,7 @@ impl<T: Transport> Joiner<T> {
     /// buckets follow.
     async fn attempt_reporting(
         &self,
-        check: &mut Option<ReachabilityCheck<T::Address>>,
+        check: &mut Option<ReachabilityCheck>,
     ) -> Result<(), JoinError> {
         let mut attempt = pin!(self.attempt(check));
         tokio::select! {
@@ -251,10 +253,7 @@ impl<T: Transport> Joiner<T> {
 
     /// Dials only a few nodes before the reachability check, as dialled nodes cannot contribute to
     /// it.
-    async fn attempt(
-        &self,
-        check: &mut Option<ReachabilityCheck<T::Address>>,
-    ) -> Result<(), JoinError> {
+    async fn attempt(&self, check: &mut Option<ReachabilityCheck>) -> Result<(), JoinError> {
         let recent = self.recent_contacts.latest_first();
         let has_recent = !recent.is_empty();
         if self.peers.is_empty() && !has_recent {
@@ -307,7 +306,7 @@ impl<T: Transport> Joiner<T> {
     /// Runs the bootstrap query, and repeats it for `retry_duration` while its requests time out.
     async fn bootstrap(
         &self,
-        seeds: &[Contact<T::Address>],
+        seeds: &[Contact<QuicAddress>],
         retry_duration: Duration,
     ) -> Result<(), NodeError> {
         let started = Instant::now();
@@ -333,7 +332,7 @@ impl<T: Transport> Joiner<T> {
         parallel: usize,
         has_contacts: bool,
         errors: &mut Vec<PeerError>,
-    ) -> (Vec<Contact<T::Address>>, usize) {
+    ) -> (Vec<Contact<QuicAddress>>, usize) {
         let identify = |peer| identify(&*self.transport, peer);
         let mut untried = peers.iter();
         let mut dials: FuturesUnordered<_> =

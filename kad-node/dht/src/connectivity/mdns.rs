@@ -32,10 +32,10 @@ pub(crate) use self::dial::Dialer;
 use self::local_peers::LocalPeers;
 pub(crate) use self::service::Announcement;
 use self::service::{Daemon, MdnsEvent};
-use crate::dht::connectivity::mode::Mode;
-use crate::dht::engine::join_state::TableState;
-use crate::dht::environment::{Clock, Environment};
-use crate::dht::tasks::Tasks;
+use crate::connectivity::mode::Mode;
+use crate::engine::join_state::TableState;
+use crate::environment::{Clock, Environment};
+use crate::tasks::Tasks;
 
 /// RFC 6762, section 2.
 pub(crate) const MDNS_PORT: u16 = 5353;

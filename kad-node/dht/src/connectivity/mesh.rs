@@ -9,12 +9,12 @@ use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::raw::Command;
 use kad_core::{Contact, NodeId, outcome};
-use kad_net::WireAddress;
+use kad_net::WireAddress as _;
 use kad_net::quic::QuicAddress;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, sleep_until};
 
-use crate::dht::engine::handle::WeakDriverHandle;
+use crate::engine::handle::WeakDriverHandle;
 
 /// Delay of the lookup after a new connection. Members that join at the same moment are in no
 /// routing table yet when they look up their ids, so they find each other only by this lookup.
@@ -25,9 +25,9 @@ const MAX_QUERIES: usize = 16;
 
 /// Pings each member that has connected and then looks for further members, until the transport is
 /// dropped.
-pub(crate) async fn add_connected_members<A: WireAddress>(
+pub(crate) async fn add_connected_members(
     mut connected: broadcast::Receiver<Contact<QuicAddress>>,
-    engine: WeakDriverHandle<A>,
+    engine: WeakDriverHandle,
     local: NodeId,
 ) {
     let mut queries = FuturesUnordered::new();
@@ -40,13 +40,13 @@ pub(crate) async fn add_connected_members<A: WireAddress>(
                     return;
                 }
                 lookup_at.get_or_insert_with(|| Instant::now() + LOOKUP_DELAY);
-                if let Ok(member) = received && let Some(address) = A::from_sockets(member.address.sockets()) {
+                if let Ok(member) = received && let Some(address) = QuicAddress::new(member.address.sockets()) {
                     queries.push(engine.ping(Contact::new(member.id, address)).map(drop).boxed());
                 }
             }
             () = sleep_until(lookup_at.unwrap_or_else(Instant::now)), if lookup_at.is_some() => {
                 lookup_at = None;
-                let lookup = engine.ask::<outcome::Closest<A>>(Command::FindNode { target: local.to_key() });
+                let lookup = engine.ask::<outcome::Closest<QuicAddress>>(Command::FindNode { target: local.to_key() });
                 queries.push(lookup.map(drop).boxed());
             }
         }

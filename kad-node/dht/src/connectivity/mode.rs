@@ -5,7 +5,6 @@
 //! and a client otherwise. The transport detects that (`kad_net::nat::reachability`), and this
 //! module passes it to the state machine.
 
-use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::reachability::ProbeProgress;
 pub use kad_net::nat::reachability::{Mode, ModePolicy};
@@ -13,21 +12,21 @@ use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{NetworkReport, QuicAddress};
 use tokio::sync::watch;
 
-use crate::dht::engine::driver::DriverCommand;
-use crate::dht::engine::handle::WeakDriverHandle;
-use crate::dht::tasks::Tasks;
+use crate::engine::driver::DriverCommand;
+use crate::engine::handle::WeakDriverHandle;
+use crate::tasks::Tasks;
 
 /// The reachability of the node, as detected by the transport.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Reachability<A> {
+pub(crate) struct Reachability {
     pub(crate) mode: Mode,
     /// The progress of the detection.
     pub(crate) probe_progress: ProbeProgress,
     /// The addresses for the node's peer record.
-    pub(crate) peer_record: PeerRecord<A>,
+    pub(crate) peer_record: PeerRecord<QuicAddress>,
 }
 
-impl Reachability<QuicAddress> {
+impl Reachability {
     fn of(network_report: &NetworkReport) -> Self {
         Self {
             mode: network_report.mode,
@@ -55,9 +54,9 @@ impl Reachability<QuicAddress> {
 }
 
 /// The initial mode. With a transport without detection, all nodes are reachable.
-pub(crate) fn initial_mode<A>(
+pub(crate) fn initial_mode(
     choice: ModePolicy,
-    reachability: Option<&watch::Receiver<Reachability<A>>>,
+    reachability: Option<&watch::Receiver<Reachability>>,
 ) -> Mode {
     match (choice, reachability) {
         (ModePolicy::Client, _) => Mode::Client,
@@ -67,9 +66,9 @@ pub(crate) fn initial_mode<A>(
 }
 
 /// Passes changes of mode from the transport to the driver, until one of them stops.
-pub(crate) async fn update_mode<A: WireAddress>(
-    mut reachability: watch::Receiver<Reachability<A>>,
-    engine: WeakDriverHandle<A>,
+pub(crate) async fn update_mode(
+    mut reachability: watch::Receiver<Reachability>,
+    engine: WeakDriverHandle,
     mode: watch::Sender<Mode>,
 ) {
     loop {
@@ -95,7 +94,7 @@ pub(crate) async fn update_mode<A: WireAddress>(
 }
 
 /// The reason for the current mode, for the log.
-fn explain<A>(reachability: &Reachability<A>) -> String {
+fn explain(reachability: &Reachability) -> String {
     let candidates = reachability.peer_record.candidates.iter();
     let verified = candidates.filter(|candidate| candidate.kind == CandidateKind::Verified);
     let verified: Vec<_> = verified
@@ -121,7 +120,6 @@ fn explain<A>(reachability: &Reachability<A>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
 
     use kad_net::nat::candidates::Candidate;
 
@@ -129,7 +127,7 @@ mod tests {
 
     #[test]
     fn the_configured_mode_overrides_the_transport() {
-        let peer_record = PeerRecord::<SocketAddr>::default();
+        let peer_record = PeerRecord::default();
         let (sender, reachability) = watch::channel(Reachability {
             mode: Mode::Client,
             probe_progress: ProbeProgress::NoHelpers,
@@ -141,10 +139,7 @@ mod tests {
         sender.send_modify(|reachability| reachability.mode = Mode::Server);
         assert_eq!(first(ModePolicy::Auto), Mode::Server);
         assert_eq!(first(ModePolicy::Client), Mode::Client);
-        assert_eq!(
-            initial_mode::<SocketAddr>(ModePolicy::Auto, None),
-            Mode::Server
-        );
+        assert_eq!(initial_mode(ModePolicy::Auto, None), Mode::Server);
     }
 
     #[test]
@@ -154,7 +149,7 @@ mod tests {
         let mut reachability = Reachability {
             mode: Mode::Server,
             probe_progress: ProbeProgress::Confirmed,
-            peer_record: PeerRecord::<SocketAddr> {
+            peer_record: PeerRecord {
                 candidates: vec![Candidate { address, kind }],
                 ..PeerRecord::default()
             },

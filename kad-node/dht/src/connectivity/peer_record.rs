@@ -20,20 +20,20 @@ use std::time::Duration;
 use kad_core::raw::Command;
 use kad_core::record::next_seq;
 use kad_core::{ErrorChain, Keypair, MutableVersion, Record, Rules, Verdict, outcome};
-use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::peer_record::PeerRecord;
+use kad_net::quic::QuicAddress;
 use kad_net::wire::EncodeError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::schedule::Schedule;
-use crate::dht::connectivity::mode::Reachability;
-use crate::dht::engine::handle::WeakDriverHandle;
-use crate::dht::engine::join_state::JoinState;
-use crate::dht::environment::Environment;
-use crate::dht::error::NodeError;
-use crate::dht::tasks::Tasks;
+use crate::connectivity::mode::Reachability;
+use crate::engine::handle::WeakDriverHandle;
+use crate::engine::join_state::JoinState;
+use crate::environment::Environment;
+use crate::error::NodeError;
+use crate::tasks::Tasks;
 
 /// The lifetime of the record. It is renewed after half of it, so a node whose clock is ten minutes
 /// off can still be found, and the addresses of a dead node disappear after this time.
@@ -47,13 +47,13 @@ pub(crate) const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The task that keeps the peer record up to date.
-pub(crate) struct PeerRecordPublisher<A> {
+pub(crate) struct PeerRecordPublisher {
     pub(crate) keypair: Keypair,
     pub(crate) rules: Rules,
     pub(crate) environment: Environment,
-    pub(crate) reachability: watch::Receiver<Reachability<A>>,
+    pub(crate) reachability: watch::Receiver<Reachability>,
     pub(crate) join: watch::Receiver<JoinState>,
-    pub(crate) engine: WeakDriverHandle<A>,
+    pub(crate) engine: WeakDriverHandle,
     /// Acknowledgements after which a write succeeds.
     pub(crate) quorum: usize,
     /// The minimum average interval between two writes; a change is delayed by a fifth of it.
@@ -93,7 +93,7 @@ enum PublishError {
     Node(#[from] NodeError),
 }
 
-impl<A: WireAddress> PeerRecordPublisher<A> {
+impl PeerRecordPublisher {
     /// Starts the task, which stops with the node.
     pub(crate) fn start(self, tasks: &Tasks) -> PublisherHandle {
         let (withdrawals, withdrawal_receiver) = mpsc::channel(1);
@@ -170,7 +170,7 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
     /// Publishes a version that is newer than all known ones, and returns its sequence number.
     async fn publish(
         &self,
-        peer_record: &PeerRecord<A>,
+        peer_record: &PeerRecord<QuicAddress>,
         last_seq: u64,
     ) -> Result<u64, PublishError> {
         let mut seq = next_seq(last_seq, self.environment.wall_clock());
@@ -193,7 +193,11 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
         Ok(seq)
     }
 
-    async fn store(&self, peer_record: &PeerRecord<A>, seq: u64) -> Result<(), PublishError> {
+    async fn store(
+        &self,
+        peer_record: &PeerRecord<QuicAddress>,
+        seq: u64,
+    ) -> Result<(), PublishError> {
         let value = peer_record.encode()?;
         let issued = self.environment.now();
         let version = MutableVersion {
@@ -236,7 +240,7 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
 }
 
 /// The record to publish, if any.
-fn to_publish<A: WireAddress>(reachability: &Reachability<A>) -> Option<PeerRecord<A>> {
+fn to_publish(reachability: &Reachability) -> Option<PeerRecord<QuicAddress>> {
     let peer_record = &reachability.peer_record;
     let is_proven = |kind| matches!(kind, CandidateKind::Verified | CandidateKind::Mapped);
     let mut kinds = peer_record

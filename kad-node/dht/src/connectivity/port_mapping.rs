@@ -30,8 +30,8 @@ use tokio::task::JoinHandle;
 use self::route::{Granted, is_behind_nat};
 use self::router::{DefaultRouter, Router};
 use self::schedule::Schedule;
-use crate::dht::environment::{Clock, Environment};
-use crate::dht::tasks::Tasks;
+use crate::environment::{Clock, Environment};
+use crate::tasks::Tasks;
 
 /// Timeout for removing the mapping at shutdown.
 const UNMAP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -6,8 +6,8 @@ use std::time::Duration;
 use kad_core::UnixTime;
 use kad_net::admission::Gate;
 
-use crate::dht::storage::Storage;
-use crate::dht::storage::saved_state::{Document, SavedState};
+use crate::storage::Storage;
+use crate::storage::saved_state::{Document, SavedState};
 
 /// The end of each ban in seconds since the Unix epoch, by its target as text.
 type SavedBans = BTreeMap<String, u64>;

@@ -6,11 +6,12 @@ use std::net::SocketAddr;
 
 use kad_core::raw::StoringNode;
 use kad_core::{Contact, NetworkId, UnixTime};
-use kad_net::WireAddress;
+use kad_net::WireAddress as _;
+use kad_net::quic::QuicAddress;
 use serde::{Deserialize, Serialize};
 
-use crate::dht::storage::Storage;
-use crate::dht::storage::saved_state::{Document, SavedState};
+use crate::storage::Storage;
+use crate::storage::saved_state::{Document, SavedState};
 
 const VERSION: u32 = 1;
 
@@ -36,11 +37,11 @@ struct SavedContact {
 
 /// Replaces the saved contacts atomically, unless they are unchanged. A failure is only logged.
 /// Blocks.
-pub(crate) fn save<A: WireAddress>(
+pub(crate) fn save(
     state: &SavedState,
     storage: &Storage,
     network: &NetworkId,
-    contacts: &[Contact<A>],
+    contacts: &[Contact<QuicAddress>],
 ) {
     write(
         state,
@@ -52,11 +53,11 @@ pub(crate) fn save<A: WireAddress>(
 }
 
 /// Replaces the saved storing nodes, as [`save`] replaces the contacts.
-pub(crate) fn save_storing_nodes<A: WireAddress>(
+pub(crate) fn save_storing_nodes(
     state: &SavedState,
     storage: &Storage,
     network: &NetworkId,
-    nodes: &[StoringNode<A>],
+    nodes: &[StoringNode<QuicAddress>],
 ) {
     let nodes = nodes
         .iter()
@@ -64,14 +65,14 @@ pub(crate) fn save_storing_nodes<A: WireAddress>(
     write(state, storage, Document::StoringNodes, network, nodes);
 }
 
-fn write<'a, A: WireAddress>(
+fn write<'a>(
     state: &SavedState,
     storage: &Storage,
     document: Document,
     network: &NetworkId,
-    contacts: impl Iterator<Item = (&'a Contact<A>, Option<UnixTime>)>,
+    contacts: impl Iterator<Item = (&'a Contact<QuicAddress>, Option<UnixTime>)>,
 ) {
-    let saved = |(contact, last_seen): (&Contact<A>, Option<UnixTime>)| SavedContact {
+    let saved = |(contact, last_seen): (&Contact<QuicAddress>, Option<UnixTime>)| SavedContact {
         id: contact.id.to_string(),
         addresses: contact.address.sockets().to_vec(),
         last_seen: last_seen.map(UnixTime::as_secs),
@@ -87,36 +88,36 @@ fn write<'a, A: WireAddress>(
 
 /// Reads the contacts. An unreadable file is ignored with a warning: the node then needs a
 /// bootstrap node.
-pub(crate) fn load<A: WireAddress>(state: &SavedState, network: &NetworkId) -> Vec<Contact<A>> {
+pub(crate) fn load(state: &SavedState, network: &NetworkId) -> Vec<Contact<QuicAddress>> {
     let saved = load_document(state, Document::Contacts, network).into_iter();
     saved.map(|node| node.contact).collect()
 }
 
 /// Reads the storing nodes. An unreadable file is ignored with a warning: only the nodes that
 /// answer count then.
-pub(crate) fn load_storing_nodes<A: WireAddress>(
+pub(crate) fn load_storing_nodes(
     state: &SavedState,
     network: &NetworkId,
-) -> Vec<StoringNode<A>> {
+) -> Vec<StoringNode<QuicAddress>> {
     load_document(state, Document::StoringNodes, network)
 }
 
-fn load_document<A: WireAddress>(
+fn load_document(
     state: &SavedState,
     document: Document,
     network: &NetworkId,
-) -> Vec<StoringNode<A>> {
+) -> Vec<StoringNode<QuicAddress>> {
     read(state, document, network).unwrap_or_else(|error| {
         tracing::warn!(file = document.name(), %error, "the saved contacts cannot be used");
         Vec::new()
     })
 }
 
-fn read<A: WireAddress>(
+fn read(
     state: &SavedState,
     document: Document,
     network: &NetworkId,
-) -> io::Result<Vec<StoringNode<A>>> {
+) -> io::Result<Vec<StoringNode<QuicAddress>>> {
     let Some(snapshot) = state.read::<Snapshot>(document)? else {
         return Ok(Vec::new());
     };
@@ -130,7 +131,7 @@ fn read<A: WireAddress>(
     let saved = snapshot.contacts.iter().take(MAX_CONTACTS);
     let parse = |saved: &SavedContact| {
         Some(StoringNode {
-            contact: Contact::new(saved.id.parse().ok()?, A::from_sockets(&saved.addresses)?),
+            contact: Contact::new(saved.id.parse().ok()?, QuicAddress::new(&saved.addresses)?),
             last_seen: UnixTime::from_secs(saved.last_seen.unwrap_or_default()),
         })
     };
@@ -142,8 +143,8 @@ mod tests {
     use kad_core::{NodeId, Parameters};
 
     use super::*;
-    use crate::dht::storage::data_directory::DataDirectory;
-    use crate::dht::storage::tests::in_memory;
+    use crate::storage::data_directory::DataDirectory;
+    use crate::storage::tests::in_memory;
 
     #[tokio::test]
     async fn contacts_are_restored_and_damaged_files_ignored() {
@@ -151,17 +152,17 @@ mod tests {
         let path = dir.path().join("contacts.json");
         let state = SavedState::new(Some(DataDirectory::open(dir.path()).unwrap()));
         let network = NetworkId::new("test", &Parameters::default());
-        let contacts: Vec<Contact<SocketAddr>> = (1..=3u16)
+        let contacts: Vec<_> = (1..=3u16)
             .map(|n| {
                 Contact::new(
                     NodeId::from_bytes([n as u8; 32]),
-                    SocketAddr::from(([127, 0, 0, 1], n)),
+                    SocketAddr::from(([127, 0, 0, 1], n)).into(),
                 )
             })
             .collect();
-        assert!(load::<SocketAddr>(&state, &network).is_empty());
+        assert!(load(&state, &network).is_empty());
         save(&state, &in_memory(), &network, &contacts);
-        assert_eq!(load::<SocketAddr>(&state, &network), contacts);
+        assert_eq!(load(&state, &network), contacts);
         let modified = || path.metadata().unwrap().modified().unwrap();
         let file = std::fs::File::options().write(true).open(&path).unwrap();
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
@@ -173,8 +174,8 @@ mod tests {
         );
 
         let other = NetworkId::new("other", &Parameters::default());
-        assert!(load::<SocketAddr>(&state, &other).is_empty());
+        assert!(load(&state, &other).is_empty());
         std::fs::write(&path, b"{\"version\":1").unwrap();
-        assert!(load::<SocketAddr>(&state, &network).is_empty());
+        assert!(load(&state, &network).is_empty());
     }
 }

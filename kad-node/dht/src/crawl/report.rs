@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use kad_core::raw::AddressGroups;
-use kad_net::WireAddress;
+use kad_net::WireAddress as _;
+use kad_net::quic::QuicAddress;
 
 use super::bucket_counts::BucketCount;
 use super::crawler::{Crawler, KnownNode, State};
@@ -196,7 +197,7 @@ fn prefix(ip: IpAddr, v4: u32, v6: u32) -> String {
     }
 }
 
-impl<A: WireAddress> Crawler<A> {
+impl Crawler<QuicAddress> {
     /// The result so far. `is_server` is the mode of the crawling node.
     pub(super) fn report(&self, is_server: bool, stopped: bool, elapsed: Duration) -> CrawlReport {
         let count = |state| {

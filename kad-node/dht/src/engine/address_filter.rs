@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kad_core::Contact;
-use kad_net::WireAddress;
+use kad_net::WireAddress as _;
+use kad_net::quic::QuicAddress;
 use kad_net::wire::Scope;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -54,7 +55,7 @@ impl AddressFilter {
 
     /// Records a message from a peer at this address, and returns the scope of the addresses in the
     /// message.
-    pub(crate) fn on_message(&self, peer: &impl WireAddress) -> Scope {
+    pub(crate) fn on_message(&self, peer: &QuicAddress) -> Scope {
         let mut sockets = peer.sockets().iter();
         if !sockets.any(|socket| Scope::Global.admits_host(socket.ip())) {
             return self.fixed.unwrap_or(Scope::Any);
@@ -77,7 +78,11 @@ impl AddressFilter {
 
     /// Removes the addresses that `peer` must not return, and the contacts that have no other
     /// address.
-    pub(crate) fn filter<A: WireAddress>(&self, peer: &A, contacts: Option<&mut Vec<Contact<A>>>) {
+    pub(crate) fn filter(
+        &self,
+        peer: &QuicAddress,
+        contacts: Option<&mut Vec<Contact<QuicAddress>>>,
+    ) {
         let (Scope::Global, Some(contacts)) = (self.on_message(peer), contacts) else {
             return;
         };
@@ -88,7 +93,7 @@ impl AddressFilter {
                 return true;
             }
             let usable: Vec<_> = sockets.iter().copied().filter(is_usable).collect();
-            let Some(address) = A::from_sockets(&usable) else {
+            let Some(address) = QuicAddress::new(&usable) else {
                 self.report(sockets[0], peer);
                 return false;
             };
@@ -98,7 +103,7 @@ impl AddressFilter {
     }
 
     /// Records that an address from `peer` is not used.
-    pub(crate) fn report(&self, address: SocketAddr, peer: &impl WireAddress) {
+    pub(crate) fn report(&self, address: SocketAddr, peer: &QuicAddress) {
         let Some(&returned_by) = peer.sockets().first() else {
             return;
         };

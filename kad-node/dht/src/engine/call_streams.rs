@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::handlers::{CALL_DEADLINE, Handlers, MAX_RUNNING};
-use crate::dht::environment::Environment;
+use crate::environment::Environment;
 
 /// The protocol of these connections.
 pub(crate) fn protocol() -> Protocol {

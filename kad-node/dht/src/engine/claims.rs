@@ -4,13 +4,15 @@
 //! host counts only after a handshake has found the peer there, so that a peer cannot enter routing
 //! tables under a victim's address.
 
+use crate::transport::NodeTransport;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::NodeId;
-use kad_net::{Transport, WireAddress as _};
+use kad_net::Transport;
+use kad_net::quic::QuicAddress;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
@@ -58,16 +60,14 @@ pub(crate) struct Claims(Mutex<HashMap<(NodeId, SocketAddr), Arc<Claim>>>);
 
 impl Claims {
     /// Whether the peer answers at the address. Concurrent calls share one handshake.
-    pub(super) async fn confirm<T: Transport>(
+    pub(super) async fn confirm(
         &self,
-        transport: &T,
+        transport: &NodeTransport,
         peer: NodeId,
         address: SocketAddr,
     ) -> bool {
-        let (Some(target), Some(claim)) = (
-            T::Address::from_sockets(&[address]),
-            self.claim(peer, address),
-        ) else {
+        let (Some(target), Some(claim)) = (QuicAddress::new(&[address]), self.claim(peer, address))
+        else {
             return false;
         };
         let handshake = async || {
@@ -114,6 +114,7 @@ mod tests {
         let id = |n: u8| NodeId::from_bytes([n; 32]);
         let address = |n: u8| SocketAddr::from(([8, 8, 8, n], 4000));
         let [own, _peer, _victim] = [1, 2, 3].map(|n| network.join(id(n), address(n)));
+        let own = crate::transport::admitting_all(own);
         let claims = Claims::default();
         assert!(claims.confirm(&own, id(2), address(2)).await);
         assert!(!claims.confirm(&own, id(2), address(3)).await);

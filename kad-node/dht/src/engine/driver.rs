@@ -28,6 +28,7 @@ use kad_core::raw::{
 use kad_core::{Contact, Keypair, NodeId, QueryId, Record, UnixTime, Verdict};
 use kad_net::Transport;
 use kad_net::admission::PeerGuard;
+use kad_net::quic::QuicAddress;
 use kad_store::Reader;
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
@@ -36,10 +37,11 @@ use tokio::time::{Instant, sleep_until};
 use self::reads::{Answer, MAX_READS, Query, Reading};
 use super::join_state::{RecentContacts, TableState};
 use super::rpc::{Incoming, Rpc, VerifiedResponse};
-use crate::dht::environment::Clock;
-use crate::dht::error::NodeError;
-use crate::dht::storage::Storage;
-use crate::dht::tasks::{TaskGuard, Tasks};
+use crate::environment::Clock;
+use crate::error::NodeError;
+use crate::storage::Storage;
+use crate::tasks::{TaskGuard, Tasks};
+use crate::transport::DynReply;
 
 /// Completions that wait for the driver. Further tasks wait until there is space.
 const MAX_COMPLETIONS: usize = 1024;
@@ -56,23 +58,23 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 const CATCH_UP_DELAY: Duration = Duration::from_millis(50);
 
 /// A closure that reads the state machine in the driver's task.
-pub(crate) type Inspector<A> = Box<dyn FnOnce(&Kademlia<A>) + Send>;
+pub(crate) type Inspector = Box<dyn FnOnce(&Kademlia<QuicAddress>) + Send>;
 
 /// Commands of a node to its driver.
-pub(crate) enum DriverCommand<A> {
+pub(crate) enum DriverCommand {
     /// Start a query; the answer is the event that ends it.
     Query {
-        command: Command<A>,
-        answer: Answer<A>,
+        command: Command<QuicAddress>,
+        answer: Answer,
         /// Takes the answers of peers to a [`Command::Query`].
-        peer_answers: Option<mpsc::Sender<(Contact<A>, CallAnswer)>>,
+        peer_answers: Option<mpsc::Sender<(Contact<QuicAddress>, CallAnswer)>>,
     },
     /// Cancel the queries whose callers have dropped their futures.
     Cancel,
     /// Pass an input that has no answer, such as a change of mode.
-    Input(Input<A>),
+    Input(Input<QuicAddress>),
     /// Read from the state machine.
-    Inspect(Inspector<A>),
+    Inspect(Inspector),
     /// Pin a record, to be republished at `due`; the answer is the verdict of the store.
     Pin {
         record: Record,
@@ -83,53 +85,53 @@ pub(crate) enum DriverCommand<A> {
 }
 
 /// Results that tasks and the store send to the driver.
-enum Completion<A> {
+enum Completion {
     /// A request to a peer has ended.
-    Request(RequestId, Result<VerifiedResponse<A>, Failure>),
+    Request(RequestId, Result<VerifiedResponse, Failure>),
     /// The local read of a query is slow.
     SlowRead(QueryId, StoreId, Reading),
     /// The local read of a query has failed.
     FailedRead(QueryId, StoreId, NodeError),
     /// Any other result, which the state machine gets unchanged.
-    Input(Input<A>),
+    Input(Input<QuicAddress>),
 }
 
 /// A request of a peer that waits for the response of the state machine.
-struct PendingReply<T: Transport> {
-    reply: T::Reply,
+struct PendingReply {
+    reply: DynReply,
     /// The sender and the request of a query, whose handler runs once the contacts are known.
-    call: Option<(Contact<T::Address>, Call)>,
+    call: Option<(Contact<QuicAddress>, Call)>,
 }
 
 /// The parts of a driver that the builder provides.
-pub(crate) struct DriverParts<T: Transport> {
-    pub(crate) machine: Kademlia<T::Address>,
+pub(crate) struct DriverParts {
+    pub(crate) machine: Kademlia<QuicAddress>,
     pub(crate) clock: Clock,
     pub(crate) tasks: Tasks,
-    pub(crate) rpc: Arc<Rpc<T>>,
+    pub(crate) rpc: Arc<Rpc>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) reader: Reader,
-    pub(crate) commands: mpsc::Receiver<DriverCommand<T::Address>>,
-    pub(crate) events: broadcast::Sender<Event<T::Address>>,
+    pub(crate) commands: mpsc::Receiver<DriverCommand>,
+    pub(crate) events: broadcast::Sender<Event<QuicAddress>>,
     pub(crate) table_state: watch::Sender<TableState>,
-    pub(crate) recent_contacts: RecentContacts<T::Address>,
+    pub(crate) recent_contacts: RecentContacts,
     /// The keys that sign renewals of pinned records.
     pub(crate) signers: Arc<[Keypair]>,
 }
 
 /// The driver. [`Driver::run`] ends on [`DriverCommand::Shutdown`], or when the last
 /// [`Node`](crate::Node) is dropped.
-pub(crate) struct Driver<T: Transport> {
-    parts: DriverParts<T>,
-    outbox: Outbox<T::Address>,
+pub(crate) struct Driver {
+    parts: DriverParts,
+    outbox: Outbox<QuicAddress>,
     /// When the next [`Input::Timeout`] is due.
     deadline: Instant,
-    completions: mpsc::Sender<Completion<T::Address>>,
-    queries: BTreeMap<QueryId, Query<T::Address>>,
+    completions: mpsc::Sender<Completion>,
+    queries: BTreeMap<QueryId, Query>,
     /// The tasks of requests in flight; the state machine limits their number.
     requests: BTreeMap<RequestId, AbortHandle>,
     /// Requests that wait for their response; the transport limits those of peers.
-    replies: BTreeMap<ReplyId, PendingReply<T>>,
+    replies: BTreeMap<ReplyId, PendingReply>,
     /// Keeps the metadata and the verdicts of the contacts of the routing table.
     guards: BTreeMap<NodeId, PeerGuard>,
     next_reply: u64,
@@ -142,9 +144,9 @@ pub(crate) struct Driver<T: Transport> {
     own_id_dialled: Option<Instant>,
 }
 
-impl<T: Transport> Driver<T> {
+impl Driver {
     /// Runs until shutdown, and returns the state machine for its contacts.
-    pub(crate) async fn run(parts: DriverParts<T>) -> Kademlia<T::Address> {
+    pub(crate) async fn run(parts: DriverParts) -> Kademlia<QuicAddress> {
         let (completions, mut completed) = mpsc::channel(MAX_COMPLETIONS);
         let (inbound, mut incoming) = mpsc::channel(MAX_INBOUND);
         let accepting = parts.rpc.clone().accept(inbound);
@@ -214,13 +216,13 @@ impl<T: Transport> Driver<T> {
         driver.stop()
     }
 
-    fn feed(&mut self, input: Input<T::Address>) {
+    fn feed(&mut self, input: Input<QuicAddress>) {
         let now = self.parts.clock.now();
         self.parts.machine.handle(now, input, &mut self.outbox);
         self.drain(now, None);
     }
 
-    fn complete(&mut self, completion: Completion<T::Address>) {
+    fn complete(&mut self, completion: Completion) {
         let (id, result) = match completion {
             Completion::Request(id, result) => (id, result),
             Completion::SlowRead(query, id, reading) => {
@@ -245,7 +247,7 @@ impl<T: Transport> Driver<T> {
     }
 
     /// Executes a command; returns false for a shutdown.
-    fn execute(&mut self, command: DriverCommand<T::Address>) -> bool {
+    fn execute(&mut self, command: DriverCommand) -> bool {
         match command {
             DriverCommand::Query {
                 command,
@@ -279,10 +281,10 @@ impl<T: Transport> Driver<T> {
 
     fn serve(
         &mut self,
-        from: Contact<T::Address>,
+        from: Contact<QuicAddress>,
         client_mode: bool,
         request: Request,
-        reply: T::Reply,
+        reply: DynReply,
     ) {
         // Two nodes must not answer under one id.
         if self.parts.storage.may_be_taken_over() {
@@ -304,7 +306,7 @@ impl<T: Transport> Driver<T> {
     }
 
     /// Cancels queries and requests in flight.
-    fn stop(mut self) -> Kademlia<T::Address> {
+    fn stop(mut self) -> Kademlia<QuicAddress> {
         for request in self.requests.values() {
             request.abort();
         }

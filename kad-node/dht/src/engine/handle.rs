@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use kad_core::raw::{CallAnswer, Command, Event, Input, Kademlia, Outcome, QueryStats};
 use kad_core::{Contact, QueryError, QueryId, outcome};
+use kad_net::quic::QuicAddress;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use crate::dht::engine::driver::DriverCommand;
-use crate::dht::engine::join_state::{JoinState, TableState};
-use crate::dht::error::NodeError;
+use crate::engine::driver::DriverCommand;
+use crate::engine::join_state::{JoinState, TableState};
+use crate::error::NodeError;
 
 /// How long a query waits for the first contact after the node has started: longer than the timeout
 /// of a bootstrap node.
@@ -23,13 +24,13 @@ const MAX_BUSY_DELAY: Duration = Duration::from_millis(500);
 
 /// Sends commands to the driver and waits for their outcome.
 #[derive(Clone)]
-pub(crate) struct DriverHandle<A> {
-    commands: mpsc::Sender<DriverCommand<A>>,
+pub(crate) struct DriverHandle {
+    commands: mpsc::Sender<DriverCommand>,
     /// If set, queries of a starting node wait for the first contact.
     startup: Option<Startup>,
     pub(crate) observer: Arc<OnceLock<Observer>>,
     /// Takes the answers of peers to the [`Command::Query`] of this handle.
-    peer_answers: Option<mpsc::Sender<(Contact<A>, CallAnswer)>>,
+    peer_answers: Option<mpsc::Sender<(Contact<QuicAddress>, CallAnswer)>>,
 }
 
 /// Gets the kind and the cost of each query that has ended.
@@ -57,12 +58,12 @@ impl Startup {
 }
 
 /// Cancels a query whose future is dropped.
-struct CancelOnDrop<'a, A> {
-    commands: &'a mpsc::Sender<DriverCommand<A>>,
+struct CancelOnDrop<'a> {
+    commands: &'a mpsc::Sender<DriverCommand>,
     is_running: bool,
 }
 
-impl<A> Drop for CancelOnDrop<'_, A> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if self.is_running {
             // If the channel is full, the query runs until it ends or another caller cancels.
@@ -71,8 +72,8 @@ impl<A> Drop for CancelOnDrop<'_, A> {
     }
 }
 
-impl<A: Clone> DriverHandle<A> {
-    pub(crate) fn new(commands: mpsc::Sender<DriverCommand<A>>, startup: Option<Startup>) -> Self {
+impl DriverHandle {
+    pub(crate) fn new(commands: mpsc::Sender<DriverCommand>, startup: Option<Startup>) -> Self {
         Self {
             commands,
             startup,
@@ -82,7 +83,10 @@ impl<A: Clone> DriverHandle<A> {
     }
 
     /// A handle for one [`Command::Query`], whose answers go to `sender`.
-    pub(crate) fn with_peer_answers(&self, sender: mpsc::Sender<(Contact<A>, CallAnswer)>) -> Self {
+    pub(crate) fn with_peer_answers(
+        &self,
+        sender: mpsc::Sender<(Contact<QuicAddress>, CallAnswer)>,
+    ) -> Self {
         Self {
             peer_answers: Some(sender),
             ..self.clone()
@@ -90,9 +94,9 @@ impl<A: Clone> DriverHandle<A> {
     }
 
     /// Like [`query`](Self::query), without the id.
-    pub(crate) async fn ask<T: Outcome<A>>(
+    pub(crate) async fn ask<T: Outcome<QuicAddress>>(
         &self,
-        command: Command<A>,
+        command: Command<QuicAddress>,
     ) -> Result<(T, QueryStats), NodeError> {
         let (_, outcome, stats) = self.query(command).await?;
         Ok((outcome, stats))
@@ -100,9 +104,9 @@ impl<A: Clone> DriverHandle<A> {
 
     /// Runs a command, and returns its outcome and its id in events. While the node starts, a
     /// command that fails for lack of contacts or in the store is repeated once there is a contact.
-    pub(crate) async fn query<T: Outcome<A>>(
+    pub(crate) async fn query<T: Outcome<QuicAddress>>(
         &self,
-        command: Command<A>,
+        command: Command<QuicAddress>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let Some(startup) = self.startup.as_ref().filter(|startup| !startup.is_over()) else {
             return self.query_in_turn(command).await;
@@ -118,9 +122,9 @@ impl<A: Clone> DriverHandle<A> {
     }
 
     /// Waits while the node runs too many queries. Each of these ends within its own timeout.
-    async fn query_in_turn<T: Outcome<A>>(
+    async fn query_in_turn<T: Outcome<QuicAddress>>(
         &self,
-        command: Command<A>,
+        command: Command<QuicAddress>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let mut delay = MIN_BUSY_DELAY;
         loop {
@@ -133,9 +137,9 @@ impl<A: Clone> DriverHandle<A> {
         }
     }
 
-    async fn query_once<T: Outcome<A>>(
+    async fn query_once<T: Outcome<QuicAddress>>(
         &self,
-        command: Command<A>,
+        command: Command<QuicAddress>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let (answer, outcome) = oneshot::channel();
         self.send(DriverCommand::Query {
@@ -162,7 +166,10 @@ impl<A: Clone> DriverHandle<A> {
         outcome_of(outcome.ok())
     }
 
-    pub(crate) async fn bootstrap(&self, contacts: Vec<Contact<A>>) -> Result<usize, NodeError> {
+    pub(crate) async fn bootstrap(
+        &self,
+        contacts: Vec<Contact<QuicAddress>>,
+    ) -> Result<usize, NodeError> {
         let (outcome::Bootstrapped { contacts }, _) =
             self.ask(Command::Bootstrap { contacts }).await?;
         Ok(contacts)
@@ -171,7 +178,7 @@ impl<A: Clone> DriverHandle<A> {
     /// Reads from the state machine, on the driver's task.
     pub(crate) async fn inspect<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
+        read: impl FnOnce(&Kademlia<QuicAddress>) -> T + Send + 'static,
     ) -> Result<T, NodeError> {
         let (command, result) = inspection(read);
         self.send(command).await?;
@@ -179,15 +186,12 @@ impl<A: Clone> DriverHandle<A> {
     }
 
     /// Passes an input to the state machine.
-    pub(crate) async fn feed(&self, input: Input<A>) -> Result<(), NodeError> {
+    pub(crate) async fn feed(&self, input: Input<QuicAddress>) -> Result<(), NodeError> {
         self.send(DriverCommand::Input(input)).await
     }
 
     /// Like [`feed`](Self::feed), for destructors: if the channel is full, a task waits for it.
-    pub(crate) fn feed_soon(&self, input: Input<A>)
-    where
-        A: Send + 'static,
-    {
+    pub(crate) fn feed_soon(&self, input: Input<QuicAddress>) {
         if let Err(TrySendError::Full(command)) =
             self.commands.try_send(DriverCommand::Input(input))
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
@@ -199,13 +203,13 @@ impl<A: Clone> DriverHandle<A> {
     }
 
     /// Returns a handle that does not keep the node alive.
-    pub(crate) fn downgrade(&self) -> WeakDriverHandle<A> {
+    pub(crate) fn downgrade(&self) -> WeakDriverHandle {
         WeakDriverHandle {
             commands: self.commands.downgrade(),
         }
     }
 
-    pub(crate) async fn send(&self, command: DriverCommand<A>) -> Result<(), NodeError> {
+    pub(crate) async fn send(&self, command: DriverCommand) -> Result<(), NodeError> {
         self.commands
             .send(command)
             .await
@@ -214,18 +218,18 @@ impl<A: Clone> DriverHandle<A> {
 }
 
 /// The command that runs `read` on the driver's task, and the receiver of its result.
-fn inspection<A, T: Send + 'static>(
-    read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
-) -> (DriverCommand<A>, oneshot::Receiver<T>) {
+fn inspection<T: Send + 'static>(
+    read: impl FnOnce(&Kademlia<QuicAddress>) -> T + Send + 'static,
+) -> (DriverCommand, oneshot::Receiver<T>) {
     let (answer, result) = oneshot::channel();
     // The caller may have dropped the future.
-    let read = move |machine: &Kademlia<A>| drop(answer.send(read(machine)));
+    let read = move |machine: &Kademlia<QuicAddress>| drop(answer.send(read(machine)));
     (DriverCommand::Inspect(Box::new(read)), result)
 }
 
 /// The outcome in the event that ended a query; a driver that has stopped sends none.
-fn outcome_of<A, T: Outcome<A>>(
-    answer: Option<Result<Event<A>, NodeError>>,
+fn outcome_of<T: Outcome<QuicAddress>>(
+    answer: Option<Result<Event<QuicAddress>, NodeError>>,
 ) -> Result<(QueryId, T, QueryStats), NodeError> {
     let event = answer.ok_or(NodeError::Stopped)??;
     let finished = event.finished().ok_or(NodeError::Stopped)?;
@@ -233,13 +237,13 @@ fn outcome_of<A, T: Outcome<A>>(
 }
 
 /// A [`DriverHandle`] for tasks of the node, which must not keep the node alive.
-pub(crate) struct WeakDriverHandle<A> {
-    commands: mpsc::WeakSender<DriverCommand<A>>,
+pub(crate) struct WeakDriverHandle {
+    commands: mpsc::WeakSender<DriverCommand>,
 }
 
-impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
+impl WeakDriverHandle {
     /// Keeps the node alive only until the command is queued.
-    pub(crate) async fn send(&self, command: DriverCommand<A>) -> Result<(), NodeError> {
+    pub(crate) async fn send(&self, command: DriverCommand) -> Result<(), NodeError> {
         let commands = self.commands.upgrade().ok_or(NodeError::Stopped)?;
         commands.send(command).await.map_err(|_| NodeError::Stopped)
     }
@@ -253,7 +257,10 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
 
     /// Runs a command, and returns its outcome. Dropping the future does not cancel the query at
     /// once: callers stop with the node.
-    pub(crate) async fn ask<T: Outcome<A>>(&self, command: Command<A>) -> Result<T, NodeError> {
+    pub(crate) async fn ask<T: Outcome<QuicAddress>>(
+        &self,
+        command: Command<QuicAddress>,
+    ) -> Result<T, NodeError> {
         let (answer, outcome) = oneshot::channel();
         self.send(DriverCommand::Query {
             command,
@@ -264,25 +271,28 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
         Ok(outcome_of(outcome.await.ok())?.1)
     }
 
-    pub(crate) async fn bootstrap(&self, contacts: Vec<Contact<A>>) -> Result<(), NodeError> {
+    pub(crate) async fn bootstrap(
+        &self,
+        contacts: Vec<Contact<QuicAddress>>,
+    ) -> Result<(), NodeError> {
         let outcome::Bootstrapped { .. } = self.ask(Command::Bootstrap { contacts }).await?;
         Ok(())
     }
 
     /// Whether a peer answers a PING. It then becomes a contact, if the routing table has space.
-    pub(crate) async fn ping(&self, contact: Contact<A>) -> bool {
-        let pong: Result<outcome::Pong<A>, _> = self.ask(Command::Ping { contact }).await;
+    pub(crate) async fn ping(&self, contact: Contact<QuicAddress>) -> bool {
+        let pong: Result<outcome::Pong<QuicAddress>, _> = self.ask(Command::Ping { contact }).await;
         pong.is_ok()
     }
 
     /// The contacts of the routing table; `None` if the node has stopped.
-    pub(crate) async fn contacts(&self) -> Option<Vec<Contact<A>>> {
+    pub(crate) async fn contacts(&self) -> Option<Vec<Contact<QuicAddress>>> {
         self.inspect(contacts_of).await
     }
 
     /// The estimated number of nodes, this one included; `None` if the node has stopped.
     pub(crate) async fn network_size(&self) -> Option<u64> {
-        let estimate = |machine: &Kademlia<A>| {
+        let estimate = |machine: &Kademlia<QuicAddress>| {
             let known = machine.table().len() as u64 + 1;
             machine
                 .network_size()
@@ -294,7 +304,7 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
     /// Reads from the state machine; `None` if the node has stopped.
     pub(crate) async fn inspect<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
+        read: impl FnOnce(&Kademlia<QuicAddress>) -> T + Send + 'static,
     ) -> Option<T> {
         let (command, result) = inspection(read);
         self.send(command).await.ok()?;
@@ -303,7 +313,7 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
 }
 
 /// The contacts in the routing table of a state machine.
-pub(crate) fn contacts_of<A: kad_net::WireAddress>(machine: &Kademlia<A>) -> Vec<Contact<A>> {
+pub(crate) fn contacts_of(machine: &Kademlia<QuicAddress>) -> Vec<Contact<QuicAddress>> {
     let entries = machine.table().contacts();
     entries.map(|entry| entry.contact.clone()).collect()
 }

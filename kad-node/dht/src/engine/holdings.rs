@@ -15,8 +15,8 @@ use kad_core::{Key, Kind};
 use kad_net::quic::Protocol;
 use kad_store::{Reader, StoreError};
 
-use crate::dht::environment::Environment;
-use crate::dht::storage::Storage;
+use crate::environment::Environment;
+use crate::storage::Storage;
 
 /// The bytes of a key by which the index finds it.
 const PREFIX_BYTES: usize = 8;
@@ -28,7 +28,7 @@ pub(crate) fn protocol() -> Protocol {
 
 /// How a node finds out whether it holds a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Check {
+pub enum Check {
     /// It looks the key up in memory.
     Index,
     /// It reads the value, and removes it if it is damaged.
@@ -52,7 +52,7 @@ pub(crate) struct Holdings {
 
 impl Check {
     /// The most keys of a request: 32 KiB of prefixes, or reads of 4 MiB.
-    pub(crate) const fn max_keys(self) -> usize {
+    pub const fn max_keys(self) -> usize {
         match self {
             Self::Index => 4096,
             Self::Read => 16,

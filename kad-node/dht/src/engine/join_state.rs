@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use kad_core::Contact;
 use kad_core::raw::MAX_SEEDS;
+use kad_net::quic::QuicAddress;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::dht::error::JoinError;
+use crate::error::JoinError;
 
 /// The progress of joining the network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,15 +46,15 @@ pub(crate) async fn wait_until<T>(
 
 /// The saved contacts of the last run and those added since, for joining again. Clones share them.
 #[derive(Clone)]
-pub(crate) struct RecentContacts<A>(Arc<Mutex<VecDeque<Contact<A>>>>);
+pub(crate) struct RecentContacts(Arc<Mutex<VecDeque<Contact<QuicAddress>>>>);
 
-impl<A: Clone> RecentContacts<A> {
-    pub(crate) fn new(saved: Vec<Contact<A>>) -> Self {
+impl RecentContacts {
+    pub(crate) fn new(saved: Vec<Contact<QuicAddress>>) -> Self {
         Self(Arc::new(Mutex::new(saved.into())))
     }
 
     /// Adds a contact, and drops all but the latest [`MAX_SEEDS`].
-    pub(crate) fn push(&self, contact: Contact<A>) {
+    pub(crate) fn push(&self, contact: Contact<QuicAddress>) {
         let mut contacts = self.0.lock();
         contacts.retain(|known| known.id != contact.id);
         contacts.push_back(contact);
@@ -62,7 +63,7 @@ impl<A: Clone> RecentContacts<A> {
         }
     }
 
-    pub(crate) fn latest_first(&self) -> Vec<Contact<A>> {
+    pub(crate) fn latest_first(&self) -> Vec<Contact<QuicAddress>> {
         let contacts = self.0.lock();
         contacts.iter().rev().cloned().collect()
     }

@@ -13,6 +13,7 @@ use futures::future::poll_immediate;
 use kad_core::raw::{Call, Failure, Request, Response, Source};
 use kad_core::{Access, Contact, ErrorChain, Record};
 use kad_net::admission::Gate;
+use kad_net::quic::QuicAddress;
 use kad_net::wire::watch::Watch;
 use kad_net::wire::{Codec, IncomingRequest};
 use kad_net::{Inbound, Reply as _, Transport, TransportError as _, WireAddress as _};
@@ -21,13 +22,15 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use super::address_filter::AddressFilter;
 use super::claims::Claims;
 use super::handlers::Handlers;
-use crate::dht::environment::Environment;
-use crate::dht::storage::hooks::AllStoreHooks;
-use crate::dht::storage::policy::Policy;
+use crate::environment::Environment;
+use crate::storage::hooks::AllStoreHooks;
+use crate::storage::policy::Policy;
+use crate::transport::DynReply;
+use crate::transport::NodeTransport;
 
 /// A transport that carries messages instead of frames. The policy filters the records in them.
-pub(crate) struct Rpc<T: Transport> {
-    pub(crate) transport: Arc<T>,
+pub(crate) struct Rpc {
+    pub(crate) transport: Arc<NodeTransport>,
     /// Decodes all addresses; `addresses` filters them.
     pub(crate) codec: Codec,
     pub(crate) addresses: Arc<AddressFilter>,
@@ -40,42 +43,42 @@ pub(crate) struct Rpc<T: Transport> {
     /// Counts the bytes of comparisons and of the resulting fetches.
     pub(crate) repair_bytes: Arc<AtomicU64>,
     /// Takes the WATCH requests, which the state machine does not see.
-    pub(crate) watchers: mpsc::Sender<Inbound<T::Address, T::Reply>>,
+    pub(crate) watchers: mpsc::Sender<Inbound<QuicAddress, DynReply>>,
 }
 
 /// A decoded request of a peer.
-pub(super) struct Incoming<T: Transport> {
-    pub(super) from: Contact<T::Address>,
+pub(super) struct Incoming {
+    pub(super) from: Contact<QuicAddress>,
     pub(super) client_mode: bool,
     pub(super) request: Request,
-    pub(super) reply: T::Reply,
+    pub(super) reply: DynReply,
 }
 
-impl<T: Transport> Incoming<T> {
+impl Incoming {
     fn set_address(&mut self, socket: SocketAddr) {
-        if let Some(address) = T::Address::from_sockets(&[socket]) {
+        if let Some(address) = QuicAddress::new(&[socket]) {
             self.from.address = address;
         }
     }
 }
 
 /// A decoded response of a peer.
-pub(super) struct VerifiedResponse<A> {
-    pub(super) response: Response<A>,
+pub(super) struct VerifiedResponse {
+    pub(super) response: Response<QuicAddress>,
     pub(super) rtt: Option<Duration>,
     /// The verified address of the peer, if it differs from the one that was asked.
-    pub(super) confirmed_address: Option<A>,
+    pub(super) confirmed_address: Option<QuicAddress>,
 }
 
-impl<T: Transport> Rpc<T> {
+impl Rpc {
     /// Sends a request, and decodes and verifies the response.
     pub(super) async fn request(
         &self,
-        to: &Contact<T::Address>,
+        to: &Contact<QuicAddress>,
         client_mode: bool,
         request: &Request,
         progress: &(dyn Fn(bool) + Sync),
-    ) -> Result<VerifiedResponse<T::Address>, Failure> {
+    ) -> Result<VerifiedResponse, Failure> {
         let frame = self
             .codec
             .encode_request(self.environment.now(), client_mode, request);
@@ -146,7 +149,7 @@ impl<T: Transport> Rpc<T> {
     /// Decodes requests from the transport, and passes them to the driver. A STORE is decoded in a
     /// task of its own, as hashes and signatures take long to verify: 4 ms for 64 signed records.
     /// At most half of the processor cores do so, so that a flood of them delays no other request.
-    pub(super) async fn accept(self: Arc<Self>, driver: mpsc::Sender<Incoming<T>>) {
+    pub(super) async fn accept(self: Arc<Self>, driver: mpsc::Sender<Incoming>) {
         let verifications = Arc::new(Semaphore::new(self.environment.half_of_the_cores()));
         while let Some(inbound) = self.transport.accept().await {
             if Codec::is_store(&inbound.frame) {
@@ -175,9 +178,9 @@ impl<T: Transport> Rpc<T> {
     /// the records are verified, and not while the validator decides.
     async fn decode(
         self: &Arc<Self>,
-        inbound: Inbound<T::Address, T::Reply>,
+        inbound: Inbound<QuicAddress, DynReply>,
         permit: Option<SemaphorePermit<'_>>,
-        driver: &mpsc::Sender<Incoming<T>>,
+        driver: &mpsc::Sender<Incoming>,
     ) {
         let Inbound { from, frame, reply } = inbound;
         let decoded = self.codec.decode_request(self.environment.now(), frame);
@@ -207,7 +210,7 @@ impl<T: Transport> Rpc<T> {
             }
             Err(error) => {
                 tracing::debug!(peer = %from.id, %error, "a request could not be decoded");
-                let rejection: Response<T::Address> = Response::Rejected(error.rejection());
+                let rejection: Response<QuicAddress> = Response::Rejected(error.rejection());
                 if let Ok(frame) = self
                     .codec
                     .encode_response(self.environment.now(), &rejection)
@@ -223,10 +226,10 @@ impl<T: Transport> Rpc<T> {
     /// Runs the handler of a call in a task of its own, and sends its answer with these contacts.
     pub(super) fn answer_call(
         &self,
-        from: &Contact<T::Address>,
+        from: &Contact<QuicAddress>,
         call: Call,
-        closer: Vec<Contact<T::Address>>,
-        mut reply: T::Reply,
+        closer: Vec<Contact<QuicAddress>>,
+        mut reply: DynReply,
     ) {
         let call = self.handlers.admit(from.id, Source::of(from), call);
         if call.has_permit() {
@@ -252,9 +255,9 @@ impl<T: Transport> Rpc<T> {
     /// peer.
     async fn deliver(
         self: &Arc<Self>,
-        mut incoming: Incoming<T>,
+        mut incoming: Incoming,
         claimed: Option<SocketAddr>,
-        driver: &mpsc::Sender<Incoming<T>>,
+        driver: &mpsc::Sender<Incoming>,
     ) {
         let source = &incoming.from.address;
         let scope = self.addresses.on_message(source);

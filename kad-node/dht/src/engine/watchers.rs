@@ -11,18 +11,19 @@ use kad_core::raw::{
 };
 use kad_core::record::MAX_MUTABLE_VALUE;
 use kad_net::admission::Gate;
+use kad_net::quic::QuicAddress;
 use kad_net::wire::Codec;
 use kad_net::wire::watch::{Changes, Filter, MAX_WAIT, Watch};
-use kad_net::{Inbound, Reply, WireAddress};
+use kad_net::{Inbound, Reply};
 use kad_store::{Reader, StoreError};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::handle::WeakDriverHandle;
-use crate::dht::environment::Environment;
-use crate::dht::storage::Storage;
-use crate::dht::tasks::Tasks;
+use crate::environment::Environment;
+use crate::storage::Storage;
+use crate::tasks::Tasks;
 
 /// Requests that wait for their admission. The transport holds back further requests.
 const MAX_QUEUED: usize = 64;
@@ -137,9 +138,9 @@ impl ChangeFeed {
 }
 
 /// Serves the WATCH requests of peers.
-pub(crate) struct Watchers<A> {
+pub(crate) struct Watchers {
     pub(crate) feed: ChangeFeed,
-    pub(crate) engine: WeakDriverHandle<A>,
+    pub(crate) engine: WeakDriverHandle,
     pub(crate) codec: Codec,
     pub(crate) gate: Gate,
     pub(crate) k: usize,
@@ -147,9 +148,9 @@ pub(crate) struct Watchers<A> {
     pub(crate) connections: usize,
 }
 
-impl<A: WireAddress> Watchers<A> {
+impl Watchers {
     /// Serves requests until the returned sender is dropped.
-    pub(crate) fn start<R: Reply>(self, tasks: &Tasks) -> mpsc::Sender<Inbound<A, R>> {
+    pub(crate) fn start<R: Reply>(self, tasks: &Tasks) -> mpsc::Sender<Inbound<QuicAddress, R>> {
         let (sender, requests) = mpsc::channel(MAX_QUEUED);
         tasks.spawn("watchers", Arc::new(self).run(requests));
         sender
@@ -157,7 +158,7 @@ impl<A: WireAddress> Watchers<A> {
 
     /// A peer has one waiting request, and an address group has its share of all. A dropped reply
     /// answers *busy*.
-    async fn run(self: Arc<Self>, mut requests: mpsc::Receiver<Inbound<A, impl Reply>>) {
+    async fn run(self: Arc<Self>, mut requests: mpsc::Receiver<Inbound<QuicAddress, impl Reply>>) {
         let mut tasks = JoinSet::new();
         let mut waiting = HashMap::<NodeId, (Source, AbortHandle)>::new();
         let limit = self.connections.div_ceil(4);
@@ -191,7 +192,7 @@ impl<A: WireAddress> Watchers<A> {
                     Ok(changes) => changes.encode(),
                     Err(reason) => watchers.codec.encode_response(
                         watchers.feed.environment.now(),
-                        &Response::<A>::Rejected(reason),
+                        &Response::<QuicAddress>::Rejected(reason),
                     ),
                 };
                 match answer {
@@ -240,7 +241,7 @@ impl<A: WireAddress> Watchers<A> {
 }
 
 /// The value of [`Changes::depth`].
-fn depth<A: WireAddress>(machine: &Kademlia<A>, k: usize) -> u8 {
+fn depth(machine: &Kademlia<QuicAddress>, k: usize) -> u8 {
     let own = machine.local_id().to_key();
     let mut distances: Vec<_> = machine
         .table()

@@ -8,16 +8,16 @@ use kad_core::record::{MAX_CLOCK_SKEW, MAX_PROVIDER_PAYLOAD, next_seq};
 use kad_core::{
     Announcement, ErrorChain, Key, Keypair, Kind, NodeId, Record, RecordError, UnixTime,
 };
-use kad_net::WireAddress;
+use kad_net::quic::QuicAddress;
 use kad_net::wire::Scope;
 use kad_net::wire::announcement::{split_address, with_address, without_address};
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::sleep;
 
-use crate::dht::connectivity::backoff::Backoff;
-use crate::dht::node::write::MAX_BUFFERED;
-use crate::dht::node::{Node, PutOptions, Stored};
+use crate::connectivity::backoff::Backoff;
+use crate::node::write::MAX_BUFFERED;
+use crate::node::{Node, PutOptions, Stored};
 use crate::{BatchReport, KeyOutcome, NodeError};
 
 /// Versions of one announcement that are tried. The third attempt covers holders that report
@@ -30,19 +30,19 @@ const MIN_ADDRESS_DELAY: Duration = Duration::from_secs(2);
 const MAX_ADDRESS_DELAY: Duration = Duration::from_secs(600);
 
 /// Signs announcements, or withdrawals of announcements, that differ only in their key.
-pub(crate) struct Announcer<'a, A> {
-    node: &'a Node<A>,
+pub(crate) struct Announcer<'a> {
+    node: &'a Node,
     provider: &'a Keypair,
     lifetime: Duration,
     /// `None` withdraws.
     payload: Option<Bytes>,
 }
 
-impl<'a, A: WireAddress> Announcer<'a, A> {
+impl<'a> Announcer<'a> {
     /// Announces with this payload. If `provider` is this node, in server mode, the announcement
     /// includes its address, which a few contacts are asked for once.
     pub(crate) async fn new(
-        node: &'a Node<A>,
+        node: &'a Node,
         provider: &'a Keypair,
         payload: &[u8],
         lifetime: Duration,
@@ -62,7 +62,7 @@ impl<'a, A: WireAddress> Announcer<'a, A> {
 
     /// Withdraws. The withdrawal lives as long as the longest-lived announcement that it may
     /// replace.
-    pub(crate) fn withdrawing(node: &'a Node<A>, provider: &'a Keypair) -> Self {
+    pub(crate) fn withdrawing(node: &'a Node, provider: &'a Keypair) -> Self {
         Self {
             node,
             provider,
@@ -76,7 +76,7 @@ impl<'a, A: WireAddress> Announcer<'a, A> {
         &self,
         key: Key,
         options: PutOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<Stored, NodeError> {
         let _guard = self.node.begin_write(self.slot(key)).await?;
         let mut stored = self.node.publish(&self.record(key, 0)?, options).await;
         for _ in 1..MAX_ATTEMPTS {
@@ -98,7 +98,7 @@ impl<'a, A: WireAddress> Announcer<'a, A> {
         &self,
         mut keys: impl Iterator<Item = Key> + Send,
         options: PutOptions,
-        mut done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
+        mut done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
         options.check()?;
         let mut report = BatchReport::default();
@@ -115,7 +115,7 @@ impl<'a, A: WireAddress> Announcer<'a, A> {
                     let (_, key, previous) = batch[index];
                     (key, self.record(key, previous))
                 });
-                let on_outcome = |mut one: KeyOutcome<Stored<A>>| {
+                let on_outcome = |mut one: KeyOutcome<Stored>| {
                     one.position = batch[one.position as usize].0;
                     match self.version_to_outbid(&one.outcome) {
                         Some(previous) if attempt < MAX_ATTEMPTS => {
@@ -168,7 +168,7 @@ impl<'a, A: WireAddress> Announcer<'a, A> {
 
     /// The version against which a write has lost. Reports are not verified, so a version counts only
     /// if a clock within the tolerance may have produced it.
-    fn version_to_outbid(&self, outcome: &Result<Stored<A>, NodeError>) -> Option<u64> {
+    fn version_to_outbid(&self, outcome: &Result<Stored, NodeError>) -> Option<u64> {
         let &NodeError::Conflict { current } = outcome.as_ref().err()?.reason() else {
             return None;
         };
@@ -178,16 +178,16 @@ impl<'a, A: WireAddress> Announcer<'a, A> {
 }
 
 /// The payload of an announcement, with the address in front if that fits.
-fn signed_payload<A: WireAddress>(address: Option<&A>, payload: &[u8]) -> Bytes {
+fn signed_payload(address: Option<&QuicAddress>, payload: &[u8]) -> Bytes {
     match address.and_then(|address| with_address(address, payload).ok()) {
         Some(announced) if announced.len() <= MAX_PROVIDER_PAYLOAD => announced.into(),
         _ => without_address(payload).into(),
     }
 }
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// The address for the announcements of this node; a client has none.
-    async fn announced_address(&self) -> Option<A> {
+    async fn announced_address(&self) -> Option<QuicAddress> {
         if self.is_client() {
             return None;
         }
@@ -268,7 +268,11 @@ impl<A: WireAddress> Node<A> {
         result
     }
 
-    async fn update_announcement(&self, slot: Slot, address: Option<&A>) -> Result<(), NodeError> {
+    async fn update_announcement(
+        &self,
+        slot: Slot,
+        address: Option<&QuicAddress>,
+    ) -> Result<(), NodeError> {
         // Writes of single announcements wait meanwhile.
         let _guard = self.inner.record_locks.lock(slot).await;
         let stored = self.read_store(move |reader| reader.get(&slot)).await?;
@@ -278,7 +282,7 @@ impl<A: WireAddress> Node<A> {
             return Ok(());
         };
         let old = stored.raw.as_bytes().slice_ref(stored.raw.value());
-        let payload = signed_payload(address, &split_address::<A>(&old, Scope::Any).1);
+        let payload = signed_payload(address, &split_address::<QuicAddress>(&old, Scope::Any).1);
         if payload == old {
             return Ok(());
         }

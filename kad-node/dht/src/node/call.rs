@@ -1,6 +1,5 @@
 //! One request of the application to one peer.
 
-use std::any::Any;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,14 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::raw::{Call, CallAnswer, Failure, MAX_CALL_BYTES, Request, Response, Source};
 use kad_core::{Contact, NodeId};
-use kad_net::WireAddress;
+use kad_net::Transport as _;
+use kad_net::quic::QuicAddress;
 use kad_net::quic::{self, Protocol, QuicError};
 use tokio::time::timeout;
 
-use super::dyn_transport::ExchangeError;
 use super::{ConnectError, Destination, Node};
 use crate::NodeError;
-use crate::dht::engine::call_streams;
+use crate::engine::call_streams;
+use crate::transport::DynError;
 
 /// The time for a call: a failed dial, a path through a relay, and the deadline of the handler.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -78,7 +78,7 @@ impl CallError {
         Ok(())
     }
 
-    fn of_exchange(error: ExchangeError) -> Self {
+    fn of_exchange(error: DynError) -> Self {
         match error.failure {
             Failure::Refused => Self::NotAdmitted,
             Failure::Excluded => Self::Excluded,
@@ -100,7 +100,7 @@ impl CallError {
     }
 }
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// Sends a request of at most 256 KiB to the [handler](crate::Builder::handler) of one peer, and
     /// returns its answer. It takes at most 30 s.
     ///
@@ -119,7 +119,7 @@ impl<A: WireAddress> Node<A> {
     /// Dropping the future cancels the request. The handler may still run.
     pub async fn call(
         &self,
-        peer: impl Into<Destination<A>>,
+        peer: impl Into<Destination>,
         protocol: &Protocol,
         payload: impl Into<Bytes>,
     ) -> Result<Bytes, CallError> {
@@ -139,7 +139,7 @@ impl<A: WireAddress> Node<A> {
         }
     }
 
-    async fn send_call(&self, peer: Destination<A>, call: Call) -> Result<CallAnswer, CallError> {
+    async fn send_call(&self, peer: Destination, call: Call) -> Result<CallAnswer, CallError> {
         if peer.id == self.id() {
             let call = self.inner.handlers.admit(peer.id, Source::UNKNOWN, call);
             return Ok(call.answer().await);
@@ -154,7 +154,7 @@ impl<A: WireAddress> Node<A> {
         let answer = self
             .exchange_call(peer, frame.map_err(CallError::transport)?)
             .await?;
-        match codec.decode_response::<A>(self.now(), answer, &request) {
+        match codec.decode_response::<QuicAddress>(self.now(), answer, &request) {
             Ok(Response::Called { answer, .. }) => Ok(answer),
             // Another implementation may reject all calls.
             Ok(_) => Ok(CallAnswer::NoHandler),
@@ -162,27 +162,30 @@ impl<A: WireAddress> Node<A> {
         }
     }
 
-    async fn exchange_call(&self, peer: Destination<A>, frame: Bytes) -> Result<Bytes, CallError> {
+    async fn exchange_call(&self, peer: Destination, frame: Bytes) -> Result<Bytes, CallError> {
         let id = peer.id;
-        let quic = (self as &dyn Any).downcast_ref::<Node>();
-        let quic = quic.filter(|node| node.inner.quic.is_some());
+        let has_quic = self.inner.quic.is_some();
         let mut contact = match peer.address {
             Some(address) => Some(Contact::new(id, address)),
             None => self.known_contact(id).await?,
         };
-        if contact.is_none() && quic.is_none() {
+        if contact.is_none() && !has_quic {
             contact = self.find_node(id).await?.and_then(|found| found.contact);
         }
         if let Some(contact) = contact {
-            match self.inner.transport.exchange(&contact, frame.clone()).await {
+            let answer = self.inner.transport.request(&contact, frame.clone()).await;
+            match answer.map_err(DynError::new) {
                 // The request to a member has tried all paths already.
-                Err(error)
-                    if has_dial_failed(&error) && quic.is_some() && !self.inner.is_linked => {}
-                result => return result.map_err(CallError::of_exchange),
+                Err(error) if has_dial_failed(&error) && has_quic && !self.inner.is_linked => {}
+                Err(error) => return Err(CallError::of_exchange(error)),
+                Ok(answer) => return Ok(answer.frame),
             }
         }
-        let node = quic.ok_or(CallError::NotFound(id))?;
-        let connection = Box::pin(node.connect(id, call_streams::protocol())).await;
+
+        if !has_quic {
+            return Err(CallError::NotFound(id));
+        }
+        let connection = Box::pin(self.connect(id, call_streams::protocol())).await;
         let connection = connection.map_err(CallError::of_connect)?;
         let answer = call_streams::exchange(&connection, &frame).await;
         answer.map_err(CallError::transport)
@@ -190,7 +193,7 @@ impl<A: WireAddress> Node<A> {
 }
 
 /// Whether QUIC has not reached the peer at its address, and has sent no request.
-fn has_dial_failed(error: &ExchangeError) -> bool {
+fn has_dial_failed(error: &DynError) -> bool {
     matches!(
         error.cause.downcast_ref(),
         Some(

@@ -7,7 +7,7 @@ use kad_core::raw::{NetworkKind, ReplicaClass};
 use super::{Node, PutOptions};
 use crate::NodeError;
 
-impl<A: kad_net::WireAddress> Node<A> {
+impl Node {
     /// The bytes of new records of a class that writes with these options can still store. `None`
     /// if that is unknown: the network has more than k nodes, or too few of them answer.
     pub(crate) async fn capacity(

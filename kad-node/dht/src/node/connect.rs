@@ -24,8 +24,8 @@ use tokio::sync::{broadcast::error::RecvError, watch};
 use tokio::time::{Instant, timeout};
 
 use super::{Inner, Node, Provider};
-use crate::dht::error::NodeError;
-use crate::dht::peer::MdnsAddresses;
+use crate::error::NodeError;
+use crate::peer::MdnsAddresses;
 
 /// How long a peer record is cached, so that consecutive connections need one lookup.
 const CACHE_DURATION: Duration = Duration::from_secs(60);
@@ -78,19 +78,19 @@ pub enum ConnectError {
 
 /// A peer to connect to or to call: its id, and its address if known.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Destination<A = QuicAddress> {
+pub struct Destination {
     pub(super) id: NodeId,
-    pub(super) address: Option<A>,
+    pub(super) address: Option<QuicAddress>,
 }
 
-impl<A> From<NodeId> for Destination<A> {
+impl From<NodeId> for Destination {
     fn from(id: NodeId) -> Self {
         Self { id, address: None }
     }
 }
 
-impl<A> From<Contact<A>> for Destination<A> {
-    fn from(contact: Contact<A>) -> Self {
+impl From<Contact<QuicAddress>> for Destination {
+    fn from(contact: Contact<QuicAddress>) -> Self {
         Self {
             id: contact.id,
             address: Some(contact.address),
@@ -98,14 +98,14 @@ impl<A> From<Contact<A>> for Destination<A> {
     }
 }
 
-impl<A: Clone> From<&Contact<A>> for Destination<A> {
-    fn from(contact: &Contact<A>) -> Self {
+impl From<&Contact<QuicAddress>> for Destination {
+    fn from(contact: &Contact<QuicAddress>) -> Self {
         contact.clone().into()
     }
 }
 
-impl<A: Clone> From<&Provider<A>> for Destination<A> {
-    fn from(provider: &Provider<A>) -> Self {
+impl From<&Provider> for Destination {
+    fn from(provider: &Provider) -> Self {
         Self {
             id: provider.id,
             address: provider.address.clone(),
@@ -210,7 +210,7 @@ impl PeerRecordCache {
     }
 }
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// The path that requests to a peer take, with its current round-trip time. `None` without a
     /// QUIC connection, and for a member whose path has fallen silent, which takes up to 9 s to
     /// detect. It sends nothing.
@@ -220,20 +220,21 @@ impl<A: WireAddress> Node<A> {
     }
 
     /// A peer that has answered its last request: from the routing table, or from its connection.
-    pub(super) async fn known_contact(&self, id: NodeId) -> Result<Option<Contact<A>>, NodeError> {
+    pub(super) async fn known_contact(
+        &self,
+        id: NodeId,
+    ) -> Result<Option<Contact<QuicAddress>>, NodeError> {
         let in_table = self.inner.engine.inspect(move |machine| {
             let known = machine.table().get(id).filter(|entry| entry.failures == 0);
             known.map(|entry| entry.contact.clone())
         });
         let connected = || {
             let path = self.path_to(id).filter(|path| path.relay.is_none())?;
-            Some(Contact::new(id, A::from_sockets(&[path.remote?])?))
+            Some(Contact::new(id, QuicAddress::new(&[path.remote?])?))
         };
         Ok(in_table.await?.or_else(connected))
     }
-}
 
-impl Node<QuicAddress> {
     /// Connects to a peer over the best path, and moves the connection to better paths as they are
     /// found, without interrupting it. Both ends verify the other's id, and the connection is
     /// encrypted end to end. A peer record that was read in the last minute is reused, and read
@@ -496,11 +497,7 @@ impl Node<QuicAddress> {
 
 /// Reads the peer record again whenever the path to the peer is lost, until the transport drops the
 /// peer: after being offline, a peer uses other relays.
-async fn monitor(
-    node: Weak<Inner<QuicAddress>>,
-    peer: NodeId,
-    mut path: watch::Receiver<PathReport>,
-) {
+async fn monitor(node: Weak<Inner>, peer: NodeId, mut path: watch::Receiver<PathReport>) {
     // `wait_for` also accepts the last value of a closed channel, so check for that.
     while path.wait_for(|path| path.kind.is_none()).await.is_ok() && path.has_changed().is_ok() {
         let Some(inner) = node.upgrade() else { return };
@@ -569,7 +566,7 @@ mod tests {
         let node = node.spawn().await.unwrap();
         node.joined().await.unwrap();
         // The lookup waits for the only contact.
-        assert!(contact.blackhole());
+        assert!(crate::unstable::Internals::of(&contact).blackhole());
         let protocol = Protocol::new("test/1").unwrap();
         let _listener = peer.listen(protocol.clone()).unwrap();
         let _connection = node.connect(peer.local().clone(), protocol).await.unwrap();

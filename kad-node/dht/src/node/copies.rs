@@ -4,6 +4,7 @@ use std::fmt;
 
 use kad_core::raw::NetworkKind;
 use kad_core::{RecordError, Verdict, outcome};
+use kad_net::quic::QuicAddress;
 
 use crate::NodeError;
 
@@ -37,8 +38,8 @@ pub struct CopyCount {
 }
 
 impl CopyCount {
-    pub(super) fn new<A>(
-        outcome: &outcome::Stored<A>,
+    pub(super) fn new(
+        outcome: &outcome::Stored<QuicAddress>,
         kind: NetworkKind,
         configured: usize,
     ) -> Self {
@@ -182,13 +183,16 @@ mod tests {
         refusals: &[Verdict],
         (counted, wanted): (usize, usize),
     ) -> CopyCount {
-        let node = Contact::new(NodeId::default(), 0_u32);
+        let node = Contact::new(NodeId::default(), "192.0.2.7:4001".parse().unwrap());
         let outcome = outcome::Stored {
-            holders: vec![node; copies],
+            holders: vec![node.clone(); copies],
             local: false,
             local_refusal: None,
             pinned: None,
-            refused: refusals.iter().map(|verdict| (node, *verdict)).collect(),
+            refused: refusals
+                .iter()
+                .map(|verdict| (node.clone(), *verdict))
+                .collect(),
             counted,
             wanted,
         };

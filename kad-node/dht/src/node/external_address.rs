@@ -1,5 +1,7 @@
 //! The address at which other nodes reach this one.
 
+use kad_net::WireAddress as _;
+use kad_net::quic::QuicAddress;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,13 +17,13 @@ const OBSERVERS: usize = 3;
 /// Timeout for their answers.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl<A: kad_net::WireAddress> Node<A> {
+impl Node {
     /// The address that the user has given. Otherwise the addresses that most of the asked contacts
     /// see, and the listening addresses except loopback and wildcard ones. `None` if there are
     /// none.
-    pub(super) async fn external_address(&self) -> Option<A> {
+    pub(super) async fn external_address(&self) -> Option<QuicAddress> {
         if let Some(given) = self.inner.external_address {
-            return A::from_sockets(&[given]);
+            return QuicAddress::new(&[given]);
         }
         let contacts = self.contacts().await.unwrap_or_default();
         // Choose them from the whole table, so that no single part of the id space decides.
@@ -30,7 +32,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let pongs =
             join_all(asked.map(|(_, contact)| timeout(PING_TIMEOUT, self.ping(contact)))).await;
         let count = pongs.len();
-        let answers: Vec<A> = pongs
+        let answers: Vec<QuicAddress> = pongs
             .into_iter()
             .flatten()
             .flatten()
@@ -45,15 +47,15 @@ impl<A: kad_net::WireAddress> Node<A> {
                 sockets.push(*socket);
             }
         }
-        sockets.truncate(A::MAX_SOCKETS);
-        A::from_sockets(&sockets)
+        sockets.truncate(QuicAddress::MAX_SOCKETS);
+        QuicAddress::new(&sockets)
     }
 }
 
 /// The addresses that a majority of the answers contains. At least two must agree if several
 /// contacts were asked: otherwise a single malicious node would decide when the others do not
 /// answer.
-fn majority_addresses<A: kad_net::WireAddress>(answers: &[A], asked: usize) -> Vec<SocketAddr> {
+fn majority_addresses(answers: &[QuicAddress], asked: usize) -> Vec<SocketAddr> {
     let quorum = 2.min(asked);
     let mut votes: BTreeMap<SocketAddr, usize> = BTreeMap::new();
     for socket in answers.iter().flat_map(|address| address.sockets()) {
@@ -73,25 +75,22 @@ mod tests {
         SocketAddr::from(([192, 0, 2, n], 4000))
     }
 
+    fn majority(answers: &[SocketAddr], asked: usize) -> Vec<SocketAddr> {
+        let answers = Vec::from_iter(answers.iter().copied().map(QuicAddress::from));
+        majority_addresses(&answers, asked)
+    }
+
     #[test]
     fn a_single_answer_decides_only_if_one_contact_was_asked() {
         let truth = address(1);
         let lie = address(2);
-        assert_eq!(
-            majority_addresses(&[lie], 3),
-            [],
-            "the others did not answer"
-        );
-        assert_eq!(majority_addresses(&[lie], 2), []);
-        assert_eq!(majority_addresses(&[truth, lie], 3), []);
-        assert_eq!(majority_addresses(&[truth, lie, truth], 3), [truth]);
-        assert_eq!(majority_addresses(&[truth, truth], 3), [truth]);
-        assert_eq!(
-            majority_addresses(&[truth], 1),
-            [truth],
-            "there is no other contact"
-        );
-        assert_eq!(majority_addresses::<SocketAddr>(&[], 0), []);
+        assert_eq!(majority(&[lie], 3), [], "the others did not answer");
+        assert_eq!(majority(&[lie], 2), []);
+        assert_eq!(majority(&[truth, lie], 3), []);
+        assert_eq!(majority(&[truth, lie, truth], 3), [truth]);
+        assert_eq!(majority(&[truth, truth], 3), [truth]);
+        assert_eq!(majority(&[truth], 1), [truth], "there is no other contact");
+        assert_eq!(majority(&[], 0), []);
     }
 
     #[test]

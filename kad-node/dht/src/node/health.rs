@@ -6,10 +6,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kad_core::ErrorChain;
+use kad_core::QueryError;
 use kad_core::outcome::{Copies, Repaired};
 use kad_core::raw::{Command, Event, Input, MAX_RECORD, NetworkKind, StoringNode};
-use kad_core::{ErrorChain, QueryError};
-use kad_net::WireAddress;
+use kad_net::quic::QuicAddress;
 use kad_store::StoreError;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
@@ -26,9 +27,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The result of [`Node::health`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Health<A> {
+pub struct Health {
     /// What is wrong, the gravest first; empty if the node is healthy.
-    pub problems: Vec<Problem<A>>,
+    pub problems: Vec<Problem>,
     /// The records that lack replicas: all records of this node among one's own machines, and a
     /// sample of its pins in an open network.
     pub copies: Copies,
@@ -50,7 +51,7 @@ pub enum HealthState {
 /// A reason why a node is not healthy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Problem<A> {
+pub enum Problem {
     /// The store fails with this error.
     StoreFails(String),
 
@@ -69,7 +70,7 @@ pub enum Problem<A> {
     /// The validator has postponed records that this node should hold.
     Postponed,
     /// One of the operator's machines does not answer, and no other one can replace it.
-    Unreachable(StoringNode<A>),
+    Unreachable(StoringNode<QuicAddress>),
     /// Peers count this number of further machines that do not answer. This node has never met them.
     Unmet(u64),
     /// The node has no records and no peers. It may be a first node that was set up again, and that
@@ -89,10 +90,6 @@ pub struct ApplicationProblem {
 
 impl ApplicationProblem {
     /// `state` is the verdict on a node with this problem.
-    #[cfg_attr(
-        not(feature = "members"),
-        allow(dead_code, reason = "a hook for applications")
-    )]
     pub(crate) fn new(state: HealthState, cause: impl Error + Send + Sync + 'static) -> Self {
         Self {
             state,
@@ -121,7 +118,7 @@ impl PartialEq for ApplicationProblem {
 
 impl Eq for ApplicationProblem {}
 
-impl<A> Problem<A> {
+impl Problem {
     /// The problem of an application, if it has the type `T`.
     #[must_use]
     pub fn downcast_ref<T: Error + 'static>(&self) -> Option<&T> {
@@ -132,9 +129,9 @@ impl<A> Problem<A> {
     }
 }
 
-impl<A> Health<A> {
+impl Health {
     /// The result of a check that a problem has ended early.
-    fn of_problem(problem: Problem<A>) -> Self {
+    fn of_problem(problem: Problem) -> Self {
         Self {
             problems: vec![problem],
             copies: Copies::default(),
@@ -164,7 +161,7 @@ impl fmt::Display for HealthState {
     }
 }
 
-impl<A: fmt::Display> fmt::Display for Problem<A> {
+impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::StoreFails(error) => write!(f, "the store fails: {error}"),
@@ -200,7 +197,7 @@ impl<A: fmt::Display> fmt::Display for Problem<A> {
     }
 }
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// Compares the records of this node with those of the other holders now, and starts to repair
     /// what is missing.
     ///
@@ -209,7 +206,7 @@ impl<A: WireAddress> Node<A> {
     /// unreachable one counts until it is [forgotten](Self::forget). In an open network the verdict
     /// covers what is left to fetch, and the node's pinned records in up to 16 regions of the key space.
     ///
-    /// With the feature `files`, it covers each chunk of each pinned file, also the chunks that this
+    /// With the applications, it covers each chunk of each pinned file, also the chunks that this
     /// node does not hold. No chunk is read, so damage counts only once a read, the scrub or
     /// `Pins::verify` has found it.
     ///
@@ -222,7 +219,7 @@ impl<A: WireAddress> Node<A> {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the repair.
-    pub async fn health(&self) -> Result<Health<A>, NodeError> {
+    pub async fn health(&self) -> Result<Health, NodeError> {
         // The other checks would wait for the store.
         if self.inner.storage.is_unresponsive()
             && let Some(error) = self.store_error()
@@ -279,7 +276,7 @@ impl<A: WireAddress> Node<A> {
         }
         problems.extend(is_leaving.then_some(Problem::Leaving));
         let unless_zero =
-            |count: u64, problem: fn(u64) -> Problem<A>| (count > 0).then(|| problem(count));
+            |count: u64, problem: fn(u64) -> Problem| (count > 0).then(|| problem(count));
         problems.extend(unless_zero(copies.only_here, Problem::OneCopy));
         problems.extend(unless_zero(
             copies.under_replicated - copies.only_here,

@@ -2,43 +2,39 @@
 //!
 //! The census of a repair counts the copies of what this node holds. This module also covers the
 //! values that it does not hold, and so finds those that have no holder.
-#![cfg_attr(
-    not(feature = "files"),
-    allow(dead_code, reason = "only files use all counts")
-)]
 
 use futures::future::{BoxFuture, join_all};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use kad_core::raw::Prefix;
 use kad_core::{Contact, Key, Kind, NodeId, QueryError};
-use kad_net::WireAddress;
+use kad_net::quic::QuicAddress;
 use parking_lot::Mutex;
 
 use super::{CallError, Node};
 use crate::NodeError;
-use crate::dht::engine::holdings::{self, Check, Holding, Holdings};
+use crate::engine::holdings::{self, Check, Holding, Holdings};
 
 /// Regions of the key space that are counted at a time, each with a lookup and up to k calls.
 const PARALLEL_REGIONS: usize = 4;
 
 /// What the nodes that could hold a value have answered.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct HolderCount {
+pub struct HolderCount {
     /// Nodes that hold the value. With [`Check::Index`], counting may stop at the wanted number.
-    pub(crate) holders: usize,
+    pub holders: usize,
     /// Nodes that have removed a damaged copy.
-    pub(crate) damaged: usize,
+    pub damaged: usize,
     /// Nodes that lack a good copy, and would accept one.
-    pub(crate) lacking: usize,
+    pub lacking: usize,
     /// Nodes that lack a good copy, and have no space for one.
-    pub(crate) full: usize,
+    pub full: usize,
     /// Nodes that the lookup has found, but that have failed to answer.
-    pub(crate) failed: usize,
+    pub failed: usize,
 }
 
 impl HolderCount {
     /// The nodes that hold the value or could hold it. Full nodes do not count.
-    pub(crate) const fn possible(self) -> usize {
+    pub const fn possible(self) -> usize {
         self.holders + self.lacking + self.failed
     }
 
@@ -51,14 +47,14 @@ impl HolderCount {
 }
 
 /// Counts holders in any number of concurrent calls.
-pub(crate) struct HolderCounter<'a, A> {
-    node: &'a Node<A>,
+pub struct HolderCounter<'a> {
+    node: &'a Node,
     check: Check,
     /// The holders after which a [`Check::Index`] asks no further node.
     wanted: usize,
     ignored: Option<NodeId>,
     /// All peers, once a lookup has shown that there are fewer than k.
-    all_peers: Mutex<Option<Vec<Contact<A>>>>,
+    all_peers: Mutex<Option<Vec<Contact<QuicAddress>>>>,
 }
 
 /// The count of one key while nodes are asked.
@@ -71,8 +67,9 @@ struct Tally {
     needs_lookup: bool,
 }
 
-impl<'a, A: WireAddress> HolderCounter<'a, A> {
-    pub(crate) fn new(node: &'a Node<A>, check: Check, wanted: usize) -> Self {
+impl<'a> HolderCounter<'a> {
+    /// A counter that makes this check of each value, and needs `wanted` holders.
+    pub fn new(node: &'a Node, check: Check, wanted: usize) -> Self {
         Self {
             node,
             check,
@@ -83,7 +80,7 @@ impl<'a, A: WireAddress> HolderCounter<'a, A> {
     }
 
     /// Counts as if this node did not exist. It may be the local node.
-    pub(crate) fn without(self, id: NodeId) -> Self {
+    pub fn without(self, id: NodeId) -> Self {
         Self {
             ignored: Some(id),
             ..self
@@ -91,7 +88,7 @@ impl<'a, A: WireAddress> HolderCounter<'a, A> {
     }
 
     /// The counts for ascending keys, in their order. A node without peers counts its own copies.
-    pub(crate) fn count<'b>(
+    pub fn count<'b>(
         &'b self,
         keys: &'b [Key],
     ) -> BoxFuture<'b, Result<Vec<HolderCount>, NodeError>> {
@@ -113,7 +110,7 @@ impl<'a, A: WireAddress> HolderCounter<'a, A> {
             let peers = self.peers_near(first).await?;
             // A lookup has found all nodes that share more bits with its key than its last node.
             let shared_bits = |key: &Key| key.distance(first).leading_zeros();
-            let last = peers.get(self.node.config().k - 1);
+            let last = peers.get(self.node.inner.config.k - 1);
             let known_bits = last.map_or(0, |last| shared_bits(&last.id.to_key()) + 1);
             let covered = keys.partition_point(|key| shared_bits(key) >= known_bits);
             let (near, rest) = keys.split_at(covered.max(1));
@@ -123,7 +120,7 @@ impl<'a, A: WireAddress> HolderCounter<'a, A> {
         Ok(counts)
     }
 
-    async fn peers_near(&self, key: Key) -> Result<Vec<Contact<A>>, NodeError> {
+    async fn peers_near(&self, key: Key) -> Result<Vec<Contact<QuicAddress>>, NodeError> {
         if let Some(peers) = self.all_peers.lock().clone() {
             return Ok(peers);
         }
@@ -133,7 +130,7 @@ impl<'a, A: WireAddress> HolderCounter<'a, A> {
             )) => Vec::new(),
             peers => peers?,
         };
-        if peers.len() < self.node.config().k {
+        if peers.len() < self.node.inner.config.k {
             *self.all_peers.lock() = Some(peers.clone());
         }
         Ok(peers)
@@ -142,7 +139,7 @@ impl<'a, A: WireAddress> HolderCounter<'a, A> {
     /// Asks the nodes that should hold each key, and then the remaining nodes if copies are missing.
     async fn count_at(
         &self,
-        mut nodes: Vec<Contact<A>>,
+        mut nodes: Vec<Contact<QuicAddress>>,
         keys: &[Key],
     ) -> Result<Vec<HolderCount>, NodeError> {
         nodes.push(self.node.local().clone());
@@ -182,7 +179,7 @@ impl<'a, A: WireAddress> HolderCounter<'a, A> {
     /// Asks all nodes at once, each for the keys that `is_for` selects by the node's position.
     async fn ask_all(
         &self,
-        nodes: &[Contact<A>],
+        nodes: &[Contact<QuicAddress>],
         tallies: &mut [Tally],
         is_for: impl Fn(&Tally, usize) -> bool,
     ) {
@@ -210,7 +207,7 @@ impl<'a, A: WireAddress> HolderCounter<'a, A> {
         }
     }
 
-    async fn ask(&self, node: &Contact<A>, keys: &[Key]) -> Result<Holdings, CallError> {
+    async fn ask(&self, node: &Contact<QuicAddress>, keys: &[Key]) -> Result<Holdings, CallError> {
         let protocol = holdings::protocol();
         let mut all = Holdings {
             accepts_records: false,

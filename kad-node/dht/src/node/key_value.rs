@@ -6,8 +6,6 @@ use bytes::Bytes;
 use kad_core::raw::Slot;
 use kad_core::record::{MAX_CLOCK_SKEW, next_key_value, next_seq, precedence};
 use kad_core::{Kind, NodeId, PublicKey, Record, RecordError, UnixTime};
-use kad_net::WireAddress;
-use kad_net::quic::QuicAddress;
 use tokio::time::sleep;
 
 use super::write::WriteOutcome;
@@ -30,6 +28,7 @@ const MAX_ATTEMPTS: usize = 3;
 /// their clock. So once a hostile writer stops, the next write wins.
 ///
 /// ```
+/// # use kad_dht as kad_node;
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use kad_node::{KvOptions, Node};
 ///
@@ -47,17 +46,17 @@ const MAX_ATTEMPTS: usize = 3;
 /// # }
 /// ```
 #[derive(Debug)]
-pub struct KeyValueStore<'a, A: WireAddress = QuicAddress> {
-    node: &'a Node<A>,
+pub struct KeyValueStore<'a> {
+    node: &'a Node,
 }
 
-impl<A: WireAddress> Clone for KeyValueStore<'_, A> {
+impl Clone for KeyValueStore<'_> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<A: WireAddress> Copy for KeyValueStore<'_, A> {}
+impl Copy for KeyValueStore<'_> {}
 
 /// Options of [`KeyValueStore::put`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -149,22 +148,22 @@ impl Change<Pair> {
     }
 }
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// Reads, writes and watches values under keys of your choice.
     #[must_use]
-    pub const fn kv(&self) -> KeyValueStore<'_, A> {
+    pub const fn kv(&self) -> KeyValueStore<'_> {
         KeyValueStore { node: self }
     }
 }
 
 /// How a write continues after the holders have answered.
-enum Next<A> {
-    Done(Stored<A>),
+enum Next {
+    Done(Stored),
     /// Sign a version after this one. The error is the result if no attempt is left.
     Retry(u64, NodeError),
 }
 
-impl<A: WireAddress> KeyValueStore<'_, A> {
+impl KeyValueStore<'_> {
     /// Stores a value under a key, in place of any earlier value.
     ///
     /// If a concurrent write has won, this write succeeds as the earlier of the two, with
@@ -182,7 +181,7 @@ impl<A: WireAddress> KeyValueStore<'_, A> {
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
         options: KvOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<Stored, NodeError> {
         self.write(key.as_ref(), Some(value.as_ref()), options)
             .await
     }
@@ -192,7 +191,7 @@ impl<A: WireAddress> KeyValueStore<'_, A> {
     ///
     /// # Errors
     /// As for [`put`](Self::put).
-    pub async fn delete(self, key: impl AsRef<[u8]>) -> Result<Stored<A>, NodeError> {
+    pub async fn delete(self, key: impl AsRef<[u8]>) -> Result<Stored, NodeError> {
         self.write(key.as_ref(), None, KvOptions::default().wait_for_all(true))
             .await
     }
@@ -237,7 +236,7 @@ impl<A: WireAddress> KeyValueStore<'_, A> {
         key: &[u8],
         value: Option<&[u8]>,
         options: KvOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<Stored, NodeError> {
         let node = self.node;
         let slot = self.slot(key)?;
         let put = PutOptions::default()
@@ -303,7 +302,7 @@ impl<A: WireAddress> KeyValueStore<'_, A> {
     }
 
     /// Sends one version.
-    async fn attempt(self, record: &Record, put: PutOptions) -> Result<Next<A>, NodeError> {
+    async fn attempt(self, record: &Record, put: PutOptions) -> Result<Next, NodeError> {
         let node = self.node;
         let written = node.send_write(record, None, put).await?;
         let clock = || next_seq(0, node.inner.environment.wall_clock());
@@ -326,12 +325,12 @@ impl<A: WireAddress> KeyValueStore<'_, A> {
         self.check(record, written).await
     }
 
-    const fn outbid(current: u64) -> Next<A> {
+    const fn outbid(current: u64) -> Next {
         Next::Retry(current, NodeError::Conflict { current })
     }
 
     /// Checks the copies of a version that has not lost against another version.
-    async fn check(self, record: &Record, written: WriteOutcome<A>) -> Result<Next<A>, NodeError> {
+    async fn check(self, record: &Record, written: WriteOutcome) -> Result<Next, NodeError> {
         let node = self.node;
         let is_ahead = UnixTime::from_micros(record.seq()) > node.now();
         let is_premature = is_ahead && written.from_the_future >= written.votes.acknowledged.max(1);

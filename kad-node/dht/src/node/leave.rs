@@ -10,13 +10,13 @@ use kad_core::outcome::Copies;
 use kad_core::raw::{Command, Input, ReplicaClass, Space, StoringNode};
 use kad_core::summary::EXPIRING_LIFETIME;
 use kad_core::{Contact, Key, Kind, NodeId, QueryError, UnixTime};
-use kad_net::WireAddress;
+use kad_net::quic::QuicAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::holders::{HolderCount, HolderCounter};
 use super::{Node, PutOptions};
 use crate::NodeError;
-use crate::dht::engine::holdings::Check;
+use crate::engine::holdings::Check;
 
 /// The interval at which the progress of leaving is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -93,9 +93,9 @@ pub enum ForgetError {
 }
 
 /// Makes a leaving node store records again, unless it has left.
-struct ResumeOnDrop<'a, A: WireAddress>(Option<&'a Node<A>>);
+struct ResumeOnDrop<'a>(Option<&'a Node>);
 
-impl<A: WireAddress> Drop for ResumeOnDrop<'_, A> {
+impl Drop for ResumeOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(node) = self.0 {
             node.inner
@@ -105,7 +105,7 @@ impl<A: WireAddress> Drop for ResumeOnDrop<'_, A> {
     }
 }
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// Hands all records over to the other nodes, which then no longer count this one. Call
     /// [`shutdown`](Self::shutdown) next; until then the node serves reads, takes no records, and
     /// counts as no holder.
@@ -324,7 +324,7 @@ impl<A: WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
-    pub async fn storing_nodes(&self) -> Result<Vec<StoringNode<A>>, NodeError> {
+    pub async fn storing_nodes(&self) -> Result<Vec<StoringNode<QuicAddress>>, NodeError> {
         self.inner
             .engine
             .inspect(|machine| machine.storing_nodes().to_vec())
@@ -337,7 +337,7 @@ impl<A: WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`]: with [`QueryError::Refused`] if the node stores nothing for others or its store fails,
     /// with `Unanswered` if it does not answer.
-    pub async fn space(&self, contact: Contact<A>) -> Result<Space, NodeError> {
+    pub async fn space(&self, contact: Contact<QuicAddress>) -> Result<Space, NodeError> {
         Ok(self
             .inner
             .engine

@@ -3,7 +3,6 @@
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_core::raw::Input;
 use kad_core::{Kind, Record, Rules, UnixTime};
-use kad_net::WireAddress;
 use kad_store::{Reader, Scan, StoreError};
 
 use super::Node;
@@ -39,7 +38,7 @@ pub struct Revalidated {
 /// A verified record, and whether it is pinned.
 type StoredRecord = (Record, bool);
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// The unexpired records in this node's store, of one kind or of all kinds, in the order of their
     /// keys. The list has deletions too, but neither peer records nor the entries of members. The
     /// validator is not asked.

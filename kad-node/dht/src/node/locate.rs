@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kad_core::raw::{Command, QueryStats};
 use kad_core::{Contact, NodeId, UnixTime, outcome};
 use kad_net::peer_record::PeerRecord;
+use kad_net::quic::QuicAddress;
 
 use super::Node;
 use crate::NodeError;
@@ -11,28 +12,28 @@ use crate::NodeError;
 /// The addresses of a node, as reported by others. Only a handshake verifies them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct NodeAddresses<A> {
+pub struct NodeAddresses {
     /// The node itself, if it answered during the lookup: it is in server mode and can be dialled
     /// there.
-    pub contact: Option<Contact<A>>,
+    pub contact: Option<Contact<QuicAddress>>,
     /// Its [metadata](crate::Builder::metadata), if it has introduced itself to this node.
     pub metadata: Option<Bytes>,
     /// The newest peer record that the nodes closest to its id hold. If it [has no
     /// addresses](PeerRecord::is_unreachable), the node has announced that it stops.
-    pub peer_record: Option<PeerRecord<A>>,
+    pub peer_record: Option<PeerRecord<QuicAddress>>,
     /// When the peer record expires.
     pub expires: Option<UnixTime>,
     /// Requests and time that the lookup took.
     pub stats: QueryStats,
 }
 
-impl<A: kad_net::WireAddress> Node<A> {
+impl Node {
     /// Looks up a node: its contact, if it is in server mode, and the peer record that it has
     /// stored at the nodes closest to its id. `None` if neither is found.
     ///
     /// # Errors
     /// As for [`closest`](Self::closest).
-    pub async fn find_node(&self, id: NodeId) -> Result<Option<NodeAddresses<A>>, NodeError> {
+    pub async fn find_node(&self, id: NodeId) -> Result<Option<NodeAddresses>, NodeError> {
         let (
             outcome::Located {
                 closest,

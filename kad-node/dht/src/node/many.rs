@@ -18,7 +18,6 @@ use futures::stream::{self, StreamExt as _};
 use kad_core::raw::{Command, Read};
 use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, Keypair, Kind, Record, RecordError, outcome};
-use kad_net::WireAddress;
 
 use self::batches::batches;
 use super::announcer::Announcer;
@@ -71,10 +70,10 @@ pub struct BatchReport {
 type Numbered = (u64, Record);
 
 /// The checked writes of the buffered records, by their indexes in the input.
-type Pending<'a, A> = BTreeMap<u64, PendingWrite<'a, A>>;
+type Pending<'a> = BTreeMap<u64, PendingWrite<'a>>;
 
 /// Removes the write of a buffered record.
-fn take<'a, A>(pending: &mut Pending<'a, A>, position: u64) -> PendingWrite<'a, A> {
+fn take<'a>(pending: &mut Pending<'a>, position: u64) -> PendingWrite<'a> {
     pending
         .remove(&position)
         .expect("each buffered record has a write, which is finished once")
@@ -124,7 +123,7 @@ impl<F> Reporter<F> {
     }
 }
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// Stores many values of at most 256 KiB each, as [`put`](Self::put) does for one. `done` is
     /// called for each of them, in no particular order, once all of its holders have answered; it
     /// must not block. A failure does not stop the others.
@@ -146,7 +145,7 @@ impl<A: WireAddress> Node<A> {
         &self,
         values: impl IntoIterator<Item = V, IntoIter: Send> + Send,
         options: PutOptions,
-        done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
+        done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
         let rules = self.rules().clone();
         let records = values.into_iter().map(move |value| {
@@ -172,7 +171,7 @@ impl<A: WireAddress> Node<A> {
         keys: impl IntoIterator<Item = Key, IntoIter: Send> + Send,
         payload: &[u8],
         options: PutOptions,
-        done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
+        done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
         let announcer = Announcer::new(self, provider, payload, options.ttl).await;
         announcer
@@ -188,7 +187,7 @@ impl<A: WireAddress> Node<A> {
         &self,
         provider: &Keypair,
         keys: impl IntoIterator<Item = Key, IntoIter: Send> + Send,
-        done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
+        done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
         let announcer = Announcer::withdrawing(self, provider);
         // Pin the withdrawals, so that they replace pinned announcements.
@@ -233,7 +232,7 @@ impl<A: WireAddress> Node<A> {
         &self,
         records: impl Iterator<Item = (Key, Result<Record, RecordError>)> + Send,
         options: PutOptions,
-        done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
+        done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
         options.check()?;
         // Regions depend on the size of the network. If joining fails, so do the queries.
@@ -295,9 +294,9 @@ impl<A: WireAddress> Node<A> {
     async fn store_by_region(
         &self,
         records: Vec<Numbered>,
-        pending: &mut Pending<'_, A>,
+        pending: &mut Pending<'_>,
         options: PutOptions,
-        reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
+        reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored>) + Send>,
     ) -> Result<Vec<Numbered>, NodeError> {
         let mut queries = stream::iter(batches(records, self.region_bits().await?))
             .map(|batch| async move {
@@ -343,9 +342,9 @@ impl<A: WireAddress> Node<A> {
     async fn store_singly(
         &self,
         records: Vec<Numbered>,
-        pending: &mut Pending<'_, A>,
+        pending: &mut Pending<'_>,
         options: PutOptions,
-        reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
+        reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored>) + Send>,
     ) -> Result<(), NodeError> {
         let options = options.wait_for_all(true);
         let mut writes = stream::iter(records)

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kad_core::raw::{QueryStats, Read, Slot};
 use kad_core::record::{mutable_key, next_seq, next_version, precedence};
 use kad_core::{Keypair, Kind, NodeId, PublicKey, QueryError, Record, UnixTime, outcome};
+use kad_net::quic::QuicAddress;
 use parking_lot::MutexGuard;
 use tokio::time::Instant;
 
@@ -75,7 +76,7 @@ pub(super) struct NewestVersion {
     pub(super) stats: QueryStats,
 }
 
-impl<A: kad_net::WireAddress> Node<A> {
+impl Node {
     /// Writes a version of the record of `owner` under `salt`.
     ///
     /// With [`expected`](MutableOptions::expected), the write succeeds if three quarters of the
@@ -98,7 +99,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         salt: &[u8],
         value: impl AsRef<[u8]>,
         options: MutableOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<Stored, NodeError> {
         self.write_mutable(owner, salt, Some(value.as_ref()), options)
             .await
     }
@@ -113,7 +114,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         owner: &Keypair,
         salt: &[u8],
         options: MutableOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<Stored, NodeError> {
         self.write_mutable(owner, salt, None, options).await
     }
 
@@ -123,7 +124,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         salt: &[u8],
         value: Option<&[u8]>,
         options: MutableOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<Stored, NodeError> {
         let slot = Slot::new(mutable_key(owner.node_id(), salt), Kind::Mutable);
         // Two concurrent writes of the same value could sign the same record, and both would succeed.
         let _guard = self.begin_write(slot).await?;
@@ -170,7 +171,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         record: &Record,
         expected: Option<u64>,
         options: PutOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<Stored, NodeError> {
         let written = self.send_write(record, expected, options).await?;
         let reported = written.votes.reported_version;
         if expected.is_some() || reported.is_some() {
@@ -263,7 +264,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     async fn newest_of(
         &self,
         slot: Slot,
-        (found, stats): (outcome::Found<A>, QueryStats),
+        (found, stats): (outcome::Found<QuicAddress>, QueryStats),
     ) -> Result<NewestVersion, NodeError> {
         let holders = found.holders.len();
         let found = found.records.into_iter().next();

@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::{BanTarget, NodeId, UnixTime};
-use kad_net::WireAddress;
 use kad_net::admission::Rechecked;
 
 use super::Node;
 use crate::NodeError;
-use crate::dht::connectivity::saved_bans;
+use crate::connectivity::saved_bans;
 
 /// A ban of [`Node::ban`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +20,7 @@ pub struct Ban {
     pub until: UnixTime,
 }
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// Bans a node, an IP address or a [`Subnet`](crate::Subnet) for this time, which replaces the
     /// time of an earlier ban.
     ///

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 /// Has an entry for each slot with a running write.
 #[derive(Default)]
-pub(in crate::dht) struct PinningWrites(Mutex<HashMap<Slot, Writes>>);
+pub(crate) struct PinningWrites(Mutex<HashMap<Slot, Writes>>);
 
 #[derive(Default)]
 struct Writes {

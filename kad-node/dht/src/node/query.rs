@@ -9,7 +9,6 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, Stream};
 use kad_core::raw::{CallAnswer, Command, QueryStats};
 use kad_core::{Contact, Key, QueryError, outcome};
-use kad_net::WireAddress;
 use kad_net::admission::Gate;
 use kad_net::quic::{Protocol, QuicAddress};
 use tokio::sync::mpsc;
@@ -24,9 +23,9 @@ const MAX_UNREAD: usize = 128;
 /// The answer of one node to a [query](Node::query).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct PeerAnswer<A = QuicAddress> {
+pub struct PeerAnswer {
     /// The node, whose id is proven. A [call](Node::call) to it needs no lookup.
-    pub from: Contact<A>,
+    pub from: Contact<QuicAddress>,
     /// Its [metadata](crate::Builder::metadata), if it is known.
     pub metadata: Option<Bytes>,
     /// What its handler has returned. Any node may answer, so verify it.
@@ -36,10 +35,10 @@ pub struct PeerAnswer<A = QuicAddress> {
 /// The answers to a [query](Node::query), as a stream in the order of their arrival. An error is the
 /// last item. Dropping the stream ends the query.
 #[must_use = "a query starts when its stream is polled"]
-pub struct Answers<A = QuicAddress> {
+pub struct Answers {
     /// `None` once the lookup has ended.
     lookup: Option<BoxFuture<'static, Result<QueryStats, CallError>>>,
-    answers: mpsc::Receiver<(Contact<A>, CallAnswer)>,
+    answers: mpsc::Receiver<(Contact<QuicAddress>, CallAnswer)>,
     gate: Gate,
     /// The error of the lookup, which follows the answers.
     error: Option<CallError>,
@@ -47,7 +46,7 @@ pub struct Answers<A = QuicAddress> {
     failed_handlers: usize,
 }
 
-impl<A> Answers<A> {
+impl Answers {
     /// The requests and the time that the lookup took; `None` until it has ended without an error.
     #[must_use]
     pub const fn stats(&self) -> Option<QueryStats> {
@@ -62,8 +61,8 @@ impl<A> Answers<A> {
     }
 }
 
-impl<A> Stream for Answers<A> {
-    type Item = Result<PeerAnswer<A>, CallError>;
+impl Stream for Answers {
+    type Item = Result<PeerAnswer, CallError>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
@@ -91,7 +90,7 @@ impl<A> Stream for Answers<A> {
     }
 }
 
-impl<A> fmt::Debug for Answers<A> {
+impl fmt::Debug for Answers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Answers")
             .field("stats", &self.stats)
@@ -99,7 +98,7 @@ impl<A> fmt::Debug for Answers<A> {
     }
 }
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// Sends a request of at most 256 KiB to the [handlers](crate::Builder::handler) of the nodes on
     /// the way to a key, and returns their answers. It costs the requests of one lookup, and ends once
     /// the k closest nodes have responded, or after 60 s.
@@ -108,6 +107,7 @@ impl<A: WireAddress> Node<A> {
     /// asked. A handler that takes much longer than a round trip makes the lookup ask further nodes.
     ///
     /// ```
+    /// # use kad_dht as kad_node;
     /// # use kad_node::futures::TryStreamExt as _;
     /// # use kad_node::{Bytes, CallError, Key, Node, Protocol};
     /// async fn find(node: &Node, pieces: &Protocol, key: Key) -> Result<Option<Bytes>, CallError> {
@@ -124,7 +124,7 @@ impl<A: WireAddress> Node<A> {
     /// # Errors
     /// The stream ends with [`CallError::TooLarge`], with [`CallError::Unread`], or with
     /// [`CallError::Node`] if no node is known or none has responded.
-    pub fn query(&self, key: Key, protocol: &Protocol, payload: impl Into<Bytes>) -> Answers<A> {
+    pub fn query(&self, key: Key, protocol: &Protocol, payload: impl Into<Bytes>) -> Answers {
         let (sender, answers) = mpsc::channel(MAX_UNREAD);
         let engine = self.inner.engine.with_peer_answers(sender);
         let protocol = protocol.to_string();
@@ -136,7 +136,7 @@ impl<A: WireAddress> Node<A> {
                 protocol,
                 payload,
             };
-            match engine.ask::<outcome::Closest<A>>(command).await {
+            match engine.ask::<outcome::Closest<QuicAddress>>(command).await {
                 Ok((_, stats)) => Ok(stats),
                 Err(NodeError::Query(QueryError::Incomplete)) => Err(CallError::Unread),
                 Err(error) => Err(error.into()),

@@ -3,6 +3,7 @@
 use kad_core::raw::{Command, Holder, QueryStats, Read};
 use kad_core::record::chosen_key;
 use kad_core::{Contact, Key, Keypair, Kind, Listing, NodeId, QueryError, Record, outcome};
+use kad_net::quic::QuicAddress;
 use kad_net::wire::announcement::split_address;
 
 use super::announcer::Announcer;
@@ -17,7 +18,7 @@ pub fn topic_key(name: impl AsRef<[u8]>) -> Key {
     chosen_key(name.as_ref())
 }
 
-impl<A: kad_net::WireAddress> Node<A> {
+impl Node {
     /// Stores a value of at most 256 KiB at the nodes closest to its hash.
     ///
     /// # Errors
@@ -28,7 +29,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         &self,
         value: impl AsRef<[u8]>,
         options: PutOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<Stored, NodeError> {
         let now = self.now();
         let record = Record::immutable(value.as_ref(), now + options.ttl, &self.inner.rules, now)?;
         self.store(record, options).await
@@ -66,7 +67,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         key: Key,
         payload: &[u8],
         options: PutOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<Stored, NodeError> {
         let announcer = Announcer::new(self, provider, payload, options.ttl).await;
         announcer.announce(key, options).await
     }
@@ -75,11 +76,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// As for [`put_mutable`](Self::put_mutable).
-    pub async fn stop_providing(
-        &self,
-        provider: &Keypair,
-        key: Key,
-    ) -> Result<Stored<A>, NodeError> {
+    pub async fn stop_providing(&self, provider: &Keypair, key: Key) -> Result<Stored, NodeError> {
         let announcer = Announcer::withdrawing(self, provider);
         // Pin the withdrawal, so that it replaces a pinned announcement, which would be renewed
         // otherwise.
@@ -94,11 +91,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
-    pub async fn providers(
-        &self,
-        key: Key,
-        count: usize,
-    ) -> Result<Listing<Provider<A>>, NodeError> {
+    pub async fn providers(&self, key: Key, count: usize) -> Result<Listing<Provider>, NodeError> {
         let (found, _) = self
             .find(key, Kind::Provider, Read::Providers(count))
             .await?;
@@ -112,7 +105,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         })
     }
 
-    pub(super) fn provider_of(&self, announcement: &Record) -> Option<Provider<A>> {
+    pub(super) fn provider_of(&self, announcement: &Record) -> Option<Provider> {
         let public_key = announcement.author()?;
         let (address, payload) = split_address(&announcement.value(), self.scope());
         Some(Provider {
@@ -128,7 +121,11 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
-    pub async fn holders(&self, key: Key, kind: Kind) -> Result<Vec<Holder<A>>, NodeError> {
+    pub async fn holders(
+        &self,
+        key: Key,
+        kind: Kind,
+    ) -> Result<Vec<Holder<QuicAddress>>, NodeError> {
         Ok(self.find(key, kind, Read::CountReplicas).await?.0.holders)
     }
 
@@ -137,12 +134,13 @@ impl<A: kad_net::WireAddress> Node<A> {
         key: Key,
         kind: Kind,
         read: Read,
-    ) -> Result<(outcome::Found<A>, QueryStats), NodeError> {
+    ) -> Result<(outcome::Found<QuicAddress>, QueryStats), NodeError> {
         if self.inner.policy.denies_key(key) {
             return Err(Refusal::new("the key is on the deny list").into());
         }
         let command = Command::FindValue { key, kind, read };
-        let (found, stats): (outcome::Found<A>, _) = self.inner.engine.ask(command).await?;
+        let (found, stats): (outcome::Found<QuicAddress>, _) =
+            self.inner.engine.ask(command).await?;
         // Only the validator makes the read of a single record partial.
         if !kind.has_subkeys() && found.records.is_empty() && !found.is_complete && !stats.timed_out
         {
@@ -157,7 +155,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         key: Key,
         kind: Kind,
         read: Read,
-    ) -> Result<(outcome::Found<A>, QueryStats), NodeError> {
+    ) -> Result<(outcome::Found<QuicAddress>, QueryStats), NodeError> {
         match self.find(key, kind, read).await {
             Err(NodeError::Query(QueryError::NoContacts))
                 if self.join_state() == JoinState::Alone =>
@@ -176,7 +174,10 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     /// The first k nodes in the order of holders of a key. Unlike in [`closest`](Self::closest), the
     /// ids of one subnet cannot displace the other subnets.
-    pub(crate) async fn closest_holders(&self, key: Key) -> Result<Vec<Contact<A>>, NodeError> {
+    pub(crate) async fn closest_holders(
+        &self,
+        key: Key,
+    ) -> Result<Vec<Contact<QuicAddress>>, NodeError> {
         let (outcome::Closest(contacts), _) =
             self.inner.engine.ask(Command::FindHolders { key }).await?;
         Ok(contacts)

@@ -10,14 +10,14 @@ use crate::NodeError;
 
 /// The result of a renewal.
 #[derive(Debug, Default)]
-pub(crate) struct Renewed {
+pub struct Renewed {
     /// The outcome for each distinct key, in any order.
-    pub(crate) outcomes: Vec<(Key, Result<CopyCount, NodeError>)>,
+    pub outcomes: Vec<(Key, Result<CopyCount, NodeError>)>,
     /// Requests sent to other nodes, without those of failed queries.
-    pub(crate) requests: u64,
+    pub requests: u64,
 }
 
-impl<A: kad_net::WireAddress> Node<A> {
+impl Node {
     /// Extends the lifetime of immutable values of one class. Holders that lack a value fetch it
     /// from the others. A key succeeds by the same rule as a put with `options`.
     pub(crate) async fn renew(

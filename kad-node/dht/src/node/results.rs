@@ -8,15 +8,16 @@ pub use kad_core::outcome::Pong;
 use kad_core::raw::QueryStats;
 use kad_core::record::Content;
 use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, Record, UnixTime, outcome};
+use kad_net::quic::QuicAddress;
 
 use super::CopyCount;
 
 /// The nodes closest to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Closest<A> {
+pub struct Closest {
     /// At most k contacts, closest first.
-    pub contacts: Vec<Contact<A>>,
+    pub contacts: Vec<Contact<QuicAddress>>,
     /// The [metadata](crate::Builder::metadata) of the contacts that have introduced themselves.
     pub metadata: BTreeMap<NodeId, Bytes>,
     /// Requests and time that the query took.
@@ -26,9 +27,9 @@ pub struct Closest<A> {
 /// A contact of the routing table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct PeerInfo<A> {
+pub struct PeerInfo {
     /// Its id and address.
-    pub contact: Contact<A>,
+    pub contact: Contact<QuicAddress>,
     /// Its smoothed round-trip time, if one was measured.
     pub rtt: Option<Duration>,
     /// The requests that have failed since its last answer.
@@ -40,17 +41,17 @@ pub struct PeerInfo<A> {
 /// A node's answer to FIND_NODE.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct PeerContacts<A> {
+pub struct PeerContacts {
     /// The contacts that it knows closest to the target, at most
     /// [`MAX_CLOSER`](kad_core::raw::MAX_CLOSER); closest first, if it follows the protocol.
-    pub contacts: Vec<Contact<A>>,
+    pub contacts: Vec<Contact<QuicAddress>>,
     /// The round-trip time, without dialling.
     pub rtt: Duration,
 }
 
-impl<A> PeerContacts<A> {
+impl PeerContacts {
     /// Converts the outcome of a [`Command::QueryPeer`](kad_core::raw::Command::QueryPeer).
-    pub(crate) fn of(outcome::Contacts { closer, rtt }: outcome::Contacts<A>) -> Self {
+    pub(crate) fn of(outcome::Contacts { closer, rtt }: outcome::Contacts<QuicAddress>) -> Self {
         Self {
             contacts: closer,
             rtt,
@@ -87,13 +88,13 @@ impl Value {
 /// Result of a put.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Stored<A> {
+pub struct Stored {
     /// The key.
     pub key: Key,
     /// The copies that were made and wanted, and why some are missing.
     pub copies: CopyCount,
     /// The nodes that have written the record to disk.
-    pub holders: Vec<Contact<A>>,
+    pub holders: Vec<Contact<QuicAddress>>,
     /// Whether this node is one of the closest and holds a replica too.
     pub local: bool,
     /// Number of nodes that refused the record.
@@ -115,7 +116,7 @@ pub struct Stored<A> {
     pub query: QueryId,
 }
 
-impl<A> Stored<A> {
+impl Stored {
     /// Number of replicas, including the one on this node.
     #[must_use]
     pub fn replicas(&self) -> usize {
@@ -144,12 +145,12 @@ pub struct MutableValue {
 /// A provider of the content that a key names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Provider<A = kad_net::quic::QuicAddress> {
+pub struct Provider {
     /// The node id of the provider.
     pub id: NodeId,
     /// The address that the provider has signed. `None` if the announcement has none, or only
     /// addresses outside of this node's scope.
-    pub address: Option<A>,
+    pub address: Option<QuicAddress>,
     /// The public key of the provider.
     pub public_key: PublicKey,
     /// The payload that the provider's application added.
@@ -158,10 +159,10 @@ pub struct Provider<A = kad_net::quic::QuicAddress> {
     pub expires: UnixTime,
 }
 
-impl<A: Clone> Provider<A> {
+impl Provider {
     /// The provider as a contact, if it has announced an address. The transport verifies its id.
     #[must_use]
-    pub fn contact(&self) -> Option<Contact<A>> {
+    pub fn contact(&self) -> Option<Contact<QuicAddress>> {
         let address = self.address.clone()?;
         Some(Contact::new(self.id, address))
     }

@@ -6,7 +6,7 @@ use kad_core::raw::{NetworkKind, Space};
 use super::Node;
 use crate::NodeError;
 
-impl<A: kad_net::WireAddress> Node<A> {
+impl Node {
     /// Asks the k closest contacts how many storing nodes they count. Among one's own machines, a
     /// client that has just started should call this before it writes: it knows only the nodes that
     /// answer, and would want too few copies while machines are down. The put of a file calls it by
@@ -22,7 +22,6 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 
     /// The number of storing machines that do not answer, and that no other machine can replace.
-    #[cfg(feature = "files")]
     pub(crate) async fn count_unreachable(&self) -> Result<usize, NodeError> {
         // A node that stores nothing keeps no count of its own.
         if !self.is_storing() {

@@ -8,8 +8,6 @@ use kad_core::record::{MAX_KEY, chosen_key};
 use kad_core::{
     Checked, Key, Kind, Listing, Record, RecordError, RecordType, RecordTypeId, Subkey, UnixTime,
 };
-use kad_net::WireAddress;
-use kad_net::quic::QuicAddress;
 
 use super::{BatchReport, KeyOutcome, Node, PutOptions, Stored};
 use crate::{Entry, NodeError};
@@ -17,6 +15,7 @@ use crate::{Entry, NodeError};
 /// The records of one [`RecordType`], as returned by [`Node::records`].
 ///
 /// ```
+/// # use kad_dht as kad_node;
 /// use std::time::Duration;
 ///
 /// use kad_node::{Checked, Node, PutOptions, RecordType, RecordTypeId, Subkey, UnixTime};
@@ -46,25 +45,25 @@ use crate::{Entry, NodeError};
 /// # }
 /// ```
 #[derive(Debug)]
-pub struct Records<'a, A: WireAddress = QuicAddress> {
-    node: &'a Node<A>,
+pub struct Records<'a> {
+    node: &'a Node,
     id: RecordTypeId,
 }
 
-impl<A: WireAddress> Clone for Records<'_, A> {
+impl Clone for Records<'_> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<A: WireAddress> Copy for Records<'_, A> {}
+impl Copy for Records<'_> {}
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// Reads, writes and watches the records of a type that was added with
     /// [`Builder::record_type`](crate::Builder::record_type). For another type, each call fails with
     /// [`RecordError::UnknownKind`].
     #[must_use]
-    pub const fn records<T: RecordType>(&self) -> Records<'_, A> {
+    pub const fn records<T: RecordType>(&self) -> Records<'_> {
         Records {
             node: self,
             id: T::ID,
@@ -72,7 +71,7 @@ impl<A: WireAddress> Node<A> {
     }
 }
 
-impl<A: WireAddress> Records<'_, A> {
+impl Records<'_> {
     /// Stores a record with a key of 1 to 1,024 bytes, and a value of at most 128 KiB.
     ///
     /// The [check](RecordType::check) of the type sets the expiry, so [`PutOptions::ttl`] has no
@@ -87,7 +86,7 @@ impl<A: WireAddress> Records<'_, A> {
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
         options: PutOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<Stored, NodeError> {
         let record = self.record(key.as_ref(), value.as_ref())?;
         self.node.store(record, options).await
     }
@@ -101,7 +100,7 @@ impl<A: WireAddress> Records<'_, A> {
         self,
         records: impl IntoIterator<Item = (K, V), IntoIter: Send> + Send,
         options: PutOptions,
-        done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
+        done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
         let records = records.into_iter().map(move |(key, value)| {
             let key = key.as_ref();
@@ -146,7 +145,7 @@ impl<A: WireAddress> Records<'_, A> {
         key: impl AsRef<[u8]>,
     ) -> Result<BoxStream<'static, Result<Listing<Entry>, NodeError>>, NodeError> {
         let key = self.key(key.as_ref())?;
-        let to_entries = |node: &Node<A>, records: Vec<&Record>| {
+        let to_entries = |node: &Node, records: Vec<&Record>| {
             records
                 .into_iter()
                 .map(|record| node.inner.policy.entry(record))
@@ -182,7 +181,7 @@ impl<A: WireAddress> Records<'_, A> {
     }
 }
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// The key in the DHT for a chosen key of a kind that this node has to know.
     pub(super) fn checked_key(&self, kind: Kind, key: &[u8]) -> Result<Key, RecordError> {
         if !self.inner.rules.types.contains(kind) {
@@ -196,7 +195,7 @@ impl<A: WireAddress> Node<A> {
 }
 
 /// A type whose panics fail one record, and end no task of the node. The panic hook has the message.
-pub(in crate::dht) struct CatchPanics<T>(pub(in crate::dht) T);
+pub(crate) struct CatchPanics<T>(pub(crate) T);
 
 impl<T: RecordType> RecordType for CatchPanics<T> {
     const ID: RecordTypeId = T::ID;

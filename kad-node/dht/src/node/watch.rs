@@ -27,7 +27,7 @@ use self::view::View;
 use super::mutable::NewestVersion;
 use super::{MutableValue, Node, Provider};
 use crate::NodeError;
-use crate::dht::tasks::TaskGuard;
+use crate::tasks::TaskGuard;
 
 /// The longest wait for an expiry. Timers do not follow the wall clock when it is set, or while the
 /// machine sleeps.
@@ -55,7 +55,6 @@ impl WatchOptions {
 
 /// A change of a watched record: of a mutable record, or of a key-value [`Pair`](crate::Pair).
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Change<T = MutableValue> {
     /// The record has a newer version, or was renewed after it had expired.
     Written(T),
@@ -129,7 +128,7 @@ impl<T> std::fmt::Debug for Watch<T> {
     }
 }
 
-impl<A: kad_net::WireAddress> Node<A> {
+impl Node {
     /// Like [`get_mutable`](Self::get_mutable), by the [key](crate::mutable_key) of the record. It
     /// also reports a deletion.
     ///
@@ -158,7 +157,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         &self,
         key: Key,
         count: usize,
-    ) -> BoxStream<'static, Result<Listing<Provider<A>>, NodeError>> {
+    ) -> BoxStream<'static, Result<Listing<Provider>, NodeError>> {
         let order = self.inner.environment.random();
         let choose = move |node: &Self, records: Vec<&Record>| {
             let mut providers = Vec::from_iter(
@@ -170,7 +169,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             providers.truncate(count);
             providers
         };
-        let identity = |provider: &Provider<A>| {
+        let identity = |provider: &Provider| {
             (
                 provider.id,
                 provider.address.clone(),
@@ -217,6 +216,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`shutdown`](Self::shutdown).
     ///
     /// ```
+    /// # use kad_dht as kad_node;
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// use kad_node::{Change, MutableOptions, Node, WatchOptions, mutable_key};
     ///
@@ -320,20 +320,20 @@ fn rank(seed: &[u8; 32], id: NodeId) -> [u8; 32] {
 }
 
 /// The consumer's end of a running watch.
-struct Observer<A> {
-    node: Node<A>,
+struct Observer {
+    node: Node,
     view: watch::Receiver<View>,
     errors: mpsc::Receiver<NodeError>,
     next_expiry: Option<UnixTime>,
     _task: TaskGuard,
 }
 
-impl<A: kad_net::WireAddress> Observer<A> {
-    fn start(node: Node<A>, key: Key, kind: Kind) -> Self {
+impl Observer {
+    fn start(node: Node, key: Key, kind: Kind) -> Self {
         let (sender, view) = watch::channel(View::new(key, kind));
         let (error_sender, errors) = mpsc::channel(1);
         let refreshing = Refresher::new(node.clone(), sender).run(error_sender);
-        let task = TaskGuard::spawn(node.tasks().finite("watch", refreshing.map(drop)));
+        let task = TaskGuard::spawn(node.inner.tasks.finite("watch", refreshing.map(drop)));
         Self {
             node,
             view,
@@ -345,7 +345,7 @@ impl<A: kad_net::WireAddress> Observer<A> {
 
     async fn next<T>(
         &mut self,
-        report: &mut impl FnMut(&Node<A>, &View, UnixTime) -> Option<T>,
+        report: &mut impl FnMut(&Node, &View, UnixTime) -> Option<T>,
     ) -> Option<Result<T, NodeError>> {
         loop {
             let until = |expiry| self.node.inner.environment.until(expiry);

@@ -10,13 +10,13 @@ use kad_core::record::{MIN_PINNED_LIFETIME, is_renewable};
 use kad_core::{
     ErrorChain, Key, Kind, QueryError, QueryId, Record, RecordError, UnixTime, Verdict, outcome,
 };
-use kad_net::WireAddress;
+use kad_net::quic::QuicAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, oneshot};
 
 use super::{CopyCount, DEFAULT_LIFETIME, Node, Stored};
 use crate::NodeError;
-use crate::dht::engine::driver::DriverCommand;
+use crate::engine::driver::DriverCommand;
 
 /// Records that a call holds in memory at once. Small ones take about 8 MiB with their keys and
 /// signatures.
@@ -114,7 +114,7 @@ impl PutOptions {
 
 /// A lock for each record with versions that is being written.
 #[derive(Default)]
-pub(in crate::dht) struct RecordLocks(AsyncMutex<HashMap<Slot, Weak<AsyncMutex<()>>>>);
+pub(crate) struct RecordLocks(AsyncMutex<HashMap<Slot, Weak<AsyncMutex<()>>>>);
 
 impl RecordLocks {
     /// Waits until no other task writes this record.
@@ -129,14 +129,14 @@ impl RecordLocks {
 }
 
 /// A write that has passed this node's checks, and whose record is sent next.
-pub(super) struct PendingWrite<'a, A> {
-    node: &'a Node<A>,
+pub(super) struct PendingWrite<'a> {
+    node: &'a Node,
     slot: Slot,
     /// Whether the write counts among the node's [`PinningWrites`](super::PinningWrites).
     is_pinning: bool,
 }
 
-impl<A> Drop for PendingWrite<'_, A> {
+impl Drop for PendingWrite<'_> {
     /// A write that has succeeded, or was cancelled, keeps its pin.
     fn drop(&mut self) {
         if self.is_pinning {
@@ -145,7 +145,7 @@ impl<A> Drop for PendingWrite<'_, A> {
     }
 }
 
-impl<A: WireAddress> PendingWrite<'_, A> {
+impl PendingWrite<'_> {
     /// Takes the result of the write. After a failure, it ends the pin that the write has added, and
     /// marks the error of a record with versions as unconfirmed.
     pub(super) async fn finish<T>(mut self, result: Result<T, NodeError>) -> Result<T, NodeError> {
@@ -164,13 +164,13 @@ impl<A: WireAddress> PendingWrite<'_, A> {
     }
 }
 
-impl<A: WireAddress> Node<A> {
+impl Node {
     /// Stores a complete record, for example a record that another program has signed. Its own
     /// expiry applies instead of [`PutOptions::ttl`].
     ///
     /// # Errors
     /// As for [`put_mutable`](Self::put_mutable).
-    pub async fn store(&self, record: Record, options: PutOptions) -> Result<Stored<A>, NodeError> {
+    pub async fn store(&self, record: Record, options: PutOptions) -> Result<Stored, NodeError> {
         let _guard = match record.kind() {
             Kind::Immutable => None,
             _ => Some(self.begin_write(record.slot()).await?),
@@ -196,7 +196,7 @@ impl<A: WireAddress> Node<A> {
         &self,
         record: &Record,
         options: PutOptions,
-    ) -> Result<Stored<A>, NodeError> {
+    ) -> Result<Stored, NodeError> {
         let pending = self.prepare_write(record, options).await?;
         let written = self.send_write(record, None, options).await;
         pending.finish(written.and_then(WriteOutcome::check)).await
@@ -207,7 +207,7 @@ impl<A: WireAddress> Node<A> {
         &self,
         record: &Record,
         options: PutOptions,
-    ) -> Result<PendingWrite<'_, A>, NodeError> {
+    ) -> Result<PendingWrite<'_>, NodeError> {
         let pending = self.check_record(record, options).await?;
         if options.min_copies.is_none() {
             for application in &self.inner.applications {
@@ -222,7 +222,7 @@ impl<A: WireAddress> Node<A> {
         &self,
         record: &Record,
         options: PutOptions,
-    ) -> Result<PendingWrite<'_, A>, NodeError> {
+    ) -> Result<PendingWrite<'_>, NodeError> {
         options.check()?;
         let slot = record.slot();
         let renews = options.pin && !record.is_tombstone();
@@ -267,7 +267,7 @@ impl<A: WireAddress> Node<A> {
         record: &Record,
         expected: Option<u64>,
         options: PutOptions,
-    ) -> Result<WriteOutcome<A>, NodeError> {
+    ) -> Result<WriteOutcome, NodeError> {
         let config = &self.inner.config;
         let command = Command::Store {
             record: record.clone(),
@@ -304,10 +304,10 @@ impl<A: WireAddress> Node<A> {
         &self,
         record: &Record,
         options: PutOptions,
-        outcome: outcome::Stored<A>,
+        outcome: outcome::Stored<QuicAddress>,
         query: QueryId,
         stats: QueryStats,
-    ) -> WriteOutcome<A> {
+    ) -> WriteOutcome {
         let is_from_the_future =
             |(_, verdict): &&(_, Verdict)| *verdict == Verdict::Refused(RecordError::FromTheFuture);
         WriteOutcome {
@@ -336,7 +336,7 @@ impl<A: WireAddress> Node<A> {
 
     pub(super) fn count_copies(
         &self,
-        outcome: &outcome::Stored<A>,
+        outcome: &outcome::Stored<QuicAddress>,
         replicas: ReplicaClass,
         options: PutOptions,
     ) -> CopyCount {
@@ -364,7 +364,6 @@ impl<A: WireAddress> Node<A> {
     }
 
     /// Pins a record without publishing it before `due`.
-    #[cfg_attr(not(feature = "files"), allow(dead_code, reason = "a hook for files"))]
     pub(crate) async fn pin_record(&self, record: Record, due: UnixTime) -> Result<(), NodeError> {
         let (answer, verdict) = oneshot::channel();
         let command = DriverCommand::Pin {
@@ -391,8 +390,8 @@ fn pinned_slots(reader: &Reader, key: Key) -> Result<Vec<Slot>, StoreError> {
 }
 
 /// The verdicts on a write, before they are checked.
-pub(super) struct WriteOutcome<A> {
-    pub(super) stored: Stored<A>,
+pub(super) struct WriteOutcome {
+    pub(super) stored: Stored,
     pub(super) votes: Votes,
     /// The nodes for whose clocks the record is too far ahead.
     pub(super) from_the_future: usize,
@@ -402,10 +401,10 @@ pub(super) struct WriteOutcome<A> {
     pinned: Option<Verdict>,
 }
 
-impl<A> WriteOutcome<A> {
+impl WriteOutcome {
     /// Fails if more holders report a newer version than have stored this one, or as
     /// [`Self::check_copies`] does.
-    pub(super) fn check(self) -> Result<Stored<A>, NodeError> {
+    pub(super) fn check(self) -> Result<Stored, NodeError> {
         match self.votes.outvoted_by() {
             Some(current) => Err(NodeError::Conflict { current }),
             None => self.check_copies(0),
@@ -419,7 +418,7 @@ impl<A> WriteOutcome<A> {
 
     /// The result of a write that a concurrent write has replaced. The holders of that write count as
     /// copies.
-    pub(super) fn superseded(mut self) -> Stored<A> {
+    pub(super) fn superseded(mut self) -> Stored {
         self.stored.copies.add_superseded(self.votes.reports);
         self.stored.is_superseded = true;
         self.stored
@@ -427,7 +426,7 @@ impl<A> WriteOutcome<A> {
 
     /// Fails if the record has too few copies or fewer than `quorum`, or if this node could not pin
     /// it.
-    pub(super) fn check_copies(self, quorum: usize) -> Result<Stored<A>, NodeError> {
+    pub(super) fn check_copies(self, quorum: usize) -> Result<Stored, NodeError> {
         if self.votes.is_rate_limited() {
             return Err(NodeError::RateLimited);
         }

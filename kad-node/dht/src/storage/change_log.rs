@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use kad_core::raw::Slot;
 
-use crate::dht::environment::Environment;
+use crate::environment::Environment;
 
 /// Slots in the log: 520 KiB. A watcher that falls further behind has to read its records again.
 const MAX_SLOTS: usize = 8192;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use kad_store::RedbBackend;
 
-use crate::dht::error::SpawnError;
-use crate::private;
+use crate::error::SpawnError;
+use crate::unstable::private;
 
 pub(crate) const RECORDS_FILE: &str = "records.redb";
 

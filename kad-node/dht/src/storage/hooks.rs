@@ -7,12 +7,12 @@ use kad_core::{Record, Rules, UnixTime, Verdict};
 use kad_store::{Backend, Meta, Put, Reader, Store, StoreError};
 
 use super::deny::DenyList;
-use crate::dht::error::SpawnError;
+use crate::error::SpawnError;
 
 /// The hooks of an application in the store. They may block, except for
 /// [`on_received`](Self::on_received). Rows that a hook changes are committed with the record.
 #[expect(unused_variables, reason = "the names document the hooks")]
-pub(crate) trait StoreHooks: Send + Sync + 'static {
+pub trait StoreHooks: Send + Sync + 'static {
     /// Refuses a database before the node claims or changes it.
     fn check_store(&self, backend: &dyn Backend, may_reassign: bool) -> Result<(), SpawnError> {
         Ok(())
@@ -50,7 +50,7 @@ pub(crate) trait StoreHooks: Send + Sync + 'static {
         Ok(())
     }
 
-    /// [`Node::unpin`] is about to end a pin. Returns false if the application needs the record.
+    /// [`Node::unpin`](crate::Node::unpin) is about to end a pin. Returns false if the application needs the record.
     fn on_unpin(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
         Ok(true)
     }
@@ -78,4 +78,4 @@ pub(crate) trait StoreHooks: Send + Sync + 'static {
 }
 
 /// The store hooks of all applications of a node, in the order of their calls.
-pub(in crate::dht) type AllStoreHooks = Arc<[Arc<dyn StoreHooks>]>;
+pub(crate) type AllStoreHooks = Arc<[Arc<dyn StoreHooks>]>;

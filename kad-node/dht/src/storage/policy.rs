@@ -18,8 +18,8 @@ use futures::future::join_all;
 use kad_core::raw::{Content, Found, MAX_PEER_RECORD_BYTES, Pinned, Request, Response, StoreReply};
 use kad_core::summary::listed_mark;
 use kad_core::{Key, Kind, NodeId, Record, RecordError};
-use kad_net::WireAddress;
 use kad_net::peer_record::PeerRecord;
+use kad_net::quic::QuicAddress;
 use kad_net::wire::Scope;
 use kad_net::wire::announcement::split_address;
 use parking_lot::{Mutex, RwLock};
@@ -35,10 +35,6 @@ const MAX_MARKS: usize = 4096;
 /// The deny list and the validator, shared by the node's tasks and the store's writer.
 pub(crate) struct Policy {
     validator: Option<Arc<GuardedValidator>>,
-    /// [`to_entry`] for the addresses of this node's transport.
-    to_entry: fn(&Record) -> Entry,
-    /// [`is_peer_record`] for these addresses.
-    is_peer_record: fn(&Record) -> bool,
     /// Whether the node has the shared set of a network of members.
     has_shared_set: bool,
     denied: RwLock<Arc<DenyList>>,
@@ -52,15 +48,13 @@ pub(crate) struct Policy {
 }
 
 impl Policy {
-    pub(crate) fn new<A: WireAddress>(
+    pub(crate) fn new(
         validator: Option<Arc<GuardedValidator>>,
         denied: DenyList,
         has_shared_set: bool,
     ) -> Self {
         Self {
             validator,
-            to_entry: to_entry::<A>,
-            is_peer_record: is_peer_record::<A>,
             has_shared_set,
             denied: RwLock::new(Arc::new(denied)),
             refused: Mutex::default(),
@@ -109,12 +103,12 @@ impl Policy {
 
     /// A record as the application sees it.
     pub(crate) fn entry(&self, record: &Record) -> Entry {
-        (self.to_entry)(record)
+        to_entry(record)
     }
 
     /// Whether a record belongs to the node itself, and not to its application.
     pub(crate) fn is_own(&self, record: &Record) -> bool {
-        self.has_shared_set && record.content() == Content::SHARED || (self.is_peer_record)(record)
+        self.has_shared_set && record.content() == Content::SHARED || is_peer_record(record)
     }
 
     /// Checks a record against the deny list and the validator.
@@ -186,11 +180,11 @@ impl Policy {
     }
 
     /// Removes the records that are not accepted from a response.
-    pub(crate) async fn filter_response<A>(
+    pub(crate) async fn filter_response(
         &self,
-        mut response: Response<A>,
+        mut response: Response<QuicAddress>,
         from: NodeId,
-    ) -> Response<A> {
+    ) -> Response<QuicAddress> {
         let origin = RecordOrigin::Holder(from);
         match &mut response {
             Response::Values {
@@ -281,11 +275,11 @@ impl Policy {
     }
 }
 
-fn to_entry<A: WireAddress>(record: &Record) -> Entry {
+fn to_entry(record: &Record) -> Entry {
     let (name, value) = match record.kind() {
         Kind::Provider => (
             Bytes::new(),
-            split_address::<A>(&record.value(), Scope::Any).1,
+            split_address::<QuicAddress>(&record.value(), Scope::Any).1,
         ),
         _ => (record.as_bytes().slice_ref(record.name()), record.value()),
     };
@@ -305,11 +299,11 @@ fn to_entry<A: WireAddress>(record: &Record) -> Entry {
 
 /// Whether a record is a peer record. Other records under a node's id
 /// do not count, or they would carry any data past the validator.
-fn is_peer_record<A: WireAddress>(record: &Record) -> bool {
+fn is_peer_record(record: &Record) -> bool {
     let may_be_peer_record = record.kind() == Kind::Mutable
         && record.salt().is_empty()
         && record.as_bytes().len() <= MAX_PEER_RECORD_BYTES;
-    may_be_peer_record && PeerRecord::<A>::of(record, Scope::Any).is_some()
+    may_be_peer_record && PeerRecord::<QuicAddress>::of(record, Scope::Any).is_some()
 }
 
 /// Marks of records, oldest first.

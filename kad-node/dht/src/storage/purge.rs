@@ -8,9 +8,9 @@ use kad_store::{Reader, Scan, StoreError};
 
 use super::Storage;
 use super::deny::DenyList;
-use crate::dht::environment::Environment;
-use crate::dht::error::NodeError;
-use crate::dht::storage::hooks::AllStoreHooks;
+use crate::environment::Environment;
+use crate::error::NodeError;
+use crate::storage::hooks::AllStoreHooks;
 
 /// Records checked at a time, so that other writes are not delayed for long.
 const PAGE_SIZE: usize = 1024;
@@ -23,7 +23,7 @@ const PAGE_SIZE: usize = 1024;
 ///
 /// # Errors
 /// If the store cannot be read or written, or is closed. Some records may have been removed.
-pub(in crate::dht) async fn purge(
+pub(crate) async fn purge(
     storage: &Storage,
     reader: &Reader,
     denied: Arc<DenyList>,

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::Storage;
 use super::data_directory::DataDirectory;
-use crate::atomic_file;
+use crate::unstable::atomic_file;
 
 /// A larger file cannot be parsed. The longest list of bans takes 1.5 MiB.
 const MAX_BYTES: u64 = 2 << 20;

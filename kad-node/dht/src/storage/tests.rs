@@ -14,7 +14,7 @@ use kad_test_support::observed::{Call, Observed};
 
 use super::*;
 use crate::DenyList;
-use crate::dht::storage::hooks::StoreHooks;
+use crate::storage::hooks::StoreHooks;
 
 fn rules() -> Rules {
     let parameters = Parameters::default();
@@ -34,11 +34,7 @@ fn version(owner: u8, seq: u64, value: &[u8]) -> Record {
 }
 
 fn policy() -> Arc<Policy> {
-    Arc::new(Policy::new::<std::net::SocketAddr>(
-        None,
-        DenyList::default(),
-        false,
-    ))
+    Arc::new(Policy::new(None, DenyList::default(), false))
 }
 
 fn start(store: Store, policy: Arc<Policy>, hooks: AllStoreHooks) -> Storage {

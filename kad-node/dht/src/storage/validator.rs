@@ -34,6 +34,7 @@ pub const VALIDATION_DEADLINE: Duration = Duration::from_secs(2);
 /// until they expire, or until `revalidate` gets a refusal for them.
 ///
 /// ```
+/// # use kad_dht as kad_node;
 /// use kad_node::{Decision, Entry, Kind, KvOptions, Node, RecordOrigin, Validator};
 ///
 /// /// Key-value pairs under `port/` hold a port number.

@@ -18,9 +18,9 @@ use super::change_log::ChangeLog;
 use super::health::Health;
 use super::policy::Policy;
 use super::{StorageParts, disk};
-use crate::dht::environment::{Environment, run_in_place};
-use crate::dht::error::{NodeError, NodeFailure};
-use crate::dht::storage::hooks::AllStoreHooks;
+use crate::environment::{Environment, run_in_place};
+use crate::error::{NodeError, NodeFailure};
+use crate::storage::hooks::AllStoreHooks;
 
 /// The name of the task in errors.
 pub(super) const TASK: &str = "store";

@@ -11,7 +11,7 @@ use kad_store::{Backend, Commit, Pair, StoreError, Table};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::dht::environment::Host;
+use crate::environment::Host;
 
 /// The time at which each network begins: 1 January 2030.
 pub(super) const START: UnixTime = UnixTime::from_secs(1_893_456_000);

@@ -16,6 +16,7 @@ use percent_encoding::percent_decode_str;
 use tokio_util::io::StreamReader;
 
 use super::ATTACHMENT;
+use crate::DEFAULT_LIFETIME;
 use crate::api::Api;
 use crate::api::content::{Location, encode, find};
 use crate::api::extract::{self, Query, header, parse};
@@ -27,7 +28,7 @@ use crate::api::types::{
 use crate::files::directory::{Directory, Entry, EntryKind};
 use crate::files::pins::MAX_KEEP;
 use crate::files::{DEFAULT_PARALLEL, Name, PutFileOptions};
-use crate::{DEFAULT_LIFETIME, secrets};
+use crate::unstable::secrets;
 
 /// An upload asks for its turn after this many bytes. So small files do not wait for large files,
 /// and a client that sends next to nothing holds no turn.
@@ -82,19 +83,17 @@ pub(super) async fn put(
     let mut turn = queue.turn(connection).await;
     let reader = StreamReader::new(pieces(head, rest, &mut turn));
 
-    let options = PutFileOptions {
-        parity,
-        secret,
-        ..PutFileOptions::default()
-    }
-    .put(put)
-    .encrypt(query.encrypt)
-    .size(
-        header(&headers, CONTENT_LENGTH)
-            .or_else(|| header(&headers, types::SIZE_HEADER))
-            .and_then(|length| length.parse().ok()),
-    )
-    .parallel(DEFAULT_PARALLEL / queue.running());
+    let mut options = PutFileOptions::default()
+        .secret(secret)
+        .put(put)
+        .encrypt(query.encrypt)
+        .size(
+            header(&headers, CONTENT_LENGTH)
+                .or_else(|| header(&headers, types::SIZE_HEADER))
+                .and_then(|length| length.parse().ok()),
+        )
+        .parallel(DEFAULT_PARALLEL / queue.running());
+    options.parity = parity;
     let node = &api.node;
     let label = query.label.as_deref().unwrap_or_default();
     let (stored, version) = match name {

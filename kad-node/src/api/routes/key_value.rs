@@ -16,7 +16,7 @@ use crate::api::Api;
 use crate::api::extract::{Query, small_body};
 use crate::api::server::Connection;
 use crate::api::types::{Code, Problem, Record, WRITER_HEADER, WriteQuery, Written};
-use crate::{KvOptions, QuicAddress, Stored, WatchOptions};
+use crate::{KvOptions, Stored, WatchOptions};
 
 /// The key at the end of a path: any bytes, percent-encoded. Its slashes need not be encoded.
 pub(super) struct KeyPath(Vec<u8>);
@@ -113,7 +113,7 @@ fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
     Ok(())
 }
 
-fn respond(api: &Api, key: &[u8], stored: &Stored<QuicAddress>, is_pinned: bool) -> Response {
+fn respond(api: &Api, key: &[u8], stored: &Stored, is_pinned: bool) -> Response {
     let written = Written {
         name: Some(String::from_utf8_lossy(key).into_owned()),
         ..api.written(stored, api.node.id(), is_pinned)

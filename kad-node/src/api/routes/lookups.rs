@@ -20,7 +20,7 @@ use crate::api::types::{
 };
 use crate::files::Name;
 use crate::members::{NameOrId, ResolveError};
-use crate::{Node, NodeAddresses, QuicAddress, topic_key};
+use crate::{AppNode, NodeAddresses, QuicAddress, topic_key};
 
 /// The kinds whose holders a lookup lists.
 const KINDS: [Kind; 3] = [Kind::Immutable, Kind::KeyValue, Kind::Provider];
@@ -43,16 +43,15 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<String>) -
         )?
     };
     // A lookup does not return its own node, and a member has no peer record.
-    let own = || NodeAddresses {
-        contact: Some(node.local().clone()),
-        metadata: None,
-        peer_record: None,
-        expires: None,
-        stats,
+    let is_own_id = node.is_member() && key == node.id().to_key();
+    let contact = match &found {
+        Some(found) => found.contact.as_ref(),
+        None => is_own_id.then(|| node.local()),
     };
-    let found = found.or_else(|| (node.is_member() && key == node.id().to_key()).then(own));
     // The record under the id of a node is its peer record.
-    let records = records.into_iter().filter(|_| found.is_none());
+    let records = records
+        .into_iter()
+        .filter(|_| found.is_none() && !is_own_id);
     let holders = others.into_iter().flatten().chain(records).map(|holder| {
         holder
             .contact
@@ -70,7 +69,7 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<String>) -
             .iter()
             .map(ToString::to_string)
             .collect(),
-        node: found.as_ref().and_then(describe_node),
+        node: describe_node(contact, found.as_ref()),
         trace: traced
             .requests
             .iter()
@@ -82,7 +81,7 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<String>) -
 
 /// The key for a text that other routes take as a key. A text that could be several things is a member
 /// before it is a signed record of this node, and else a topic or the key of a pair.
-async fn resolve(node: &Node, text: &str) -> Result<(Key, LookupTarget), Problem> {
+async fn resolve(node: &AppNode, text: &str) -> Result<(Key, LookupTarget), Problem> {
     if let Ok(key) = text.parse() {
         return Ok((key, LookupTarget::Key));
     }
@@ -111,7 +110,7 @@ async fn resolve(node: &Node, text: &str) -> Result<(Key, LookupTarget), Problem
 }
 
 fn describe_request(
-    node: &Node,
+    node: &AppNode,
     key: Key,
     request: &outcome::TracedRequest<QuicAddress>,
 ) -> TracedRequest {
@@ -136,9 +135,12 @@ fn describe_request(
 }
 
 /// `None` for a node that has shut down, and has published an empty peer record.
-fn describe_node(found: &NodeAddresses<QuicAddress>) -> Option<FoundNode> {
-    let contact = found.contact.as_ref();
-    let record = found.peer_record.as_ref();
+/// `None` if the node neither answers nor has a peer record with addresses.
+fn describe_node(
+    contact: Option<&crate::Contact<QuicAddress>>,
+    found: Option<&NodeAddresses>,
+) -> Option<FoundNode> {
+    let record = found.and_then(|found| found.peer_record.as_ref());
     if contact.is_none() && record?.is_unreachable() {
         return None;
     }
@@ -179,6 +181,6 @@ fn describe_node(found: &NodeAddresses<QuicAddress>) -> Option<FoundNode> {
             .map(Contact::from)
             .collect(),
         nat: nat.map(str::to_owned),
-        expires: found.expires.map(Timestamp),
+        expires: found.and_then(|found| found.expires).map(Timestamp),
     })
 }

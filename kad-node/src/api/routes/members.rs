@@ -19,13 +19,13 @@ use crate::api::types::{
     Members, Membership, NewNetworkQuery, Problem, RecoverQuery, Recovered, RevokeQuery, Revoked,
 };
 use crate::api::{Api, MEMBER_FILE};
-use crate::atomic_file::Existing;
+use crate::files::Existing;
 use crate::files::pins::Pins;
 use crate::members::{
     JoinFile, MemberError, MemberName, MemberOptions, MemberStatus, NameOrId, ResolveError,
-    join_file,
 };
-use crate::{Node, Peer, secrets};
+use crate::unstable::secrets;
+use crate::{AppNode, Peer};
 
 pub(super) async fn create_network(
     State(api): State<Api>,
@@ -50,7 +50,7 @@ pub(super) async fn join_network(
 ) -> Reply<Membership> {
     let path = member_file(&api, &query.confirm)?;
     // The parser's message could quote a private key.
-    let file = serde_json::from_slice(&small_body(body, join_file::MAX_BYTES as usize).await?)
+    let file = serde_json::from_slice(&small_body(body, JoinFile::MAX_BYTES as usize).await?)
         .map_err(|_| Problem::invalid("the body is not a valid join file"))?;
     api.node.members().check_join(&file)?;
     save_membership(api, file, path).await
@@ -256,7 +256,7 @@ pub(super) fn optional_authority(headers: &HeaderMap) -> Result<Option<Keypair>,
 
 /// The pins of a node, with the rights of the authority if the request has its key.
 pub(super) fn with_rights<'a>(
-    node: &'a Node,
+    node: &'a AppNode,
     authority: Option<&'a Keypair>,
 ) -> Result<Pins<'a>, Problem> {
     match authority {
@@ -269,7 +269,7 @@ fn address(text: Option<&str>) -> Result<Option<Peer>, Problem> {
     text.map(|text| parse("address", text)).transpose()
 }
 
-pub(super) async fn describe_all(node: &Node) -> Result<Vec<Member>, MemberError> {
+pub(super) async fn describe_all(node: &AppNode) -> Result<Vec<Member>, MemberError> {
     let all = node.members().list().await?;
     Ok(all
         .into_iter()
@@ -277,7 +277,7 @@ pub(super) async fn describe_all(node: &Node) -> Result<Vec<Member>, MemberError
         .collect())
 }
 
-fn describe(node: &Node, status: MemberStatus) -> Member {
+fn describe(node: &AppNode, status: MemberStatus) -> Member {
     let certificate = &status.certificate;
     let path = status.path.as_ref();
     Member {
@@ -311,6 +311,10 @@ impl From<ResolveError> for Problem {
     }
 }
 
+#[deny(
+    clippy::wildcard_enum_match_arm,
+    reason = "each variant needs its own code"
+)]
 impl From<MemberError> for Problem {
     fn from(error: MemberError) -> Self {
         let (code, hint) = match error {
@@ -357,6 +361,7 @@ impl From<MemberError> for Problem {
                 Code::UnknownMember,
                 "'kad-node member ls' lists the members",
             ),
+            _ => return Self::new(Code::Internal, error),
         };
         Self::new(code, error).with_hint(hint)
     }

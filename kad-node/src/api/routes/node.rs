@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::events::{self, event};
 use super::{Reply, members, millis};
+use crate::QuicAddress;
 use crate::api::Api;
 use crate::api::extract::{Path, Query};
 use crate::api::server::Connection;
@@ -25,7 +26,7 @@ use crate::api::types::{
 };
 use crate::files::pins::PinFilter;
 use crate::members::NameOrId;
-use crate::{ForgetError, LeaveError, Node, NodeError};
+use crate::{AppNode, ForgetError, LeaveError, NodeError};
 
 /// The interval of the event `status`.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
@@ -78,7 +79,7 @@ pub(super) async fn peers(State(api): State<Api>) -> Reply<Peers> {
     Ok(Json(peers))
 }
 
-async fn peers_of(node: &Node) -> Result<Peers, NodeError> {
+async fn peers_of(node: &AppNode) -> Result<Peers, NodeError> {
     let peers = node.peers().await?.into_iter().map(|peer| Peer {
         contact: named(node, &peer.contact),
         prefix_bits: peer.contact.id.distance(node.id().to_key()).leading_zeros(),
@@ -92,7 +93,7 @@ async fn peers_of(node: &Node) -> Result<Peers, NodeError> {
 }
 
 /// Returns once the routing table may have changed.
-async fn wait_for_contact_change<A: Clone>(events: &mut broadcast::Receiver<Event<A>>) {
+async fn wait_for_contact_change(events: &mut broadcast::Receiver<Event<QuicAddress>>) {
     // An error also ends the wait, because a receiver that lags may have missed a change.
     while let Ok(event) = events.recv().await {
         if matches!(event, Event::ContactAdded(_) | Event::ContactRemoved(_)) {
@@ -172,6 +173,7 @@ pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -
                 .with_hint("to retire it, run 'kad-node admin leave' on its machine")
         }
         ForgetError::Node(error) => error.into(),
+        _ => Problem::new(Code::Internal, error),
     })?;
     Ok(Json(Forgotten {
         forgotten: id.to_string(),
@@ -238,7 +240,7 @@ pub(super) async fn leave(
 }
 
 /// The warning for a network in which only one storing node answers.
-async fn last_holder_warning(node: &Node) -> Result<Option<String>, NodeError> {
+async fn last_holder_warning(node: &AppNode) -> Result<Option<String>, NodeError> {
     let peers = node.peers().await?;
     let mut storing = node.storing_nodes().await?;
     storing.retain(|other| {
@@ -250,6 +252,10 @@ async fn last_holder_warning(node: &Node) -> Result<Option<String>, NodeError> {
     Ok((storing.len() == 1).then(|| warning.to_owned()))
 }
 
+#[deny(
+    clippy::wildcard_enum_match_arm,
+    reason = "each variant needs its own code"
+)]
 impl From<LeaveError> for Problem {
     fn from(error: LeaveError) -> Self {
         let reason = ErrorChain(&error);
@@ -268,6 +274,7 @@ impl From<LeaveError> for Problem {
             LeaveError::NotTaken(_) => problem(Code::TooFewCopies)
                 .with_hint("'kad-node status' on each node says what to do"),
             LeaveError::Node(error) => error.into(),
+            _ => problem(Code::Internal),
         }
     }
 }

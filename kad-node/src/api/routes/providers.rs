@@ -19,7 +19,7 @@ use crate::api::status::addresses;
 use crate::api::types::{
     Problem, Provider, Providers, ProvidersQuery, Timestamp, Value, WriteQuery, Written,
 };
-use crate::{DEFAULT_LIFETIME, Node, NodeError, topic_key};
+use crate::{AppNode, DEFAULT_LIFETIME, NodeError, topic_key};
 
 /// A topic names a service, whose provider should leave the list soon after its node has died.
 const TOPIC_LIFETIME: Duration = Duration::from_secs(600);
@@ -95,7 +95,12 @@ pub(super) async fn remove(State(api): State<Api>, Path(topic): Path<String>) ->
     Ok(Json(api.written(&stored, api.signer().node_id(), false)))
 }
 
-fn describe(node: &Node, key: Key, providers: Listing<crate::Provider>, limit: usize) -> Providers {
+fn describe(
+    node: &AppNode,
+    key: Key,
+    providers: Listing<crate::Provider>,
+    limit: usize,
+) -> Providers {
     let complete = providers.is_complete && providers.len() <= limit;
     let providers = providers.into_iter().take(limit).map(|provider| Provider {
         id: provider.id.to_string(),

@@ -220,11 +220,7 @@ async fn write(
     }
     let put = api.write_options(query, node.rules().max_lifetime).await?;
     let salt = name.salt().as_bytes();
-    let options = MutableOptions {
-        put,
-        seq: None,
-        expected,
-    };
+    let options = MutableOptions::default().put(put).expected(expected);
     let stored = match value {
         Some(value) => node.put_mutable(signer, salt, value, options).await,
         None => node.delete_mutable(signer, salt, options).await,

@@ -42,8 +42,8 @@ pub(super) async fn list(State(api): State<Api>) -> Reply<Services> {
     let services = listed.into_iter().map(|listed| types::Service {
         name: listed.name.to_string(),
         provider: api.node.members().name_or_id(listed.provider).to_string(),
-        naming: listed.naming,
-        state: listed.state,
+        naming: listed.naming.into(),
+        state: listed.state.into(),
         local: listed.definition.map(|service| LocalService {
             target: service.target.to_string(),
             allow: service.allow.iter().map(ToString::to_string).collect(),
@@ -363,6 +363,7 @@ impl Api {
             ServiceError::Tunnel {
                 service, source, ..
             } => self.tunnel_remedy(source, service.is_some()),
+            _ => return Problem::new(Code::Internal, error),
         };
         Problem::new(code, ErrorChain(&error)).with_hint(hint)
     }

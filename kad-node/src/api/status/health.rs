@@ -11,7 +11,7 @@ use crate::api::error::{STORE_REMEDY, join_remedy};
 use crate::api::types::{Health, HealthState, Timestamp};
 use crate::files::pins::PinProblem;
 use crate::members::MemberProblem;
-use crate::{NetworkKind, NodeError, Problem, QuicAddress};
+use crate::{NetworkKind, NodeError, Problem};
 
 /// How long metrics and events reuse a health check among one's own machines.
 const MAX_AGE: Duration = Duration::from_secs(60);
@@ -49,7 +49,7 @@ impl Api {
         // A node changes quickly after its start.
         let max_age = max_age.min(self.shared.started.elapsed());
         if health.state() == crate::HealthState::Degraded {
-            let is_unreadable = |problem: &Problem<_>| {
+            let is_unreadable = |problem: &Problem| {
                 matches!(problem.downcast_ref(), Some(PinProblem::Unreadable(_)))
             };
             health
@@ -62,7 +62,7 @@ impl Api {
         });
         let unreachable: Vec<String> = unreachable.collect();
         let is_alone = unreachable.is_empty() && self.node.contacts().await?.is_empty();
-        let describe = |problem: &Problem<QuicAddress>| {
+        let describe = |problem: &Problem| {
             if let Problem::Unreachable(node) = problem
                 && let Some(name) = self.node.members().name_of(node.contact.id)
             {
@@ -130,12 +130,7 @@ impl Api {
         latest.borrow().clone().map(|(health, _)| health)
     }
 
-    fn remedy(
-        &self,
-        problem: &Problem<QuicAddress>,
-        is_alone: bool,
-        has_unreachable: bool,
-    ) -> String {
+    fn remedy(&self, problem: &Problem, is_alone: bool, has_unreachable: bool) -> String {
         if let Some(problem) = problem.downcast_ref() {
             return self.pin_remedy(problem).to_owned();
         }
@@ -205,6 +200,7 @@ impl Api {
                 "start or add nodes that hold copies, or raise their --max-storage; 'kad-node file pin \
                  ls' shows the copies of each file"
             }
+            _ => "'kad-node pin ls' shows the state of each pin",
         }
     }
 }

@@ -7,9 +7,9 @@ use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
 
 use crate::api::ApiOptions;
-use crate::{IgnoredAddress, Mode, ModePolicy, Node, NodeError, Scope};
+use crate::{AppNode, IgnoredAddress, Mode, ModePolicy, NodeError, Scope};
 
-pub(super) async fn warnings(node: &Node) -> Result<Vec<String>, NodeError> {
+pub(super) async fn warnings(node: &AppNode) -> Result<Vec<String>, NodeError> {
     let mut warnings = Vec::new();
     if node.network_kind().is_trusted() && !node.is_member() {
         let contacts = node.contacts().await?;
@@ -31,7 +31,7 @@ pub(super) async fn warnings(node: &Node) -> Result<Vec<String>, NodeError> {
 
 impl ApiOptions {
     /// Why the node is in its mode, and how to change that.
-    pub(super) fn mode_reason(&self, node: &Node) -> String {
+    pub(super) fn mode_reason(&self, node: &AppNode) -> String {
         let candidates = node.reachability().unwrap_or_default().candidates;
         let verified = candidates
             .iter()
@@ -63,7 +63,7 @@ impl ApiOptions {
 }
 
 /// How the other members reach this member.
-fn member_paths(node: &Node) -> String {
+fn member_paths(node: &AppNode) -> String {
     let members = node.members().certificates().into_iter();
     let paths = members.filter_map(|member| node.path_to(member.id()));
     let (relayed, direct): (Vec<_>, Vec<_>) = paths.partition(|path| path.relay.is_some());

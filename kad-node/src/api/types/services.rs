@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Lifetime, Problem};
-pub use crate::services::{Naming, ServiceState};
+use crate::services;
 
 /// The value of the `Upgrade` header of a request that opens a tunnel.
 pub const TUNNEL_PROTOCOL: &str = "kad-tunnel";
@@ -68,6 +68,58 @@ pub struct Service {
     pub state: ServiceState,
     /// The details of a service of this node.
     pub local: Option<LocalService>,
+}
+
+/// What the name of a service means without a member. `NAME@MEMBER` always leads to that member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Naming {
+    /// The name leads to this member alone.
+    Exclusive,
+    /// The name leads to any of the members that share it.
+    Shared,
+    /// The name is left to other members, and callers have to name this member.
+    Qualified,
+}
+
+impl From<services::Naming> for Naming {
+    fn from(naming: services::Naming) -> Self {
+        match naming {
+            services::Naming::Exclusive => Self::Exclusive,
+            services::Naming::Shared => Self::Shared,
+            services::Naming::Qualified => Self::Qualified,
+        }
+    }
+}
+
+/// Whether a service can be used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ServiceState {
+    /// Its target accepts connections.
+    Up,
+    /// Its provider runs, but its target accepts no connections.
+    Down,
+    /// It has reached its limit on connections.
+    Full,
+    /// It does not admit this node.
+    NotAdmitted,
+    /// Its provider has not answered within 3 s.
+    Unreachable,
+}
+
+impl From<services::ServiceState> for ServiceState {
+    fn from(state: services::ServiceState) -> Self {
+        match state {
+            services::ServiceState::Up => Self::Up,
+            services::ServiceState::Down => Self::Down,
+            services::ServiceState::Full => Self::Full,
+            services::ServiceState::NotAdmitted => Self::NotAdmitted,
+            services::ServiceState::Unreachable => Self::Unreachable,
+        }
+    }
 }
 
 /// The definition and the load of a service of this node.

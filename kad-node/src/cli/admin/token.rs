@@ -13,7 +13,7 @@ use crate::cli::failure::Failure;
 use crate::cli::key::random_secret;
 use crate::cli::output::{CommandResult, Output};
 use crate::cli::{daemon, system_service};
-use crate::secrets;
+use crate::unstable::secrets;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

@@ -6,10 +6,10 @@ use std::path::Path;
 
 use zeroize::Zeroizing;
 
-use crate::atomic_file::{self, Existing};
 use crate::cli::failure::Failure;
 use crate::files::Secret;
-use crate::secrets;
+use crate::unstable::atomic_file::{self, Existing};
+use crate::unstable::secrets;
 
 /// The secret, and a byte order mark and white space from an editor.
 const MAX_BYTES: usize = 128;

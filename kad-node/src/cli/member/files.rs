@@ -6,10 +6,10 @@ use zeroize::Zeroizing;
 
 use crate::api::MEMBER_FILE;
 use crate::api::types::Problem;
-use crate::atomic_file::Existing;
 use crate::cli::data_directory::{DataDirectory, user_path};
 use crate::cli::failure::{EXIT_USAGE, Failure};
 use crate::cli::output::warn;
+use crate::files::Existing;
 use crate::members::{JoinFile, MemberError};
 
 const AUTHORITY_FILE: &str = "authority.key";

@@ -6,7 +6,7 @@ use kad_net::WireAddress as _;
 use serde::Serialize;
 
 use super::listeners::HttpAddresses;
-use crate::Node;
+use crate::AppNode;
 use crate::api::types::Mode;
 use crate::cli::bootstrap::Bootstrap;
 use crate::cli::config::{ModeSetting, Settings, given_or};
@@ -35,7 +35,7 @@ struct Started {
 }
 
 pub(super) fn announce(
-    node: &Node,
+    node: &AppNode,
     settings: &Settings,
     data: Option<&DataDirectory>,
     http: HttpAddresses,

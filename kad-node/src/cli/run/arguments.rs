@@ -285,9 +285,6 @@ impl Args {
         if let Some(bytes) = settings.max_storage {
             builder = builder.max_storage(bytes);
         }
-        if let Some(period) = settings.undo_period {
-            builder = builder.undo_period(period);
-        }
         if self.temporary {
             builder = builder.temporary(true);
         }

@@ -16,7 +16,7 @@ use crate::cli::format::counted;
 use crate::cli::progress::Progress;
 use crate::cli::untrusted::Untrusted;
 use crate::files::{self, GetFileOptions, PutFileOptions};
-use crate::{DEFAULT_LIFETIME, KvOptions, Node, PutOptions};
+use crate::{AppNode, DEFAULT_LIFETIME, KvOptions, PutOptions};
 
 /// The demo keeps the file, and the copy that it reads, in memory.
 const MAX_FILE_BYTES: u64 = 1_000_000_000;
@@ -64,7 +64,7 @@ impl Content {
 
     /// Returns the key in the DHT, and a sentence that says where the copies are. It waits for all
     /// copies, as the writer is killed next.
-    pub(super) async fn store(&self, writer: &Node) -> Result<(Key, String), Failure> {
+    pub(super) async fn store(&self, writer: &AppNode) -> Result<(Key, String), Failure> {
         match self {
             Self::Pair { key, value } => {
                 // Without a lifetime, the writer would keep a further copy to renew the pair.
@@ -102,7 +102,7 @@ impl Content {
     }
 
     /// Reads the content from the network, and fails unless it is unchanged.
-    pub(super) async fn verify(&self, reader: &Node, key: Key) -> Result<(), Failure> {
+    pub(super) async fn verify(&self, reader: &AppNode, key: Key) -> Result<(), Failure> {
         let copy = match self {
             Self::Pair { key, .. } => {
                 let pair = reader.kv().get(key).await;

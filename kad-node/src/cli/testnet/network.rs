@@ -12,12 +12,14 @@ use kad_net::WireAddress as _;
 use kad_store::{RedbBackend, RedbConfig};
 use tokio::time::sleep;
 
+use crate::Apps;
 use crate::api::types::Code;
 use crate::cli::daemon;
 use crate::cli::failure::Failure;
 use crate::cli::format::counted;
 use crate::cli::progress::Progress;
-use crate::{Builder, Config, Node, QuicLimits};
+use crate::unstable::Internals;
+use crate::{AppNode, Builder, Config, QuicLimits};
 
 /// Nodes that join, or repair, at a time.
 const PARALLELISM: usize = 8;
@@ -30,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The running nodes. The first node is the bootstrap node, and is never killed.
 pub(super) struct Network {
-    nodes: Vec<Node>,
+    nodes: Vec<AppNode>,
 }
 
 /// The copies of each record.
@@ -49,13 +51,11 @@ impl Network {
     /// `stores`, or else in memory.
     pub(super) async fn start(count: usize, stores: Option<&Path>) -> Result<Self, Failure> {
         let bar = Progress::items("starting nodes", count);
-        let mut nodes = vec![builder(0, stores)?.spawn().await?];
+        let mut nodes = vec![Apps::new().spawn(builder(0, stores)?).await?];
         let bootstrap = address(&nodes[0]);
         let joining = (1..count).map(async |number| {
-            let node = builder(number, stores)?
-                .bootstrap(bootstrap)
-                .spawn()
-                .await?;
+            let builder = builder(number, stores)?.bootstrap(bootstrap);
+            let node = Apps::new().spawn(builder).await?;
             node.joined().await?;
             Ok::<_, Failure>(node)
         });
@@ -67,12 +67,12 @@ impl Network {
         Ok(Self { nodes })
     }
 
-    pub(super) fn nodes(&self) -> &[Node] {
+    pub(super) fn nodes(&self) -> &[AppNode] {
         &self.nodes
     }
 
     /// The node that stores the value.
-    pub(super) fn writer(&self) -> &Node {
+    pub(super) fn writer(&self) -> &AppNode {
         &self.nodes[self.nodes.len() - 1]
     }
 
@@ -90,7 +90,11 @@ impl Network {
         let Some(steps) = count.checked_sub(1) else {
             return BTreeSet::new();
         };
-        let mut others = Vec::from_iter(self.nodes[1..self.nodes.len() - 1].iter().map(Node::id));
+        let mut others = Vec::from_iter(
+            self.nodes[1..self.nodes.len() - 1]
+                .iter()
+                .map(|node| node.id()),
+        );
         others.sort_unstable_by_key(|id| id.distance(key));
         let victims = (0..steps).map(|step| others[step * others.len() / steps]);
         victims.chain([self.writer().id()]).collect()
@@ -102,7 +106,7 @@ impl Network {
         &self,
         key: Key,
         victims: &BTreeSet<NodeId>,
-    ) -> Result<Node, Failure> {
+    ) -> Result<AppNode, Failure> {
         let mut candidates = BTreeMap::new();
         for node in self
             .nodes
@@ -126,7 +130,7 @@ impl Network {
         {
             // The node stops sending before it is dropped, so that its peers are not notified. This
             // returns false only without QUIC.
-            let _ = node.blackhole();
+            let _ = Internals::of(&node).blackhole();
         }
     }
 
@@ -205,7 +209,7 @@ impl Network {
 }
 
 /// Does now what a node does once an hour: it pings its contacts, and then runs a repair.
-async fn heal(node: &Node) -> Result<(), Failure> {
+async fn heal(node: &AppNode) -> Result<(), Failure> {
     let contacts = node.contacts().await?;
     // The routing table learns the results.
     join_all(contacts.into_iter().map(|(_, contact)| node.ping(contact))).await;
@@ -247,7 +251,7 @@ pub(super) fn name() -> String {
     format!("testnet-{}", std::process::id())
 }
 
-pub(super) fn address(node: &Node) -> SocketAddr {
+pub(super) fn address(node: &AppNode) -> SocketAddr {
     node.local().address.sockets()[0]
 }
 

@@ -217,7 +217,10 @@ impl Network {
     pub(crate) fn kill(&mut self, percent: u8) {
         let killed = self.nodes.len() * usize::from(percent) / 100;
         for node in self.nodes.split_off(self.nodes.len() - killed) {
-            assert!(node.blackhole(), "QUIC can drop all packets");
+            assert!(
+                kad_node::unstable::Internals::of(&node).blackhole(),
+                "QUIC can drop all packets"
+            );
         }
     }
 

@@ -7,7 +7,8 @@ use std::str::FromStr;
 
 use kad_core::{Key, NodeId, PublicKey};
 use kad_node::files::{ErasureCode, Reference};
-use kad_node::{DenyList, Peer, QuicAddress, mdns_fuzzing};
+use kad_node::unstable::mdns_fuzzing;
+use kad_node::{DenyList, Peer, QuicAddress};
 
 kad_fuzz::target!(seeds, check);
 

@@ -25,7 +25,7 @@ use super::{
     DirectoryError, EntryError, EntryKind, EntryProblem, PackError, Report, Totals, headers,
     spawn_blocking,
 };
-use crate::secrets;
+use kad_dht::unstable::secrets;
 
 /// Pieces that wait for the reader of an archive, 1 MiB in all. Packing pauses while the queue is
 /// full.
@@ -39,7 +39,7 @@ pub struct PackOptions {
     pub align: bool,
     /// Selects subdirectories to omit. Default: none.
     pub skip: fn(&Path) -> bool,
-    /// Whether to omit [files that contain a secret](crate::secrets), such as keys and join files.
+    /// Whether to omit [files that contain a secret](kad_dht::unstable::secrets), such as keys and join files.
     /// Default: `true`. Disable it only for an archive that is stored encrypted.
     pub skip_secrets: bool,
 }

@@ -3,9 +3,11 @@ use std::time::Duration;
 
 use kad_core::Keypair;
 use kad_core::raw::Content;
+use kad_dht::unstable::Environment;
 use kad_store::Limits;
 
 use super::*;
+use crate::files::DEFAULT_UNDO_PERIOD;
 use crate::members::shared_set::entry::Author;
 use crate::members::{self, JoinFile, MAX_PINS_PER_KEY};
 
@@ -14,7 +16,7 @@ struct Member {
     store: Store,
     rules: Rules,
     members: members::State,
-    files: Option<Arc<State>>,
+    files: Arc<State>,
 }
 
 fn join_file(authority: u8, name: &str) -> JoinFile {
@@ -48,12 +50,13 @@ fn removal(member: &str, id: Key) -> Record {
 }
 
 impl Member {
-    fn open(store: Store, has_files: bool) -> Self {
+    fn open(store: Store) -> Self {
         let file = join_file(1, "home");
         let rules = Rules::new(file.network_id(), &file.parameters);
-        let builder = Node::builder().membership(file);
-        let files = has_files.then(|| Arc::new(State::new(&builder).unwrap()));
-        let (_, members) = members::State::new(builder, files.clone().map(|files| files as _));
+        let environment = Environment::default();
+        let files = State::new(Some(&file), None, DEFAULT_UNDO_PERIOD, &environment);
+        let files = Arc::new(files.unwrap());
+        let members = members::State::new(Some(&file), files.clone(), &environment);
         let mut member = Self {
             store,
             rules: rules.clone(),
@@ -91,11 +94,7 @@ impl Member {
 
     fn may_delete(&mut self) -> bool {
         let ask = |meta: &mut Meta<'_>| {
-            let files = self
-                .files
-                .iter()
-                .all(|files| files.may_delete(meta).unwrap());
-            Ok(files && self.members.may_delete(meta)?)
+            Ok(self.files.may_delete(meta)? && self.members.may_delete(meta)?)
         };
         self.store.update_meta(ask).unwrap()
     }
@@ -124,35 +123,19 @@ fn empty_store() -> Store {
 
 #[test]
 fn a_member_deletes_nothing_before_it_has_compared_the_set_and_retained_its_pins() {
-    let mut member = Member::open(empty_store(), true);
+    let mut member = Member::open(empty_store());
     assert!(!member.may_delete());
     member.members.set_current(true);
     assert!(member.may_delete());
     let file = member.receive_pin();
     assert!(!member.may_delete());
-    member.finish_retaining(file);
-    assert!(member.may_delete());
-}
-
-#[test]
-fn a_member_without_files_stops_deleting_at_the_first_pin_and_lists_it_on_restart() {
-    let mut member = Member::open(empty_store(), false);
-    member.members.set_current(true);
-    assert!(member.may_delete());
-    let file = member.receive_pin();
-    assert!(!member.may_delete());
-    member.store.flush().unwrap();
-
-    let mut member = Member::open(member.store, true);
-    member.members.set_current(true);
-    assert!(!member.may_delete(), "the file is not retained yet");
     member.finish_retaining(file);
     assert!(member.may_delete());
 }
 
 #[test]
 fn entries_that_are_changed_unsigned_too_long_or_from_another_network_are_not_stored() {
-    let mut member = Member::open(empty_store(), true);
+    let mut member = Member::open(empty_store());
     let file = Key::default();
     let valid = addition("office", file, "").value();
     let mut values = Vec::new();
@@ -175,7 +158,7 @@ fn entries_that_are_changed_unsigned_too_long_or_from_another_network_are_not_st
 
 #[test]
 fn only_its_owner_removes_a_pin_and_can_do_so_beyond_its_limit_of_entries() {
-    let mut member = Member::open(empty_store(), true);
+    let mut member = Member::open(empty_store());
     let file = Key::default();
     let added = addition("office", file, "first");
     assert!(member.receive(&added));

@@ -8,15 +8,15 @@ use std::pin::pin;
 
 use futures::stream::{self, Stream, TryStreamExt as _};
 use kad_core::{ErrorChain, Key, NodeId};
-use kad_net::WireAddress;
 use kad_store::{Meta, StoreError};
 
 use super::{PinError, PinFilter, Pins};
-use crate::dht::{Check, HolderCount, HolderCounter};
+use crate::AppNode;
 use crate::files::chunk_store::ChunkStore;
 use crate::files::tables::PAGE_SIZE;
 use crate::files::tables::leases::{BY_RECORD, LeaseId, RECORDS};
-use crate::{NetworkKind, Node, NodeError, PutOptions};
+use kad_dht::unstable::{Check, HolderCount, HolderCounter};
+use kad_dht::{NetworkKind, NodeError, PutOptions};
 
 /// The rows of a batch whose chunks are read: 64 MiB.
 const READ_BATCH: usize = 256;
@@ -70,10 +70,10 @@ pub(super) enum Task {
 }
 
 /// One pass over the chunks of some pinned files.
-struct Survey<'a, A> {
-    node: &'a Node<A>,
+struct Survey<'a> {
+    node: &'a AppNode,
     task: Task,
-    counter: HolderCounter<'a, A>,
+    counter: HolderCounter<'a>,
     /// The files by their leases.
     files: HashMap<LeaseId, Key>,
     /// The storing machines that do not answer. They could hold any chunk.
@@ -88,7 +88,7 @@ struct Batch {
     totals: Verified,
 }
 
-impl<A: WireAddress> Pins<'_, A> {
+impl Pins<'_> {
     /// Counts the copies of all chunks of the selected files, in the order of the files' keys. Reads no
     /// chunk. A request of 32 KiB covers 4,096 chunks.
     ///
@@ -163,7 +163,12 @@ impl<A: WireAddress> Pins<'_, A> {
         if files.is_empty() {
             return Ok(Verified::default());
         }
-        let survey = Survey::new(self.node, files, task, self.node.count_unreachable().await?);
+        let survey = Survey::new(
+            self.node,
+            files,
+            task,
+            self.node.internals().count_unreachable().await?,
+        );
         let batches = survey.rows().map_ok(|rows| Box::pin(survey.count(rows)));
         let mut batches = pin!(batches.try_buffer_unordered(PARALLEL_BATCHES));
         let mut files = BTreeMap::new();
@@ -198,9 +203,11 @@ impl FileCopies {
     }
 }
 
-impl<'a, A: WireAddress> Survey<'a, A> {
-    fn new(node: &'a Node<A>, files: Vec<(Key, LeaseId)>, task: Task, unreachable: usize) -> Self {
-        let counter = |check| HolderCounter::new(node, check, node.config().chunk_replicas.max(2));
+impl<'a> Survey<'a> {
+    fn new(node: &'a AppNode, files: Vec<(Key, LeaseId)>, task: Task, unreachable: usize) -> Self {
+        let counter = |check| {
+            HolderCounter::new(node, check, node.internals().config().chunk_replicas.max(2))
+        };
         Self {
             node,
             task,
@@ -229,7 +236,9 @@ impl<'a, A: WireAddress> Survey<'a, A> {
         };
         let node = self.node;
         stream::try_unfold(None, move |after| async move {
-            let rows = node.read_meta(move |meta| read_rows(meta, only, after, limit));
+            let rows = node
+                .internals()
+                .read_meta(move |meta| read_rows(meta, only, after, limit));
             let rows = rows.await?;
             Ok(rows.last().copied().map(|last| (rows, Some(last))))
         })
@@ -238,7 +247,11 @@ impl<'a, A: WireAddress> Survey<'a, A> {
     async fn count(&self, mut rows: Vec<[Key; 2]>) -> Result<Batch, NodeError> {
         rows.retain(|[chunk, lease]| {
             let is_skipped = self.task == Task::CountElsewhere
-                && self.node.reader().has_value(chunk.to_limbs()[0]);
+                && self
+                    .node
+                    .internals()
+                    .reader()
+                    .has_value(chunk.to_limbs()[0]);
             !is_skipped && self.files.contains_key(lease)
         });
         let by_chunk = Vec::from_iter(rows.chunk_by(|[one, _], [other, _]| one == other));
@@ -259,7 +272,8 @@ impl<'a, A: WireAddress> Survey<'a, A> {
     }
 
     fn needs_repair(&self, count: HolderCount) -> bool {
-        let lacks_copies = count.holders < self.node.config().chunk_replicas || count.damaged > 0;
+        let lacks_copies =
+            count.holders < self.node.internals().config().chunk_replicas || count.damaged > 0;
         count.holders > 0 && count.lacking > 0 && lacks_copies
     }
 
@@ -280,7 +294,7 @@ impl<'a, A: WireAddress> Survey<'a, A> {
 
     /// The copies of a file that has only one chunk.
     fn copies_of(&self, key: Key, count: HolderCount) -> FileCopies {
-        let configured = self.node.config().chunk_replicas;
+        let configured = self.node.internals().config().chunk_replicas;
         let least = if count.full > 0 { 2 } else { 1 };
         let wanted = (count.possible() + self.unreachable)
             .max(least)

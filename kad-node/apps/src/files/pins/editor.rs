@@ -9,7 +9,6 @@ use kad_store::{Meta, Put, Store, StoreError};
 use serde::Serialize;
 
 use super::error::PinError;
-use crate::NodeError;
 use crate::files::state::State;
 use crate::files::tables::additions::{
     self, ADDITIONS, AdditionId, AdditionPayload, RemovalPayload,
@@ -20,6 +19,7 @@ use crate::files::tables::{self, FILES, NAMES, PAGE_SIZE, PINS, PinRow, Reason};
 use crate::members::NameOrId;
 use crate::members::shared_set::entry::{Author, Collection, SignedEntry};
 use crate::members::shared_set::quota;
+use kad_dht::NodeError;
 
 /// The additions that one entry replaces, and the additions that one entry removes. Both keep an
 /// entry with a short label below 2 KiB.

@@ -5,14 +5,13 @@ use std::fmt;
 use std::time::Duration;
 
 use kad_core::{Key, NodeId};
-use kad_net::WireAddress;
 use kad_store::Store;
 use tokio::time::{Instant, timeout_at};
 
 use super::copies::{FileCopies, Task};
 use super::{Pin, PinFilter, PinKind, Pins, list};
 use crate::files::tables::{self, FILES, INCOMPLETE, PAGE_SIZE};
-use crate::{ApplicationProblem, HealthState, NetworkKind, NodeError};
+use kad_dht::{ApplicationProblem, HealthState, NetworkKind, NodeError};
 
 /// The longest wait for a member to check the files of new pins.
 const QUICK_PINS: Duration = Duration::from_secs(1);
@@ -21,7 +20,7 @@ const QUICK_PINS: Duration = Duration::from_secs(1);
 const MAX_NAMED: usize = 5;
 
 /// A reason why the pins of a node are not healthy; see
-/// [`Problem::downcast_ref`](crate::Problem::downcast_ref). A file has at most one of these problems.
+/// [`Problem::downcast_ref`](kad_dht::Problem::downcast_ref). A file has at most one of these problems.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PinProblem {
@@ -98,11 +97,11 @@ impl fmt::Display for AffectedFiles {
 
 impl From<PinProblem> for ApplicationProblem {
     fn from(problem: PinProblem) -> Self {
-        Self::new(HealthState::Degraded, problem)
+        kad_dht::unstable::problem(HealthState::Degraded, problem)
     }
 }
 
-impl<A: WireAddress> Pins<'_, A> {
+impl Pins<'_> {
     /// Gives a member a moment to check new and failed files.
     pub(in crate::files) async fn wait_for_new_pins(self) -> Result<(), NodeError> {
         let node = self.node;
@@ -113,7 +112,9 @@ impl<A: WireAddress> Pins<'_, A> {
         node.retry_pins();
         let deadline = Instant::now() + QUICK_PINS;
         while Instant::now() < deadline {
-            let incomplete = node.read_meta(|meta| INCOMPLETE.list(meta, &[], None, 1));
+            let incomplete = node
+                .internals()
+                .read_meta(|meta| INCOMPLETE.list(meta, &[], None, 1));
             if incomplete.await?.is_empty() {
                 break;
             }
@@ -183,7 +184,10 @@ impl<A: WireAddress> Pins<'_, A> {
 
     /// The incomplete files, each with the error of its last download.
     pub(super) async fn incomplete_files(self) -> Result<BTreeMap<Key, Option<String>>, NodeError> {
-        let rows = self.node.read_meta(|meta| INCOMPLETE.list_all(meta, &[]));
+        let rows = self
+            .node
+            .internals()
+            .read_meta(|meta| INCOMPLETE.list_all(meta, &[]));
         let rows = rows.await?.into_iter();
         Ok(rows
             .map(|([key], attempts)| (key, attempts.error))
@@ -202,7 +206,7 @@ impl<A: WireAddress> Pins<'_, A> {
                     .try_for_each(|file| tables::request_check(meta, file))
             })
         };
-        self.node.storage().enqueue(request).await.await
+        self.node.internals().storage().enqueue(request).await.await
     }
 
     /// Describes those of the files that are still pinned; `None` if there are none.
@@ -211,7 +215,7 @@ impl<A: WireAddress> Pins<'_, A> {
             return Ok(None);
         }
         let node = self.node.clone();
-        let affected = self.node.read_meta(move |meta| {
+        let affected = self.node.internals().read_meta(move |meta| {
             let mut count = 0;
             let mut first = Vec::new();
             for key in files {

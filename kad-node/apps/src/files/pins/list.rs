@@ -5,10 +5,10 @@ use std::fmt;
 use std::str::FromStr;
 
 use kad_core::{Key, ParseIdError, UnixTime};
-use kad_net::WireAddress;
 use kad_store::{Meta, StoreError};
 
 use super::{PinError, Pins};
+use crate::AppNode;
 use crate::files::Name;
 use crate::files::tables::additions::FOLLOWED;
 use crate::files::tables::leases::LeaseId;
@@ -17,7 +17,7 @@ use crate::files::tables::{
     FILES, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, names,
 };
 use crate::members::NameOrId;
-use crate::{Node, NodeError};
+use kad_dht::NodeError;
 
 /// The most pins of a page.
 pub const MAX_PAGE: usize = 1000;
@@ -62,7 +62,7 @@ pub enum PinKind {
     Announcement,
     /// A key-value pair.
     Pair,
-    /// A record of an application's [type](crate::RecordType).
+    /// A record of an application's [type](kad_dht::RecordType).
     Typed,
 }
 
@@ -141,7 +141,7 @@ pub struct PinPage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cursor([Key; 2]);
 
-impl<A: WireAddress> Pins<'_, A> {
+impl Pins<'_> {
     /// A page of at most `limit` pins, from 1 to [`MAX_PAGE`]. Reads no record. Before the first
     /// page, a member compares its list with those of the members that answer, for at most 2 s, or
     /// 30 s after its start.
@@ -161,7 +161,7 @@ impl<A: WireAddress> Pins<'_, A> {
         let filter = self.resolve_filter(filter);
         let after = after.map(|after| after.0);
         let limit = limit.clamp(1, MAX_PAGE);
-        let page = self.node.read_meta(move |meta| {
+        let page = self.node.internals().read_meta(move |meta| {
             let rows = match filter {
                 PinFilter::Key(key) => rows_of_key(meta, key, after.map(|[tag, _]| tag), limit + 1),
                 _ => PINS.list_from(meta, &filter.prefix(), after, limit + 1),
@@ -210,7 +210,7 @@ impl<A: WireAddress> Pins<'_, A> {
     ) -> Result<(Vec<Removal>, Option<Key>), NodeError> {
         let filter = self.resolve_filter(filter);
         let oldest = (self.node.now() - self.node.files_state().undo_period).as_secs();
-        let found = self.node.read_meta(move |meta| {
+        let found = self.node.internals().read_meta(move |meta| {
             let of_file = |file| {
                 let mut all = removals::of_file(meta, file)?;
                 all.retain(|removal| {
@@ -260,7 +260,7 @@ impl<A: WireAddress> Pins<'_, A> {
         let Some(owner) = self.local_owner() else {
             return self.contains(key).await;
         };
-        let found = self.node.read_meta(move |meta| {
+        let found = self.node.internals().read_meta(move |meta| {
             for (_, pin) in pins_of_file(meta, key)? {
                 if pin.owner.as_ref() == Some(&owner) || FOLLOWED.has_any(meta, pin.tag())? {
                     return Ok(true);
@@ -274,7 +274,7 @@ impl<A: WireAddress> Pins<'_, A> {
     /// The selected files, each with its lease.
     pub(super) async fn files(self, filter: PinFilter) -> Result<Vec<(Key, LeaseId)>, NodeError> {
         let filter = self.resolve_filter(filter);
-        let files = self.node.read_meta(move |meta| {
+        let files = self.node.internals().read_meta(move |meta| {
             let mut keys = BTreeSet::new();
             match filter {
                 PinFilter::All => {
@@ -299,7 +299,7 @@ impl<A: WireAddress> Pins<'_, A> {
     pub(super) async fn get(self, key: Key, pin: &PinRow) -> Result<Pin, PinError> {
         let node = self.node.clone();
         let tag = pin.tag();
-        let pin = self.node.read_meta(move |meta| {
+        let pin = self.node.internals().read_meta(move |meta| {
             let row = PINS.get(meta, [tag, key])?;
             row.map(|row| describe(meta, &node, key, row)).transpose()
         });
@@ -352,9 +352,9 @@ pub(super) fn label_or_default(
 }
 
 /// A pin with the size and the state of its file.
-pub(super) fn describe<A: WireAddress>(
+pub(super) fn describe(
     meta: &Meta<'_>,
-    node: &Node<A>,
+    node: &AppNode,
     key: Key,
     row: PinRow,
 ) -> Result<Pin, StoreError> {
@@ -382,7 +382,7 @@ pub(super) fn describe<A: WireAddress>(
 }
 
 /// A pin in the state [`PinState::Removed`].
-pub(super) fn describe_removal<A: WireAddress>(node: &Node<A>, removal: Removal) -> Pin {
+pub(super) fn describe_removal(node: &AppNode, removal: Removal) -> Pin {
     let Removal {
         addition, removed, ..
     } = removal;
@@ -396,7 +396,7 @@ pub(super) fn describe_removal<A: WireAddress>(node: &Node<A>, removal: Removal)
 }
 
 /// A pin without a size, in the state [`PinState::Pinned`].
-fn pin_of<A: WireAddress>(node: &Node<A>, key: Key, row: PinRow) -> Pin {
+fn pin_of(node: &AppNode, key: Key, row: PinRow) -> Pin {
     let name = row.name();
     let (kind, label) = match row.reason {
         Reason::Label(label) => (PinKind::File, label),

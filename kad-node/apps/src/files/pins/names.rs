@@ -6,18 +6,17 @@
 use futures::future::select_all;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use kad_core::{Key, QueryError};
-use kad_net::WireAddress;
-use kad_net::quic::QuicAddress;
 use tokio::io::AsyncRead;
 
 use super::secrets::check_secret;
 use super::{PinError, Pins, Queue, Unpinned, is_too_large};
+use crate::AppNode;
 use crate::files::tables::additions::FOLLOWED;
 use crate::files::tables::{FILES, PinRow, names as table};
 use crate::files::{Name, Progress, PutFileOptions, StoredFile};
 use crate::members::shared_set::Collection;
 use crate::members::{NameOrId, ResolveError};
-use crate::{Node, NodeError, PutOptions};
+use kad_dht::{NodeError, PutOptions};
 
 /// The greatest value of `keep`. Without `keep`, only space limits the versions of a name.
 pub const MAX_KEEP: u16 = 1000;
@@ -25,7 +24,7 @@ pub const MAX_KEEP: u16 = 1000;
 /// The value of the record is this prefix and the key in hexadecimal.
 pub(super) const PREFIX: &str = "kad:";
 
-/// The names of a node, as returned by [`Node::names`].
+/// The names of a node, as returned by [`AppNode::names`](crate::AppNode::names).
 ///
 /// Each name has an owner, and only the owner changes it. A name without an owner stands for this
 /// node's own name. If this node has no such name, a read takes the only name with that spelling that
@@ -39,8 +38,10 @@ pub(super) const PREFIX: &str = "kad:";
 /// 3.5 to 7 days after its owner has stopped.
 ///
 /// ```
+/// # mod kad_node { pub use {kad_apps::*, kad_dht::*}; }
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let node = kad_node::Node::builder().listen("127.0.0.1:0".parse()?).spawn().await?;
+/// let builder = kad_node::Node::builder().listen("127.0.0.1:0".parse()?);
+/// let node = kad_node::Apps::new().spawn(builder).await?;
 /// let name = "notes".parse()?;
 /// node.names().put(&name, &b"first"[..], Default::default(), |_| ()).await?;
 /// let (second, _) = node.names().put(&name, &b"second"[..], Default::default(), |_| ()).await?;
@@ -52,12 +53,12 @@ pub(super) const PREFIX: &str = "kad:";
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct Names<'a, A = QuicAddress> {
-    pub(super) pins: Pins<'a, A>,
+pub struct Names<'a> {
+    pub(super) pins: Pins<'a>,
     allows_empty: bool,
 }
 
-impl<A: Clone> Copy for Names<'_, A> {}
+impl Copy for Names<'_> {}
 
 /// A version of a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,16 +72,16 @@ pub struct Version {
     pub key: Key,
 }
 
-impl<A: WireAddress> Node<A> {
+impl AppNode {
     /// Publishes, resolves and follows names.
     #[must_use]
-    pub fn names(&self) -> Names<'_, A> {
+    pub fn names(&self) -> Names<'_> {
         self.pins().names()
     }
 }
 
-impl<'a, A: WireAddress> Names<'a, A> {
-    pub(super) const fn new(pins: Pins<'a, A>) -> Self {
+impl<'a> Names<'a> {
+    pub(super) const fn new(pins: Pins<'a>) -> Self {
         Self {
             pins,
             allows_empty: false,
@@ -128,7 +129,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
         mut reader: impl AsyncRead + Unpin + Send,
         options: PutFileOptions,
         mut progress: impl FnMut(Progress) + Send,
-    ) -> Result<(StoredFile<A>, Version), PinError> {
+    ) -> Result<(StoredFile, Version), PinError> {
         Box::pin(self.put_version(name, &mut reader, options, &mut progress)).await
     }
 
@@ -138,7 +139,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
         reader: &mut (dyn AsyncRead + Unpin + Send),
         options: PutFileOptions,
         progress: &mut (dyn FnMut(Progress) + Send),
-    ) -> Result<(StoredFile<A>, Version), PinError> {
+    ) -> Result<(StoredFile, Version), PinError> {
         let pins = self.pins;
         let node = pins.node;
         let name = self.prepare_write(name).await?;
@@ -200,7 +201,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
     /// [restored](Pins::restore).
     ///
     /// Call it only for a version that has all its content and [all its
-    /// copies](crate::CopyCount::is_complete), or the loss of one machine may leave no good version.
+    /// copies](kad_dht::CopyCount::is_complete), or the loss of one machine may leave no good version.
     ///
     /// # Errors
     /// [`PinError::Keep`], [`PinError::NotOwner`], [`PinError::NotPinned`] if `newest` is not a
@@ -327,7 +328,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
     /// it is this node's own name.
     ///
     /// # Errors
-    /// [`PinError::Owner`]. The errors of the stream are those of [`Node::watch`].
+    /// [`PinError::Owner`]. The errors of the stream are those of [`Node::watch`](kad_dht::Node::watch).
     pub fn watch(
         self,
         name: &Name,
@@ -466,7 +467,9 @@ impl<'a, A: WireAddress> Names<'a, A> {
         }
         let name = name.clone();
         let node = self.pins.node;
-        let known = node.read_meta(move |meta| table::with_spelling(meta, &name));
+        let known = node
+            .internals()
+            .read_meta(move |meta| table::with_spelling(meta, &name));
         let mut known = known.await?;
         if known.contains(&exact) {
             return Ok(exact);
@@ -483,7 +486,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let name = self.select(name).await?;
         let node = self.pins.node.clone();
         let is_mirrored = !node.is_member() && !self.is_own(&name);
-        let current = self.pins.node.read_meta(move |meta| {
+        let current = self.pins.node.internals().read_meta(move |meta| {
             for (file, pin) in table::versions(meta, &name, &|id| node.members().is_revoked(id))? {
                 if !is_mirrored || table::was_complete(meta, file)? {
                     return Ok(Some(version_of(&name, file, &pin)));
@@ -502,6 +505,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let versions = self
             .pins
             .node
+            .internals()
             .read_meta(move |meta| table::versions(meta, &name, &is_revoked));
         versions.await
     }
@@ -518,7 +522,11 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let Some(Version { key, .. }) = self.current(name).await? else {
             return Ok(false);
         };
-        let file = self.pins.node.read_meta(move |meta| FILES.get(meta, [key]));
+        let file = self
+            .pins
+            .node
+            .internals()
+            .read_meta(move |meta| FILES.get(meta, [key]));
         Ok(file.await?.is_some_and(|file| file.bytes != Some(0)))
     }
 
@@ -536,6 +544,7 @@ impl<'a, A: WireAddress> Names<'a, A> {
         let seq = self
             .pins
             .node
+            .internals()
             .read_meta(move |meta| table::next_seq(meta, &name, file, published, &is_revoked));
         seq.await
     }
@@ -544,18 +553,25 @@ impl<'a, A: WireAddress> Names<'a, A> {
     async fn followed(self, name: &Name) -> Result<Option<bool>, NodeError> {
         let tag = table::tag(name);
         let node = self.pins.node;
-        node.read_meta(move |meta| FOLLOWED.get(meta, [tag])).await
+        node.internals()
+            .read_meta(move |meta| FOLLOWED.get(meta, [tag]))
+            .await
     }
 
     async fn set_followed(self, name: &Name, is_local: Option<bool>) -> Result<(), NodeError> {
         let tag = table::tag(name);
-        let updated = self.pins.node.storage().update_meta(move |meta| {
-            match is_local {
-                Some(is_local) => FOLLOWED.insert(meta, [tag], &is_local),
-                None => FOLLOWED.remove(meta, [tag]),
-            }
-            Ok(())
-        });
+        let updated = self
+            .pins
+            .node
+            .internals()
+            .storage()
+            .update_meta(move |meta| {
+                match is_local {
+                    Some(is_local) => FOLLOWED.insert(meta, [tag], &is_local),
+                    None => FOLLOWED.remove(meta, [tag]),
+                }
+                Ok(())
+            });
         updated.await
     }
 }

@@ -12,20 +12,20 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::stream::{self, Stream, TryStreamExt as _};
 use kad_core::{ErrorChain, Key, UnixTime};
-use kad_net::WireAddress;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{MAX_PAGE, PinError, PinFilter, PinKind, upkeep};
-use crate::dht::tasks::TaskGuard;
+use crate::AppNode;
 use crate::files::Name;
 use crate::files::lease::Lease;
 use crate::files::tables::leases::{Ending, UNOWNED};
 use crate::files::tables::{Attempts, FILES, INCOMPLETE, NAMES, PAGE_SIZE};
 use crate::table::Table;
-use crate::{Node, NodeError, WatchOptions};
+use kad_dht::unstable::TaskGuard;
+use kad_dht::{NodeError, WatchOptions};
 
 /// Downloads that run or wait for their turn. Further files wait in the store.
 const MAX_DOWNLOADS: usize = 32;
@@ -58,7 +58,7 @@ const COUNT_PAUSE_FACTOR: u32 = 10;
 type Downloads = JoinSet<Result<(), NodeError>>;
 
 /// Runs until it is dropped.
-pub(crate) async fn run<A: WireAddress>(node: Node<A>) {
+pub(crate) async fn run(node: AppNode) {
     // If joining fails, the downloads report that.
     let _ = node.joined().await;
     let names = async {
@@ -71,10 +71,10 @@ pub(crate) async fn run<A: WireAddress>(node: Node<A>) {
     tokio::join!(complete_pins(&node), names, count_copies(&node));
 }
 
-async fn complete_pins<A: WireAddress>(node: &Node<A>) -> Infallible {
+async fn complete_pins(node: &AppNode) -> Infallible {
     let mut downloads = JoinSet::new();
     let mut checked_rebuilds = 0;
-    let mut row_changes = node.storage().row_changes();
+    let mut row_changes = node.internals().storage().row_changes();
     loop {
         row_changes.mark_unchanged();
         let round = async {
@@ -116,7 +116,7 @@ fn collect_downloads(downloads: &mut Downloads) -> Result<(), NodeError> {
 }
 
 /// Warns of an error of the store, unless the store has reported that it fails as a whole.
-fn log_failure<A: WireAddress>(node: &Node<A>, error: &NodeError) {
+fn log_failure(node: &AppNode, error: &NodeError) {
     if matches!(error, NodeError::Store(_)) && node.store_error().is_none() {
         tracing::warn!(error = %ErrorChain(&error), "pins and names cannot be read or saved; the node keeps trying");
     } else {
@@ -125,11 +125,8 @@ fn log_failure<A: WireAddress>(node: &Node<A>, error: &NodeError) {
 }
 
 /// Lets the downloads check all pinned files if the database has lost commits since the last check.
-async fn check_after_rebuild<A: WireAddress>(
-    node: &Node<A>,
-    checked: &mut u64,
-) -> Result<(), NodeError> {
-    let rebuilds = node.storage().stats().rebuilds;
+async fn check_after_rebuild(node: &AppNode, checked: &mut u64) -> Result<(), NodeError> {
+    let rebuilds = node.internals().storage().stats().rebuilds;
     if rebuilds > *checked {
         node.pins().check_all().await?;
         *checked = rebuilds;
@@ -138,7 +135,7 @@ async fn check_after_rebuild<A: WireAddress>(
 }
 
 /// Releases the leases without a pinned file that no task uses.
-async fn release_leases<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError> {
+async fn release_leases(node: &AppNode) -> Result<(), NodeError> {
     let mut unowned = pin!(rows(node, &UNOWNED));
     while let Some(([id], _)) = unowned.try_next().await? {
         if let Some(lease) = Lease::try_lock(node, id) {
@@ -149,7 +146,7 @@ async fn release_leases<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError>
 }
 
 /// Releases the leases of removed files, and waits for those that another task is releasing.
-pub(super) async fn release_removed<A: WireAddress>(node: &Node<A>) -> Result<(), NodeError> {
+pub(super) async fn release_removed(node: &AppNode) -> Result<(), NodeError> {
     let mut unowned = pin!(rows(node, &UNOWNED));
     while let Some(([id], ending)) = unowned.try_next().await? {
         if ending != Ending::Upload {
@@ -160,16 +157,13 @@ pub(super) async fn release_removed<A: WireAddress>(node: &Node<A>) -> Result<()
 }
 
 /// Returns the time until the next failed download is due.
-async fn start_downloads<A: WireAddress>(
-    node: &Node<A>,
-    downloads: &mut Downloads,
-) -> Result<Duration, NodeError> {
+async fn start_downloads(node: &AppNode, downloads: &mut Downloads) -> Result<Duration, NodeError> {
     let mut next_retry = Duration::MAX;
     let mut incomplete = pin!(rows(node, &INCOMPLETE));
     while let Some(([key], attempts)) = incomplete.try_next().await? {
         let retry_before = *node.files_state().retry_before.borrow();
         if let Some(due) = postponed_until(&attempts, retry_before, node.now()) {
-            next_retry = next_retry.min(node.environment().until(due));
+            next_retry = next_retry.min(node.internals().environment().until(due));
             continue;
         }
         while downloads.len() >= MAX_DOWNLOADS {
@@ -208,11 +202,7 @@ fn postponed_until(attempts: &Attempts, retry_before: UnixTime, now: UnixTime) -
     (failed_at..due).contains(&now).then_some(due)
 }
 
-async fn download<A: WireAddress>(
-    node: &Node<A>,
-    key: Key,
-    before: Attempts,
-) -> Result<(), NodeError> {
+async fn download(node: &AppNode, key: Key, before: Attempts) -> Result<(), NodeError> {
     let pins = node.pins();
     let Some(lease) = pins
         .lease_of(key)
@@ -241,9 +231,9 @@ async fn download<A: WireAddress>(
 }
 
 /// Runs one task for each followed name.
-async fn follow_names<A: WireAddress>(node: &Node<A>) -> Infallible {
+async fn follow_names(node: &AppNode) -> Infallible {
     let mut tasks = BTreeMap::<Key, TaskGuard>::new();
-    let mut row_changes = node.storage().row_changes();
+    let mut row_changes = node.internals().storage().row_changes();
     loop {
         row_changes.mark_unchanged();
         let mut changed_pins = node.files_state().changed_pins.subscribe();
@@ -257,7 +247,8 @@ async fn follow_names<A: WireAddress>(node: &Node<A>) -> Infallible {
             for (key, name) in names {
                 tasks.entry(key).or_insert_with(|| {
                     TaskGuard::spawn(
-                        node.tasks()
+                        node.internals()
+                            .tasks()
                             .finite("followed name", follow(node.clone(), key, name)),
                     )
                 });
@@ -280,7 +271,7 @@ async fn follow_names<A: WireAddress>(node: &Node<A>) -> Infallible {
 
 /// Updates a name after each change of its record, and again while a version is incomplete or the
 /// update fails.
-async fn follow<A: WireAddress>(node: Node<A>, key: Key, name: Name) {
+async fn follow(node: AppNode, key: Key, name: Name) {
     let is_complete = || async { matches!(node.names().is_fetching(&name).await, Ok(false)) };
     let mut changes = node.watch(key, WatchOptions::default());
     let mut delay = Duration::MAX;
@@ -303,8 +294,8 @@ async fn follow<A: WireAddress>(node: Node<A>, key: Key, name: Name) {
 }
 
 /// Makes the pins and the records of this node's own names agree.
-async fn publish_names<A: WireAddress>(node: &Node<A>) -> Infallible {
-    let mut row_changes = node.storage().row_changes();
+async fn publish_names(node: &AppNode) -> Infallible {
+    let mut row_changes = node.internals().storage().row_changes();
     let mut next_full_round = Instant::now();
     loop {
         row_changes.mark_unchanged();
@@ -339,13 +330,15 @@ async fn publish_names<A: WireAddress>(node: &Node<A>) -> Infallible {
 
 /// A count that misses copies starts a repair. A storing node among one's own machines needs no
 /// count, because a peer that has lost records compares its store with this node's.
-async fn count_copies<A: WireAddress>(node: &Node<A>) -> Infallible {
+async fn count_copies(node: &AppNode) -> Infallible {
     let mut pause = COUNT_INTERVAL_PER_CONTACT;
-    let mut row_changes = node.storage().row_changes();
+    let mut row_changes = node.internals().storage().row_changes();
     loop {
         sleep(pause).await;
         row_changes.mark_unchanged();
-        let files = node.read_meta(|meta| FILES.list(meta, &[], None, 1));
+        let files = node
+            .internals()
+            .read_meta(|meta| FILES.list(meta, &[], None, 1));
         if files.await.is_ok_and(|files| files.is_empty()) {
             // The node has the sender.
             let _ = row_changes.changed().await;
@@ -358,7 +351,7 @@ async fn count_copies<A: WireAddress>(node: &Node<A>) -> Infallible {
         let is_compared = node.is_storing() && node.network_kind().is_trusted();
         if !is_compared {
             // The next count makes up for a failure.
-            let _ = node.count(true).await;
+            let _ = node.internals().count_republished().await;
         }
         pause = (COUNT_INTERVAL_PER_CONTACT * stats.core.contacts.max(1) as u32)
             .max(began.elapsed() * COUNT_PAUSE_FACTOR);
@@ -366,12 +359,13 @@ async fn count_copies<A: WireAddress>(node: &Node<A>) -> Infallible {
 }
 
 /// All rows of a table, read page by page.
-fn rows<A: WireAddress, V: Serialize + DeserializeOwned + Send + Sync>(
-    node: &Node<A>,
+fn rows<V: Serialize + DeserializeOwned + Send + Sync>(
+    node: &AppNode,
     table: &'static Table<1, V>,
 ) -> impl Stream<Item = Result<([Key; 1], V), NodeError>> + Send {
     let pages = stream::try_unfold(None, move |after| async move {
         let page = node
+            .internals()
             .read_meta(move |meta| table.list(meta, &[], after, PAGE_SIZE))
             .await?;
         let last = page.last().map(|(key, _)| *key);

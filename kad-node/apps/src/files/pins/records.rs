@@ -5,7 +5,6 @@
 
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_core::{ErrorChain, Key, QueryError, UnixTime};
-use kad_net::WireAddress;
 use kad_store::{Meta, Store, StoreError};
 
 use super::editor::{EditError, Editor};
@@ -16,9 +15,9 @@ use crate::files::tables::{
     self, INCOMPLETE, NAMES, NameRow, PinRow, Reason, additions, names as table,
 };
 use crate::members::NameOrId;
-use crate::{Change, MutableOptions, NodeError, PutOptions, WatchOptions};
+use kad_dht::{Change, MutableOptions, NodeError, PutOptions, WatchOptions};
 
-impl<A: WireAddress> Names<'_, A> {
+impl Names<'_> {
     /// The key of the record of a name, which belongs to this node unless it has another id.
     pub(super) fn record_key(self, name: &Name) -> Key {
         match name.owner() {
@@ -30,7 +29,9 @@ impl<A: WireAddress> Names<'_, A> {
     pub(super) async fn row(self, name: &Name) -> Result<Option<NameRow>, NodeError> {
         let key = self.record_key(name);
         let node = self.pins.node;
-        node.read_meta(move |meta| NAMES.get(meta, [key])).await
+        node.internals()
+            .read_meta(move |meta| NAMES.get(meta, [key]))
+            .await
     }
 
     /// Reads the record of a name from its holders, and returns its version and its expiry.
@@ -71,7 +72,7 @@ impl<A: WireAddress> Names<'_, A> {
     pub(super) fn mark_unpublished(
         self,
         name: &Name,
-    ) -> impl FnOnce(&mut Editor<'_>) -> Result<(), EditError> + Send + use<A> {
+    ) -> impl FnOnce(&mut Editor<'_>) -> Result<(), EditError> + Send + use<> {
         let key = self.record_key(name);
         let row = NameRow {
             is_unpublished: true,
@@ -104,15 +105,12 @@ impl<A: WireAddress> Names<'_, A> {
         }
         let name = &version.name;
         let value = version.value();
-        let options = MutableOptions {
-            put: options.pin(true).ttl(node.rules().max_lifetime),
-            seq: Some(version.seq),
-            expected: None,
-        };
+        let put = options.pin(true).ttl(node.rules().max_lifetime);
+        let options = MutableOptions::default().put(put).seq(version.seq);
         let write = || node.put_mutable(node.keypair(), name.salt().as_bytes(), &value, options);
         if let Err(error) = write().await {
             tracing::debug!(%name, error = %ErrorChain(&error), "a name could not be written; retrying");
-            tokio::time::sleep(2 * node.config().tuning.rewrite_interval).await;
+            tokio::time::sleep(2 * node.internals().config().tuning.rewrite_interval).await;
             write().await?;
         }
         self.set_row(name, Some(NameRow::new(name.clone()))).await
@@ -242,7 +240,9 @@ impl<A: WireAddress> Names<'_, A> {
     pub(super) async fn is_fetching(self, name: &Name) -> Result<bool, NodeError> {
         let name = name.clone();
         let node = self.pins.node;
-        let file = node.read_meta(move |meta| fetched_version(meta, &name));
+        let file = node
+            .internals()
+            .read_meta(move |meta| fetched_version(meta, &name));
         Ok(file.await?.is_some())
     }
 
@@ -294,7 +294,7 @@ impl<A: WireAddress> Names<'_, A> {
                 Ok(())
             })
         };
-        node.storage().shrink(update).await?;
+        node.internals().storage().shrink(update).await?;
         node.files_state().on_pin_changed(key);
         Ok(())
     }

@@ -1,18 +1,18 @@
 //! The rule that one secret reads all versions of an encrypted name.
 
 use kad_core::QueryError;
-use kad_net::WireAddress;
 
 use super::PinError;
+use crate::AppNode;
 use crate::files::{GetFileError, Name, Reference, Secret};
-use crate::{Node, NodeError};
+use kad_dht::NodeError;
 
 /// Refuses a new version without the secret of the current version. Otherwise a nightly backup
 /// could replace all versions that the saved secret reads, or publish their content.
 ///
 /// `name` includes its owner.
-pub(super) async fn check_secret<A: WireAddress>(
-    node: &Node<A>,
+pub(super) async fn check_secret(
+    node: &AppNode,
     name: &Name,
     secret: Option<&Secret>,
 ) -> Result<(), PinError> {

@@ -4,17 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kad_core::{Key, Keypair, UnixTime};
-use kad_net::WireAddress;
 use kad_store::{Meta, Store, StoreError};
 use tokio::time::{Instant, sleep};
 
 use super::{Pin, PinError, PinFilter, PinState, Pins, Queue, list, pinner};
-use crate::NodeError;
 use crate::files::tables::leases::Ending;
 use crate::files::tables::removals::{self, Addition, Removal};
 use crate::files::tables::{PAGE_SIZE, PinRow, additions};
 use crate::files::{Name, Progress};
 use crate::members::{MemberName, NameOrId};
+use kad_dht::NodeError;
 
 /// The longest wait for the holders of restored files to serve them again, and the pause between two
 /// checks. A holder needs a further round for each level of index nodes that it lacks.
@@ -50,9 +49,9 @@ pub struct Collected {
     pub pins: Vec<Pin>,
 }
 
-impl<A: WireAddress> Pins<'_, A> {
+impl Pins<'_> {
     /// Undoes the removal of this node's selected pins, and returns them. That is possible for the
-    /// [undo period](crate::Builder::undo_period). A restored name is published or followed again.
+    /// [undo period](crate::Apps::undo_period). A restored name is published or followed again.
     ///
     /// What an earlier key of this member or the authority has removed may be a thief's version. It is
     /// restored only by [`PinFilter::Key`], or with the [authority](Self::authority).
@@ -122,8 +121,8 @@ impl<A: WireAddress> Pins<'_, A> {
     /// A further call corrects a time that was too early or too late.
     ///
     /// The handle needs the [authority](Self::authority). Only removals within the
-    /// [undo period](crate::Builder::undo_period) are undone. The call does not wait for the files:
-    /// [`Node::health`](crate::Node::health) reports any that are lost.
+    /// [undo period](crate::Apps::undo_period) are undone. The call does not wait for the files:
+    /// [`Node::health`](kad_dht::Node::health) reports any that are lost.
     ///
     /// # Errors
     /// [`PinError::NotRevoked`], [`PinError::UnknownTime`], [`PinError::OtherOwner`] without the
@@ -156,7 +155,7 @@ impl<A: WireAddress> Pins<'_, A> {
             mut then,
             mut now,
             later_removed,
-        } = node.read_meta(history).await?;
+        } = node.internals().read_meta(history).await?;
 
         let pins = then.len() as u64;
         let mut restored = 0;
@@ -187,7 +186,7 @@ impl<A: WireAddress> Pins<'_, A> {
         self.add_again(then.into_values().collect()).await?;
 
         let (reader, rows) = (node.clone(), later.clone());
-        let described = node.read_meta(move |meta| {
+        let described = node.internals().read_meta(move |meta| {
             let describe = |(file, pin)| list::describe(meta, &reader, file, pin);
             rows.into_iter().map(describe).collect()
         });
@@ -236,6 +235,7 @@ impl<A: WireAddress> Pins<'_, A> {
         };
         let all = self
             .node
+            .internals()
             .read_meta(move |meta| additions::of_pin(meta, file, &pin));
         Ok(all.await?.pop().map(|(_, addition)| addition))
     }
@@ -255,7 +255,7 @@ impl<A: WireAddress> Pins<'_, A> {
     /// After dropping the future, the node may delete the rest in the background.
     pub async fn collect_garbage(self, is_forced: bool) -> Result<Collected, PinError> {
         let node = self.node;
-        let storage = node.storage();
+        let storage = node.internals().storage();
         if !is_forced {
             self.refresh().await?;
             self.wait_for_new_pins().await?;

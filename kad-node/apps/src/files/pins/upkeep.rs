@@ -4,17 +4,17 @@ use std::convert::Infallible;
 
 use kad_core::Key;
 use kad_core::raw::Event;
-use kad_net::WireAddress;
 
+use crate::AppNode;
 use crate::files::lease::Lease;
 use crate::files::pins::Pins;
 use crate::files::tables::{self as tables, FILES, FileRow, UNRETAINED};
 use crate::files::{GetFileError, Progress};
-use crate::{Node, NodeError};
+use kad_dht::NodeError;
 
 /// Checks failed files again when a member appears, and all files when a storing member no longer
 /// counts, so that parity restores the chunks that have lost their last holder.
-pub(super) async fn follow_holders<A: WireAddress>(node: &Node<A>) -> Infallible {
+pub(super) async fn follow_holders(node: &AppNode) -> Infallible {
     let mut events = node.events();
     let mut known = Vec::new();
     loop {
@@ -35,18 +35,19 @@ pub(super) async fn follow_holders<A: WireAddress>(node: &Node<A>) -> Infallible
     }
 }
 
-impl<A: WireAddress> Pins<'_, A> {
+impl Pins<'_> {
     /// Makes one attempt to do this member's part for a pinned file, and returns the size of the
     /// file. A member that stores nothing also lists the chunks, so that its health covers them.
     pub(super) async fn maintain(
         self,
         key: Key,
         file: FileRow,
-        lease: &Lease<'_, A>,
+        lease: &Lease<'_>,
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<Result<u64, GetFileError>, NodeError> {
         let is_unretained = self
             .node
+            .internals()
             .read_meta(move |meta| UNRETAINED.has_any(meta, key));
         if file.bytes.is_none() || is_unretained.await? {
             let retained = lease.retain_file(key).await;
@@ -54,7 +55,7 @@ impl<A: WireAddress> Pins<'_, A> {
             // records.
             if retained.is_ok() || file.bytes.is_none() {
                 let check = lease.loss_check();
-                let finished = self.node.storage().update_meta(move |meta| {
+                let finished = self.node.internals().storage().update_meta(move |meta| {
                     if FILES.get(meta, [key])? == Some(file) {
                         UNRETAINED.remove(meta, [key]);
                     }
@@ -77,6 +78,7 @@ impl<A: WireAddress> Pins<'_, A> {
         let mut after = None;
         while let Some(last) = self
             .node
+            .internals()
             .storage()
             .update_meta(move |meta| tables::mark_incomplete(meta, after))
             .await?

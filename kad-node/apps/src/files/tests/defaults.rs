@@ -12,7 +12,7 @@ fn plan() -> Plan {
     }
 }
 
-async fn store(map: &Map, bytes: &[u8]) -> StoredFile<u32> {
+async fn store(map: &Map, bytes: &[u8]) -> StoredFile {
     let options = PutFileOptions::default();
     let stored = put::store(map, plan(), options, None, Pipe(bytes), |_| ()).await;
     stored.unwrap()

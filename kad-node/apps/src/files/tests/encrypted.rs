@@ -6,7 +6,7 @@ use super::super::Secret;
 use super::super::encryption::SaltedSecret;
 use super::super::encryption::tests::secret;
 use super::*;
-use crate::dht::environment::Environment;
+use kad_dht::unstable::Environment;
 
 /// Bytes of an encrypted chunk, half of them its authentication tag.
 const CHUNK_BYTES: u64 = 32;
@@ -22,7 +22,7 @@ fn plan(parallel: usize) -> Plan {
     }
 }
 
-async fn store(map: &Map, bytes: &[u8], secret: &SaltedSecret) -> StoredFile<u32> {
+async fn store(map: &Map, bytes: &[u8], secret: &SaltedSecret) -> StoredFile {
     let options = plain().encrypt(true);
     let secret = Some(secret.clone());
     let stored = put::store(map, plan(4), options, secret, Pipe(bytes), |_| ()).await;

@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::raw::{QueryStats, ReplicaClass};
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, QueryError, QueryId, UnixTime};
+use kad_core::{Key, QueryError, UnixTime};
 use tokio::time::Instant;
 
-use crate::dht::Renewed;
-use crate::dht::environment::Environment;
-use crate::files::chunk_store::ChunkStore;
-use crate::{CopyCount, NodeError, PutOptions, Stored, Value};
+use crate::files::chunk_store::{ChunkStore, FoundChunk, StoredChunk};
+use kad_dht::unstable::Environment;
+use kad_dht::unstable::Renewed;
+use kad_dht::{CopyCount, NodeError, PutOptions};
 
 /// Clones share their values, their counters and the faults that count down.
 #[derive(Clone, Default)]
@@ -128,12 +128,11 @@ impl Map {
 }
 
 fn copies(copies: usize) -> CopyCount {
-    CopyCount {
-        copies,
-        configured: 1,
-        wanted: 1,
-        ..CopyCount::default()
-    }
+    let mut count = CopyCount::default();
+    count.copies = copies;
+    count.configured = 1;
+    count.wanted = 1;
+    count
 }
 
 fn too_few_copies() -> NodeError {
@@ -144,8 +143,6 @@ fn too_few_copies() -> NodeError {
 }
 
 impl ChunkStore for Map {
-    type Address = u32;
-
     fn environment(&self) -> &Environment {
         &self.environment
     }
@@ -155,7 +152,7 @@ impl ChunkStore for Map {
         content: Content,
         value: &Bytes,
         options: PutOptions,
-    ) -> Result<Stored<u32>, NodeError> {
+    ) -> Result<StoredChunk, NodeError> {
         let _ticket = Ticket::new(self);
         let key = immutable_key(content, value);
         self.wait(key).await;
@@ -172,22 +169,16 @@ impl ChunkStore for Map {
         if options.pin {
             self.pin_own(key)?;
         }
-        Ok(Stored {
+        Ok(StoredChunk {
             key,
-            previous: None,
-            is_superseded: false,
             copies: copies(1),
             holders: Vec::new(),
-            local: true,
-            refused: 0,
-            seq: 0,
             expires: UnixTime::from_secs(1000),
             stats: QueryStats {
                 met_sybil_cluster: self.clustered.contains(&key),
                 requests: 2,
                 ..QueryStats::default()
             },
-            query: QueryId(0),
         })
     }
 
@@ -219,7 +210,7 @@ impl ChunkStore for Map {
         self.space
     }
 
-    async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
+    async fn get(&self, key: Key) -> Result<Option<FoundChunk>, NodeError> {
         let _ticket = Ticket::new(self);
         self.calls.lock().unwrap().gets += 1;
         self.wait(key).await;
@@ -230,7 +221,7 @@ impl ChunkStore for Map {
             return Ok(None);
         }
         let found = self.values.lock().unwrap().get(&key).cloned();
-        Ok(found.map(|(content, bytes)| Value {
+        Ok(found.map(|(content, bytes)| FoundChunk {
             bytes,
             content,
             expires: UnixTime::from_secs(1000),

@@ -23,7 +23,7 @@ fn code() -> ErasureCode {
     ErasureCode::new(10, 6).unwrap()
 }
 
-async fn store(map: &Map, bytes: &[u8]) -> StoredFile<u32> {
+async fn store(map: &Map, bytes: &[u8]) -> StoredFile {
     let options = plain().parity(code());
     let stored = put::store(map, plan(4), options, None, Pipe(bytes), |_| ()).await;
     stored.unwrap()

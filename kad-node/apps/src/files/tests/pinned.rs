@@ -15,12 +15,7 @@ fn plan() -> Plan {
     }
 }
 
-async fn store(
-    map: &Map,
-    encrypted: bool,
-    code: Option<ErasureCode>,
-    length: u64,
-) -> StoredFile<u32> {
+async fn store(map: &Map, encrypted: bool, code: Option<ErasureCode>, length: u64) -> StoredFile {
     let options = plain()
         .encrypt(encrypted)
         .parity(code.map_or(Parity::None, Parity::Code));

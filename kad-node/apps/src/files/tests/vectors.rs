@@ -46,7 +46,7 @@ fn usual() -> Plan {
 }
 
 /// The stored records of a file, in order.
-async fn stored(options: PutFileOptions, bytes: &[u8]) -> (StoredFile<u32>, Vec<(Key, Bytes)>) {
+async fn stored(options: PutFileOptions, bytes: &[u8]) -> (StoredFile, Vec<(Key, Bytes)>) {
     let map = Map::default();
     let given = options.encrypt.then(|| secret(5));
     let stored = put::store(&map, usual(), options, given, bytes, |_| ())

@@ -58,7 +58,6 @@ impl Author {
 
     /// The authority in the name of a member. It certifies its own key for that name, so its entries
     /// are verified like all others.
-    #[cfg(feature = "files")]
     pub(crate) fn of_authority(authority: &Keypair, name: MemberName, rules: &Rules) -> Self {
         Self {
             keypair: authority.clone(),
@@ -68,13 +67,11 @@ impl Author {
     }
 
     /// The id of the key.
-    #[cfg(feature = "files")]
     pub(crate) fn id(&self) -> NodeId {
         self.certificate.id()
     }
 
     /// The member in whose name the key signs.
-    #[cfg(feature = "files")]
     pub(crate) const fn name(&self) -> &MemberName {
         self.certificate.name()
     }
@@ -154,13 +151,11 @@ impl<'a> SignedEntry<'a> {
     }
 
     /// The member in whose name the entry was signed.
-    #[cfg_attr(not(feature = "files"), allow(dead_code, reason = "pins have owners"))]
     pub(crate) const fn owner(&self) -> &MemberName {
         self.certificate.name()
     }
 
     /// Whether the author of a valid entry is the authority, which alone certifies its own key.
-    #[cfg(feature = "files")]
     pub(crate) fn is_by_authority(&self) -> bool {
         self.certificate.is_signed_by(&self.certificate.key())
     }

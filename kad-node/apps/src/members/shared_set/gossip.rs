@@ -13,12 +13,13 @@ use futures::future::select_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::NodeId;
 use kad_core::raw::{Event, Fingerprint, Segment};
-use kad_net::WireAddress;
+use kad_net::quic::QuicAddress;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, sleep};
 
 use super::Collection;
-use crate::{Node, NodeError};
+use crate::AppNode;
+use kad_dht::NodeError;
 
 /// Comparisons at a time. Further contacts wait.
 const MAX_COMPARISONS: usize = 16;
@@ -57,11 +58,11 @@ impl Partner {
 }
 
 /// Runs until the node stops.
-pub(in crate::members) async fn run<A: WireAddress>(node: &Node<A>) {
+pub(in crate::members) async fn run(node: &AppNode) {
     let Err(_stopped) = exchange(node).await;
 }
 
-async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeError> {
+async fn exchange(node: &AppNode) -> Result<Infallible, NodeError> {
     let shared = node.shared();
     let mut events = node.events();
     let mut changes = Collection::EACH.map(|collection| shared.changes(collection));
@@ -69,6 +70,7 @@ async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeErro
     let mut comparisons = FuturesUnordered::new();
     loop {
         let own = node
+            .internals()
             .reader()
             .fingerprint(Segment::SHARED)
             .map_err(|_| NodeError::Stopped)?;
@@ -116,8 +118,8 @@ async fn exchange<A: WireAddress>(node: &Node<A>) -> Result<Infallible, NodeErro
 }
 
 /// Waits until a contact is added, or has a new fingerprint that differs from `own`. Cancel-safe.
-async fn next_news<A: Clone>(
-    events: &mut broadcast::Receiver<Event<A>>,
+async fn next_news(
+    events: &mut broadcast::Receiver<Event<QuicAddress>>,
     partners: &mut BTreeMap<NodeId, Partner>,
     own: Fingerprint,
 ) -> Result<(), NodeError> {

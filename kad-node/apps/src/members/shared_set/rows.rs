@@ -21,10 +21,6 @@ use crate::members::pin_list::PinList;
 /// The prefix of the rows with the entries that could not be read. The key of the entry follows.
 const UNREAD: &[u8] = b"shared/unread/";
 
-/// A row that exists if an addition or a removal of a pin has arrived at a node without a
-/// [`PinList`].
-const HAS_UNREAD_PINS: &str = "shared/unread-pins";
-
 /// A row with the Unix time in seconds at which the first entry of another key has arrived.
 const FIRST_ARRIVAL: &[u8] = b"shared/first-arrival";
 
@@ -36,7 +32,7 @@ const PAGE_SIZE: usize = 1024;
 
 /// Derives rows from the entries, and notifies the tasks of the member.
 pub(in crate::members) struct SharedRows {
-    pins: Option<Arc<dyn PinList>>,
+    pins: Arc<dyn PinList>,
     /// For each collection; changes when a new entry is durable.
     pub(super) changes: [watch::Sender<()>; Collection::EACH.len()],
     /// For each collection, whether it has an entry that waits for its flush.
@@ -47,7 +43,7 @@ pub(in crate::members) struct SharedRows {
 }
 
 impl SharedRows {
-    pub(in crate::members) fn new(pins: Option<Arc<dyn PinList>>) -> Self {
+    pub(in crate::members) fn new(pins: Arc<dyn PinList>) -> Self {
         Self {
             pins,
             changes: Default::default(),
@@ -56,8 +52,8 @@ impl SharedRows {
         }
     }
 
-    pub(in crate::members) fn pins(&self) -> Option<&dyn PinList> {
-        self.pins.as_deref()
+    pub(in crate::members) fn pins(&self) -> &dyn PinList {
+        &*self.pins
     }
 
     /// Reports the entries that were applied since the last call. Call it after a flush.
@@ -71,11 +67,8 @@ impl SharedRows {
 
     /// Whether the list of pins has all pins of the network, as far as the node can know. Otherwise
     /// a pin may need an expired record.
-    pub(in crate::members) fn knows_all_pins(&self, meta: &Meta<'_>) -> Result<bool, StoreError> {
-        if !self.is_current.load(Ordering::Acquire) {
-            return Ok(false);
-        }
-        Ok(meta.get(HAS_UNREAD_PINS.as_bytes())?.is_none())
+    pub(in crate::members) fn knows_all_pins(&self) -> bool {
+        self.is_current.load(Ordering::Acquire)
     }
 
     /// Verifies an entry, and derives its rows. Returns false, and changes nothing, if the entry is
@@ -135,10 +128,10 @@ impl SharedRows {
         if quota::has_space(meta, entry.author(), entry.collection)? {
             return Ok(true);
         }
-        match (entry.collection, &self.pins) {
-            (Some(Collection::Removals), Some(pins)) => pins.removes_a_pin(meta, entry),
-            _ => Ok(false),
+        if entry.collection != Some(Collection::Removals) {
+            return Ok(false);
         }
+        self.pins.removes_a_pin(meta, entry)
     }
 
     /// Applies the entries that an earlier program has stored but could not read, as repair does
@@ -157,12 +150,6 @@ impl SharedRows {
                     if is_read {
                         meta.remove([UNREAD, row].concat());
                     }
-                }
-                if page.is_empty()
-                    && self.pins.is_some()
-                    && meta.get(HAS_UNREAD_PINS.as_bytes())?.is_some()
-                {
-                    meta.remove(HAS_UNREAD_PINS);
                 }
                 Ok(())
             })?;
@@ -190,11 +177,7 @@ impl SharedRows {
             meta.insert(row, value.to_vec());
             return Ok(true);
         }
-        let Some((pins, entry)) = self.pins.as_ref().zip(entry) else {
-            meta.insert(HAS_UNREAD_PINS, Vec::new());
-            return Ok(false);
-        };
-        pins.apply(meta, key, &entry)
+        entry.map_or(Ok(false), |entry| self.pins.apply(meta, key, &entry))
     }
 }
 
@@ -217,7 +200,6 @@ pub(crate) fn list(meta: &Meta<'_>, collection: Collection) -> Result<Vec<Bytes>
 }
 
 /// When the first entry of another key has arrived. All older entries count as arrived since then.
-#[cfg(feature = "files")]
 pub(super) fn first_arrival(meta: &Meta<'_>) -> Result<Option<kad_core::UnixTime>, StoreError> {
     let row = meta.get(FIRST_ARRIVAL)?;
     let seconds = row.and_then(|row| row.first_chunk().copied().map(u64::from_be_bytes));

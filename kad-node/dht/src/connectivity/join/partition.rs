@@ -11,11 +11,13 @@ use std::time::Duration;
 
 use kad_core::raw::Command;
 use kad_core::{Contact, ErrorChain, NodeId, outcome};
-use kad_net::{Transport, WireAddress};
+use kad_net::Transport;
+use kad_net::quic::QuicAddress;
 
-use crate::dht::engine::handle::WeakDriverHandle;
-use crate::dht::environment::Environment;
-use crate::dht::peer::{Peer, identify};
+use crate::engine::handle::WeakDriverHandle;
+use crate::environment::Environment;
+use crate::peer::{Peer, identify};
+use crate::transport::NodeTransport;
 
 /// The interval in which a joined node may ask a bootstrap node; the whole network sends one
 /// request in it on average.
@@ -23,9 +25,9 @@ pub(super) const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Asks a random bootstrap node with the probability above, and joins through it if it belongs to
 /// another partition.
-pub(super) async fn check_for_partition<T: Transport>(
-    transport: &T,
-    engine: &WeakDriverHandle<T::Address>,
+pub(super) async fn check_for_partition(
+    transport: &NodeTransport,
+    engine: &WeakDriverHandle,
     environment: &Environment,
     peers: &[Peer],
 ) {
@@ -46,10 +48,10 @@ pub(super) async fn check_for_partition<T: Transport>(
 
 /// Joins again through a member if it knows unknown nodes near to this one. The request also makes
 /// the two known to each other.
-pub(crate) async fn merge_partitions<A: WireAddress>(
-    engine: &WeakDriverHandle<A>,
+pub(crate) async fn merge_partitions(
+    engine: &WeakDriverHandle,
     own: NodeId,
-    contact: Contact<A>,
+    contact: Contact<QuicAddress>,
 ) {
     let ask = Command::QueryPeer {
         contact: contact.clone(),
@@ -60,7 +62,8 @@ pub(crate) async fn merge_partitions<A: WireAddress>(
     else {
         return;
     };
-    let is_new = |one: &Contact<A>| one.id != own && known.iter().all(|other| other.id != one.id);
+    let is_new =
+        |one: &Contact<QuicAddress>| one.id != own && known.iter().all(|other| other.id != one.id);
     if closer.iter().any(is_new) {
         tracing::debug!(peer = %contact.id, "joining again: a member knows unknown nodes near to this one");
         // After a failure, a later check tries again.

@@ -21,18 +21,21 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use kad_core::Address as _;
 use kad_core::raw::{MAX_SEEDS, Request, Response};
 use kad_core::{Contact, NodeId};
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::reachability::ProbeProgress;
+use kad_net::quic::QuicAddress;
 use kad_net::wire::Codec;
 use kad_net::{Transport, WireAddress};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::dht::connectivity::mode::{Mode, Reachability};
-use crate::dht::environment::Environment;
-use crate::dht::peer::identify_at;
+use crate::connectivity::mode::{Mode, Reachability};
+use crate::environment::Environment;
+use crate::peer::identify_at;
+use crate::transport::NodeTransport;
 
 /// Bootstrap nodes that are dialled for the check: helpers in two address groups.
 pub(super) const INITIAL_BOOTSTRAP_DIALS: usize = 2;
@@ -63,22 +66,22 @@ pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const PROGRESS_FACTOR: u32 = 4;
 
 /// A check that has not run yet.
-pub(crate) struct ReachabilityCheck<A> {
-    pub(crate) reachability: watch::Receiver<Reachability<A>>,
+pub(crate) struct ReachabilityCheck {
+    pub(crate) reachability: watch::Receiver<Reachability>,
     pub(crate) codec: Codec,
     pub(crate) environment: Environment,
     /// The timeout without progress.
     pub(crate) timeout: Duration,
 }
 
-impl<A: WireAddress> ReachabilityCheck<A> {
+impl ReachabilityCheck {
     /// Dials a few more nodes besides `dialled`, and waits until uncontacted nodes have reached
     /// this node. The `saved` contacts of the last run were not contacted yet.
-    pub(super) async fn run<T: Transport<Address = A>>(
+    pub(super) async fn run(
         self,
-        transport: &T,
-        dialled: &[Contact<A>],
-        saved: &[Contact<A>],
+        transport: &NodeTransport,
+        dialled: &[Contact<QuicAddress>],
+        saved: &[Contact<QuicAddress>],
     ) {
         let limit = self.timeout;
         let check = async {
@@ -98,12 +101,12 @@ impl<A: WireAddress> ReachabilityCheck<A> {
 
     /// Asks known nodes for contacts until one answers. Returns the contacted nodes, and the
     /// uncontacted ones.
-    async fn find_peers<T: Transport<Address = A>>(
+    async fn find_peers(
         &self,
-        transport: &T,
-        dialled: &[Contact<A>],
-        saved: &[Contact<A>],
-    ) -> (Vec<Contact<A>>, Vec<Contact<A>>) {
+        transport: &NodeTransport,
+        dialled: &[Contact<QuicAddress>],
+        saved: &[Contact<QuicAddress>],
+    ) -> (Vec<Contact<QuicAddress>>, Vec<Contact<QuicAddress>>) {
         let mut contacted = dialled.to_vec();
         let mut known = Vec::new();
         for contact in dialled.iter().chain(saved).take(INITIAL_DIALS) {
@@ -122,10 +125,10 @@ impl<A: WireAddress> ReachabilityCheck<A> {
 
     /// Dials `more` candidates, and others instead of those that do not answer or cannot help.
     /// Returns whether this node was reached before the timeout.
-    async fn wait<T: Transport<Address = A>>(
+    async fn wait(
         mut self,
-        transport: &T,
-        mut candidates: impl Iterator<Item = Contact<A>>,
+        transport: &NodeTransport,
+        mut candidates: impl Iterator<Item = Contact<QuicAddress>>,
         mut dialled: usize,
         more: usize,
     ) -> bool {
@@ -187,11 +190,11 @@ impl<A: WireAddress> ReachabilityCheck<A> {
     }
 
     /// Asks a node for its contacts near to this one; `None` without an answer.
-    async fn find_node<T: Transport<Address = A>>(
+    async fn find_node(
         &self,
-        transport: &T,
-        contact: &Contact<A>,
-    ) -> Option<Vec<Contact<A>>> {
+        transport: &NodeTransport,
+        contact: &Contact<QuicAddress>,
+    ) -> Option<Vec<Contact<QuicAddress>>> {
         let request = Request::FindNode {
             target: transport.local().id.to_key(),
             peer_record: false,
@@ -212,23 +215,23 @@ impl<A: WireAddress> ReachabilityCheck<A> {
 }
 
 /// Contacts a node; returns whether it answered.
-async fn dial<T: Transport>(transport: &T, contact: Contact<T::Address>) -> bool {
+async fn dial(transport: &NodeTransport, contact: Contact<QuicAddress>) -> bool {
     identify_at(transport, &contact.address).await.is_ok()
 }
 
 /// Whether uncontacted nodes have reached this node.
-fn is_proven<A>(reachability: &Reachability<A>) -> bool {
+fn is_proven(reachability: &Reachability) -> bool {
     let mut candidates = reachability.peer_record.candidates.iter();
     reachability.mode == Mode::Server
         || candidates.any(|candidate| candidate.kind == CandidateKind::Verified)
 }
 
 /// The known contacts that were not contacted, without duplicates.
-fn uncontacted<A>(
+fn uncontacted(
     own: NodeId,
-    dialled: &[Contact<A>],
-    mut known: Vec<Contact<A>>,
-) -> Vec<Contact<A>> {
+    dialled: &[Contact<QuicAddress>],
+    mut known: Vec<Contact<QuicAddress>>,
+) -> Vec<Contact<QuicAddress>> {
     let mut seen: BTreeSet<_> = dialled
         .iter()
         .map(|contact| contact.id)
@@ -248,15 +251,17 @@ fn dial_count(dialled: usize, others: usize) -> Option<usize> {
 
 /// Sorts contacts in new address groups first, and then those with a new IP address. Omits further
 /// contacts with the same IP address.
-fn by_diversity<A: WireAddress>(
-    dialled: &[Contact<A>],
-    others: Vec<Contact<A>>,
-) -> Vec<Contact<A>> {
-    let group = |contact: &Contact<A>| Some(contact.address.groups()?.narrow);
-    let host = |contact: &Contact<A>| Some(contact.address.sockets().first()?.ip().to_canonical());
+fn by_diversity(
+    dialled: &[Contact<QuicAddress>],
+    others: Vec<Contact<QuicAddress>>,
+) -> Vec<Contact<QuicAddress>> {
+    let group = |contact: &Contact<QuicAddress>| Some(contact.address.groups()?.narrow);
+    let host = |contact: &Contact<QuicAddress>| {
+        Some(contact.address.sockets().first()?.ip().to_canonical())
+    };
     let mut groups: BTreeSet<u64> = dialled.iter().filter_map(group).collect();
     let in_new_group =
-        |contact: &Contact<A>| group(contact).is_some_and(|group| groups.insert(group));
+        |contact: &Contact<QuicAddress>| group(contact).is_some_and(|group| groups.insert(group));
     let (mut sorted, mut rest): (Vec<_>, Vec<_>) = others.into_iter().partition(in_new_group);
     let mut hosts: BTreeSet<IpAddr> = dialled.iter().chain(&sorted).filter_map(host).collect();
     rest.retain(|contact| host(contact).is_some_and(|host| hosts.insert(host)));

@@ -1,21 +1,20 @@
 use kad_core::raw::{Command, Event, Finished, QueryStats};
 use kad_core::{Keypair, QueryId, outcome};
-use kad_net::memory::{Conditions, MemoryTransport, Network};
+use kad_net::memory::{Conditions, Network};
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::dht::engine::driver::DriverCommand;
-use crate::dht::engine::handle::DriverHandle;
-
-type Address = <MemoryTransport as Transport>::Address;
+use crate::engine::driver::DriverCommand;
+use crate::engine::handle::DriverHandle;
+use crate::transport::admitting_all;
 
 /// A joiner whose queries the test answers. Uses virtual time.
 struct Fixture {
-    commands: mpsc::Receiver<DriverCommand<Address>>,
-    _engine: DriverHandle<Address>,
+    commands: mpsc::Receiver<DriverCommand>,
+    _engine: DriverHandle,
     table_state: watch::Sender<TableState>,
     network_changes: watch::Sender<()>,
-    reachability: watch::Sender<Reachability<Address>>,
+    reachability: watch::Sender<Reachability>,
     state: watch::Receiver<JoinState>,
     _network: Network,
 }
@@ -47,7 +46,7 @@ fn fixture_in(
     let recent_contacts = remembers_contact.then_some(contact);
     let joiner = Joiner {
         environment: Environment::default(),
-        transport: Arc::new(transport),
+        transport: admitting_all(transport),
         engine: engine.downgrade(),
         peers,
         uses_mdns,
@@ -126,7 +125,7 @@ async fn an_unresponsive_bootstrap_node_does_not_delay_joining_through_another()
     let fixture = fixture(false, false);
     let joiner = Joiner {
         environment: Environment::default(),
-        transport: Arc::new(own),
+        transport: admitting_all(own),
         engine: fixture._engine.downgrade(),
         peers: Vec::new(),
         uses_mdns: false,
@@ -183,7 +182,10 @@ async fn a_new_relay_ends_the_pause_between_attempts() {
     for _ in 0..7 {
         fixture.fail_bootstrap(Duration::ZERO).await;
     }
-    let relay = Contact::new(kad_core::NodeId::default(), ([10, 0, 0, 3], 4000).into());
+    let relay = Contact::new(
+        kad_core::NodeId::default(),
+        "10.0.0.3:4000".parse().unwrap(),
+    );
     fixture
         .reachability
         .send_modify(|now| now.peer_record.relays.push(relay));

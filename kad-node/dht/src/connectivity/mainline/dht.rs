@@ -15,11 +15,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep_until, timeout};
 
-use crate::atomic_file;
-use crate::dht::environment::{Clock, Environment};
-use crate::dht::error::JoinError;
-use crate::dht::peer::{Peer, PeerError};
-use crate::dht::tasks::Tasks;
+use crate::environment::{Clock, Environment};
+use crate::error::JoinError;
+use crate::peer::{Peer, PeerError};
+use crate::tasks::Tasks;
+use crate::unstable::atomic_file;
 
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 

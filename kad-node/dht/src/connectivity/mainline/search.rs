@@ -31,14 +31,14 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::dht::Dht;
 use super::entries::Entries;
 use super::rendezvous::Rendezvous;
-use crate::dht::connectivity::backoff::Backoff;
-use crate::dht::connectivity::join::partition::merge_partitions;
-use crate::dht::connectivity::mode::{Mode, ModePolicy};
-use crate::dht::engine::handle::WeakDriverHandle;
-use crate::dht::engine::join_state::{JoinState, TableState, wait_until};
-use crate::dht::environment::Environment;
-use crate::dht::error::JoinError;
-use crate::dht::peer::identify_at;
+use crate::connectivity::backoff::Backoff;
+use crate::connectivity::join::partition::merge_partitions;
+use crate::connectivity::mode::{Mode, ModePolicy};
+use crate::engine::handle::WeakDriverHandle;
+use crate::engine::join_state::{JoinState, TableState, wait_until};
+use crate::environment::Environment;
+use crate::error::JoinError;
+use crate::peer::identify_at;
 
 /// The longest interval of rounds, less up to a quarter. Holders drop announcements after 30 to 45
 /// minutes.
@@ -78,7 +78,7 @@ const ANNOUNCERS: u64 = 20;
 const MAX_PINGED: usize = 8;
 
 /// The task that searches for members, and announces this node.
-pub(crate) struct Search<A> {
+pub(crate) struct Search {
     pub(crate) dht: Dht,
     pub(crate) environment: Environment,
     pub(crate) rendezvous: Rendezvous,
@@ -91,7 +91,7 @@ pub(crate) struct Search<A> {
     pub(crate) scope: Scope,
     pub(crate) mode_policy: ModePolicy,
     pub(crate) transport: Arc<QuicTransport>,
-    pub(crate) engine: WeakDriverHandle<A>,
+    pub(crate) engine: WeakDriverHandle,
     pub(crate) table_state: watch::Receiver<TableState>,
     pub(crate) join: watch::Sender<JoinState>,
 }
@@ -134,7 +134,7 @@ impl Holder {
     }
 }
 
-impl<A: WireAddress> Search<A> {
+impl Search {
     /// Runs until the node stops. A change of any argument starts a round before its time.
     pub(crate) async fn run(
         self,
@@ -413,7 +413,7 @@ impl<A: WireAddress> Search<A> {
             }
         };
         tracing::debug!(%address, %id, "reached a member through the Mainline DHT");
-        if let Some(contact) = A::from_sockets(&[address]).map(|address| Contact::new(id, address))
+        if let Some(contact) = QuicAddress::new(&[address]).map(|address| Contact::new(id, address))
         {
             if self.is_isolated() {
                 let _ = self.engine.ping(contact).await;

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use kad_net::{Transport, WireAddress as _};
+use kad_net::quic::QuicAddress;
 use tokio::sync::watch;
 
 use super::local_peers::LocalPeer;
-use crate::dht::engine::handle::WeakDriverHandle;
-use crate::dht::engine::join_state::TableState;
-use crate::dht::peer::identify_at;
+use crate::engine::handle::WeakDriverHandle;
+use crate::engine::join_state::TableState;
+use crate::peer::identify_at;
+use crate::transport::NodeTransport;
 
 /// Makes contacts of local peers; tests replace it.
 pub(crate) trait Dial: Send + Sync + 'static {
@@ -16,15 +17,15 @@ pub(crate) trait Dial: Send + Sync + 'static {
     fn dial(&self, peer: LocalPeer) -> impl Future<Output = bool> + Send;
 }
 
-pub(crate) struct Dialer<T: Transport> {
-    pub(crate) transport: Arc<T>,
-    pub(crate) engine: WeakDriverHandle<T::Address>,
+pub(crate) struct Dialer {
+    pub(crate) transport: Arc<NodeTransport>,
+    pub(crate) engine: WeakDriverHandle,
     pub(crate) table_state: watch::Receiver<TableState>,
 }
 
-impl<T: Transport> Dial for Dialer<T> {
+impl Dial for Dialer {
     async fn dial(&self, peer: LocalPeer) -> bool {
-        let Some(address) = T::Address::from_sockets(&peer.addresses) else {
+        let Some(address) = QuicAddress::new(&peer.addresses) else {
             return false;
         };
         let contact = match identify_at(&*self.transport, &address).await {
@@ -61,7 +62,7 @@ mod tests {
         let unresponsive = join(3);
         let (_sender, table_state) = watch::channel(TableState::HasContacts);
         let dialer = Dialer {
-            transport: Arc::new(join(4)),
+            transport: crate::transport::admitting_all(join(4)),
             engine: own.for_tasks().0,
             table_state,
         };

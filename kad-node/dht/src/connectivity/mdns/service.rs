@@ -8,7 +8,7 @@ use kad_core::{NetworkId, NodeId};
 use mdns_sd::{IfKind, Receiver, ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 
 use super::local_peers::LocalPeer;
-use crate::dht::connectivity::mode::Mode;
+use crate::connectivity::mode::Mode;
 
 /// The name of the service.
 const SERVICE: &str = "_nkad._udp.local.";

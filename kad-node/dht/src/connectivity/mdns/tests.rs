@@ -8,9 +8,9 @@ use tokio::sync::{mpsc, watch};
 
 use super::local_peers::LocalPeer;
 use super::{Announcement, Dial, Discovery};
-use crate::dht::connectivity::mode::Mode;
-use crate::dht::engine::join_state::TableState;
-use crate::dht::tasks::Tasks;
+use crate::connectivity::mode::Mode;
+use crate::engine::join_state::TableState;
+use crate::tasks::Tasks;
 
 /// Timeout, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::LIFETIME;
-use crate::dht::connectivity::backoff::Backoff;
+use crate::connectivity::backoff::Backoff;
 
 /// The longest delay after failures; it doubles from the minimum interval.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);

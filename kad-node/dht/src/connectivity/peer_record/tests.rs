@@ -8,7 +8,8 @@ use kad_net::nat::observation::NatMapping;
 use kad_net::nat::reachability::ProbeProgress;
 
 use super::*;
-use crate::dht::connectivity::mode::{Mode, ModePolicy};
+use crate::connectivity::mode::{Mode, ModePolicy};
+use crate::transport::DynTransport;
 use crate::{Builder, DenyList, MutableOptions, Node, NodeAddresses};
 
 /// Timeout, long enough for a busy machine.
@@ -23,7 +24,7 @@ fn keypair(n: u8) -> Keypair {
 }
 
 /// Starts the nth node of a network, which joins through the first.
-async fn node(network: &Network, n: u8, builder: Builder) -> Node<SocketAddr> {
+async fn node(network: &Network, n: u8, builder: Builder) -> Node {
     started(network, n, builder, None).await
 }
 
@@ -32,14 +33,19 @@ async fn started(
     network: &Network,
     n: u8,
     builder: Builder,
-    reachability: Option<watch::Receiver<Reachability<SocketAddr>>>,
-) -> Node<SocketAddr> {
+    reachability: Option<watch::Receiver<Reachability>>,
+) -> Node {
     let transport = network.join(keypair(n).node_id(), address(n));
     let builder = match n {
         1 => builder,
         _ => builder.bootstrap(address(1)),
     };
-    let node = builder.spawn_on(keypair(n), Arc::new(transport), reachability, Vec::new());
+    let node = builder.spawn_on(
+        keypair(n),
+        DynTransport::new(Arc::new(transport)),
+        reachability,
+        Vec::new(),
+    );
     let node = node.await.unwrap();
     if n > 1 {
         node.joined().await.unwrap();
@@ -47,7 +53,7 @@ async fn started(
     node
 }
 
-async fn network(seed: u64) -> (Network, Vec<Node<SocketAddr>>) {
+async fn network(seed: u64) -> (Network, Vec<Node>) {
     let network = Network::new(seed, Conditions::default());
     let mut nodes = Vec::new();
     for n in 1..=4 {
@@ -57,7 +63,7 @@ async fn network(seed: u64) -> (Network, Vec<Node<SocketAddr>>) {
 }
 
 /// The state of a node behind a NAT, with one relay.
-fn relayed(relay: u8) -> Reachability<SocketAddr> {
+fn relayed(relay: u8) -> Reachability {
     let observed = Candidate {
         address: address(200),
         kind: CandidateKind::Observed,
@@ -70,22 +76,19 @@ fn relayed(relay: u8) -> Reachability<SocketAddr> {
             mapping: NatMapping::EndpointDependent,
             relays: vec![kad_core::Contact::new(
                 keypair(relay).node_id(),
-                address(relay),
+                address(relay).into(),
             )],
             is_server: false,
         },
     }
 }
 
-fn publisher(
-    node: &Node<SocketAddr>,
-    reachability: watch::Receiver<Reachability<SocketAddr>>,
-) -> PeerRecordPublisher<SocketAddr> {
+fn publisher(node: &Node, reachability: watch::Receiver<Reachability>) -> PeerRecordPublisher {
     let (engine, join) = node.for_tasks();
     PeerRecordPublisher {
         keypair: node.keypair().clone(),
         rules: node.rules().clone(),
-        environment: node.environment().clone(),
+        environment: node.inner.environment.clone(),
         reachability,
         join,
         engine,
@@ -96,9 +99,9 @@ fn publisher(
 
 /// Looks a node up until the result is as expected.
 async fn wait_until_found(
-    node: &Node<SocketAddr>,
+    node: &Node,
     id: kad_core::NodeId,
-    wanted: impl Fn(Option<&NodeAddresses<SocketAddr>>) -> bool,
+    wanted: impl Fn(Option<&NodeAddresses>) -> bool,
 ) {
     let polling = async {
         while !wanted(node.find_node(id).await.unwrap().as_ref()) {
@@ -111,8 +114,8 @@ async fn wait_until_found(
 }
 
 fn peer_record_is<'a>(
-    peer_record: &'a PeerRecord<SocketAddr>,
-) -> impl Fn(Option<&NodeAddresses<SocketAddr>>) -> bool + 'a {
+    peer_record: &'a PeerRecord<QuicAddress>,
+) -> impl Fn(Option<&NodeAddresses>) -> bool + 'a {
     move |found| found.is_some_and(|found| found.peer_record.as_ref() == Some(peer_record))
 }
 
@@ -137,7 +140,7 @@ async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
     }
     // A shutdown withdraws the record.
     client.shutdown().await.unwrap();
-    let stopped = |found: Option<&NodeAddresses<SocketAddr>>| {
+    let stopped = |found: Option<&NodeAddresses>| {
         found.is_some_and(|found| {
             found
                 .peer_record
@@ -293,7 +296,7 @@ async fn a_node_whose_clock_was_set_back_is_found() {
 #[tokio::test]
 async fn a_server_without_a_verified_address_publishes_no_record() {
     let publishes = |kind, is_server| {
-        let peer_record = PeerRecord::<SocketAddr> {
+        let peer_record = PeerRecord {
             candidates: vec![Candidate {
                 address: address(1),
                 kind,
@@ -359,7 +362,7 @@ async fn the_mode_follows_reachability_and_others_notice() {
                     return;
                 }
                 // Requests and responses carry the mode of their sender.
-                let _ = nodes[0].ping(*node.local()).await;
+                let _ = nodes[0].ping(node.local().clone()).await;
             }
         };
         tokio::time::timeout(TIMEOUT, polling).await.unwrap();

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use crate::dht::connectivity::interfaces::source_address;
+use crate::connectivity::interfaces::source_address;
 
 /// The requested lifetime of a mapping (RFC 6886, section 3.3). A router that granted less may
 /// grant it later.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kad_core::Instant;
 
 use super::route::LIFETIME;
-use crate::dht::connectivity::backoff::Backoff;
+use crate::connectivity::backoff::Backoff;
 
 /// Shorter lifetimes count as this one, or the router could cause constant renewals.
 const MIN_LIFETIME: Duration = Duration::from_secs(120);

@@ -15,7 +15,7 @@ use self::gateway::{Gateway, Protocol};
 use super::route::{Granted, Route};
 use super::router::{DefaultRouter, Router};
 use super::{LocalPort, PortMapping};
-use crate::dht::tasks::Tasks;
+use crate::tasks::Tasks;
 
 const PORT: NonZeroU16 = NonZeroU16::new(4001).unwrap();
 

@@ -10,14 +10,15 @@ use kad_core::raw::{
     StoreReply,
 };
 use kad_core::{Contact, Now, QueryId, Record, UnixTime, Verdict};
+use kad_net::quic::QuicAddress;
 use kad_net::{Reply as _, Transport};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use super::{Completion, Driver, PendingReply};
-use crate::dht::engine::join_state::TableState;
-use crate::dht::peer::identify_at;
+use crate::engine::join_state::TableState;
+use crate::peer::identify_at;
 
 /// The minimum interval between dials to addresses that peers have for this node's id.
 const OWN_ID_DIAL_INTERVAL: Duration = Duration::from_secs(60);
@@ -25,7 +26,7 @@ const OWN_ID_DIAL_INTERVAL: Duration = Duration::from_secs(60);
 /// The time limit for a PING outside of the state machine.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl<T: Transport> Driver<T> {
+impl Driver {
     /// `started` is the query whose start has caused the outputs.
     pub(super) fn drain(&mut self, now: Now, started: Option<QueryId>) {
         while let Some(output) = self.outbox.pop() {
@@ -44,7 +45,7 @@ impl<T: Transport> Driver<T> {
         }
     }
 
-    fn request(&mut self, id: RequestId, to: Contact<T::Address>, request: Request) {
+    fn request(&mut self, id: RequestId, to: Contact<QuicAddress>, request: Request) {
         let rpc = self.parts.rpc.clone();
         let completions = self.completions.clone();
         let client_mode = self.parts.machine.is_client();
@@ -71,7 +72,7 @@ impl<T: Transport> Driver<T> {
         self.requests.insert(id, task.abort_handle());
     }
 
-    fn respond(&mut self, reply_to: ReplyId, mut response: Response<T::Address>) {
+    fn respond(&mut self, reply_to: ReplyId, mut response: Response<QuicAddress>) {
         for contact in response.contacts_mut().into_iter().flatten() {
             self.parts.rpc.transport.add_confirmed_addresses(contact);
         }
@@ -163,7 +164,7 @@ impl<T: Transport> Driver<T> {
     }
 
     /// Returns the callback with which the store's writer answers the state machine.
-    fn on_written(&self, id: StoreId) -> impl FnOnce(StoreReply) + Send + use<T> {
+    fn on_written(&self, id: StoreId) -> impl FnOnce(StoreReply) + Send + use<> {
         let completions = self.completions.clone();
         move |reply| {
             let completion = Completion::Input(Input::Store { id, reply });
@@ -175,7 +176,7 @@ impl<T: Transport> Driver<T> {
         }
     }
 
-    fn emit(&mut self, event: Event<T::Address>) {
+    fn emit(&mut self, event: Event<QuicAddress>) {
         if let Some(ended) = event.ended() {
             return self.end_query(ended.query, event);
         }
@@ -235,7 +236,7 @@ impl<T: Transport> Driver<T> {
 
     /// Pings the node that answers at the address of a former storing node, so that the two nodes
     /// learn of each other.
-    fn greet_successor(&self, old: Contact<T::Address>) {
+    fn greet_successor(&self, old: Contact<QuicAddress>) {
         tracing::info!(id = %old.id, address = %old.address, "another node answers in place of a storing node");
         let rpc = self.parts.rpc.clone();
         let client_mode = self.parts.machine.is_client();
@@ -253,7 +254,7 @@ impl<T: Transport> Driver<T> {
 
     /// Dials an address that a peer has for this node's id. The transport detects whether another
     /// node uses the same key, and warns at both ends.
-    fn dial_own_id(&mut self, address: T::Address) {
+    fn dial_own_id(&mut self, address: QuicAddress) {
         if self
             .own_id_dialled
             .is_some_and(|last| last.elapsed() < OWN_ID_DIAL_INTERVAL)

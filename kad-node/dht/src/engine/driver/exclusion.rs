@@ -2,11 +2,11 @@
 
 use kad_core::raw::Input;
 use kad_core::{Access, Contact};
-use kad_net::Transport;
+use kad_net::quic::QuicAddress;
 
 use super::Driver;
 
-impl<T: Transport> Driver<T> {
+impl Driver {
     /// A ban or a verdict may have lowered the access of any peer.
     pub(super) fn exclude_peers(&mut self) {
         let machine = &self.parts.machine;
@@ -21,7 +21,7 @@ impl<T: Transport> Driver<T> {
     }
 
     /// A contact has entered the table. It may have waited as a replacement since before its ban.
-    pub(super) fn on_contact_added(&mut self, contact: &Contact<T::Address>) {
+    pub(super) fn on_contact_added(&mut self, contact: &Contact<QuicAddress>) {
         let id = contact.id;
         if self.is_excluded(contact) {
             let now = self.parts.clock.now();
@@ -34,7 +34,7 @@ impl<T: Transport> Driver<T> {
     }
 
     /// An expelled node keeps its storing nodes, so that its writes fail for lack of copies.
-    fn is_excluded(&self, peer: &Contact<T::Address>) -> bool {
+    fn is_excluded(&self, peer: &Contact<QuicAddress>) -> bool {
         let gate = &self.parts.rpc.gate;
         gate.access(peer)
             .is_some_and(|access| access < Access::Full)

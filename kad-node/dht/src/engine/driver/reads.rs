@@ -16,7 +16,7 @@ use kad_core::raw::{
     StoreReply,
 };
 use kad_core::{Contact, ErrorChain, Kind, QueryError, QueryId, UnixTime};
-use kad_net::Transport;
+use kad_net::quic::QuicAddress;
 use kad_store::StoreError;
 use kad_store::answer::{self, Damage};
 use tokio::sync::{mpsc, oneshot};
@@ -24,9 +24,9 @@ use tokio::task::{JoinError, JoinHandle};
 use tokio::time::timeout;
 
 use super::{Completion, Driver};
-use crate::dht::environment::run_in_place;
-use crate::dht::error::NodeError;
-use crate::dht::storage::Storage;
+use crate::environment::run_in_place;
+use crate::error::NodeError;
+use crate::storage::Storage;
 
 /// Reads that run at once; further reads wait. The application shares tokio's 512 blocking threads
 /// with them.
@@ -39,26 +39,26 @@ const SLOW_READ: Duration = Duration::from_millis(500);
 pub(super) type Reading = JoinHandle<Result<StoreReply, NodeError>>;
 
 /// Takes the event that ends a query, or the error of its local read.
-pub(crate) type Answer<A> = oneshot::Sender<Result<Event<A>, NodeError>>;
+pub(crate) type Answer = oneshot::Sender<Result<Event<QuicAddress>, NodeError>>;
 
 /// A running query of the application.
-pub(super) struct Query<A> {
-    pub(super) answer: Answer<A>,
-    peer_answers: Option<mpsc::Sender<(Contact<A>, CallAnswer)>>,
+pub(super) struct Query {
+    pub(super) answer: Answer,
+    peer_answers: Option<mpsc::Sender<(Contact<QuicAddress>, CallAnswer)>>,
     /// The command, if the query may go on without its local read.
-    repeatable: Option<Command<A>>,
+    repeatable: Option<Command<QuicAddress>>,
     /// The local read without which the query has gone on.
     slow_read: Option<Reading>,
     /// The error with which the local read has failed.
     read_error: Option<NodeError>,
 }
 
-impl<T: Transport> Driver<T> {
+impl Driver {
     pub(super) fn start_query(
         &mut self,
-        command: Command<T::Address>,
-        answer: Answer<T::Address>,
-        peer_answers: Option<mpsc::Sender<(Contact<T::Address>, CallAnswer)>>,
+        command: Command<QuicAddress>,
+        answer: Answer,
+        peer_answers: Option<mpsc::Sender<(Contact<QuicAddress>, CallAnswer)>>,
     ) {
         let is_value = matches!(
             command,
@@ -81,7 +81,7 @@ impl<T: Transport> Driver<T> {
         );
     }
 
-    fn run_query(&mut self, command: Command<T::Address>, query: Query<T::Address>) {
+    fn run_query(&mut self, command: Command<QuicAddress>, query: Query) {
         let now = self.parts.clock.now();
         let id = self.parts.machine.query(now, command, &mut self.outbox);
         self.queries.insert(id, query);
@@ -89,7 +89,7 @@ impl<T: Transport> Driver<T> {
     }
 
     /// Passes the last event of a query to its caller, unless the query has to be repeated.
-    pub(super) fn end_query(&mut self, id: QueryId, event: Event<T::Address>) {
+    pub(super) fn end_query(&mut self, id: QueryId, event: Event<QuicAddress>) {
         let Some(mut query) = self.queries.remove(&id) else {
             return;
         };
@@ -118,7 +118,7 @@ impl<T: Transport> Driver<T> {
     pub(super) fn on_answered(
         &mut self,
         id: QueryId,
-        from: Contact<T::Address>,
+        from: Contact<QuicAddress>,
         answer: CallAnswer,
     ) {
         let sender = self

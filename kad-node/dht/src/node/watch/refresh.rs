@@ -10,13 +10,13 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::raw::{Event, Read, Slot, Source};
 use kad_core::{Contact, Key, Kind, NodeId};
-use kad_net::WireAddress;
+use kad_net::quic::QuicAddress;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::subscriptions::Subscription;
 use super::view::View;
-use crate::dht::connectivity::backoff::Backoff;
+use crate::connectivity::backoff::Backoff;
 use crate::{Decision, Node, NodeError, RecordOrigin};
 
 /// Holders at which a watch waits, including this node if it is known to be one. Two of them may be
@@ -38,8 +38,8 @@ const IDLE_INTERVAL_PER_NODE: Duration = Duration::from_secs(20 * 60);
 /// The shortest interval between two warnings of a node about watches that poll.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
-pub(super) struct Refresher<A> {
-    node: Node<A>,
+pub(super) struct Refresher {
+    node: Node,
     key: Key,
     view: watch::Sender<View>,
     local: Option<Subscription>,
@@ -54,8 +54,8 @@ pub(super) struct Refresher<A> {
     is_undecided: bool,
 }
 
-impl<A: WireAddress> Refresher<A> {
-    pub(super) fn new(node: Node<A>, view: watch::Sender<View>) -> Self {
+impl Refresher {
+    pub(super) fn new(node: Node, view: watch::Sender<View>) -> Self {
         let key = view.borrow().key;
         Self {
             policy_changes: node.inner.policy.changes(),
@@ -173,7 +173,7 @@ impl<A: WireAddress> Refresher<A> {
     /// The first half of the holders stay holders when some nodes join. The choice among them is
     /// random, which spreads the watchers of a key, and gives the closest ids no power over all of
     /// them. In an open network, each subnet has one node before any subnet has two.
-    fn by_preference(&self, mut holders: Vec<Contact<A>>) -> Vec<Contact<A>> {
+    fn by_preference(&self, mut holders: Vec<Contact<QuicAddress>>) -> Vec<Contact<QuicAddress>> {
         let node = &self.node.inner;
         let order = node.environment.random();
         let first = node.config.k.div_ceil(2).min(holders.len());
@@ -256,7 +256,7 @@ impl<A: WireAddress> Refresher<A> {
 
     /// Waits until a subscription ends, the node joins again, or a missing holder may have
     /// appeared.
-    async fn holders_changed(&mut self, mut events: broadcast::Receiver<Event<A>>) {
+    async fn holders_changed(&mut self, mut events: broadcast::Receiver<Event<QuicAddress>>) {
         let lacks_holders = self.remote.len() < self.wanted_remote() && self.is_network_small();
         let subscriptions = self.remote.iter_mut().chain(&mut self.local);
         let mut ended: FuturesUnordered<_> = subscriptions.map(Subscription::ended).collect();

@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::raw::RawRecord;
 use kad_core::{Contact, ErrorChain, NodeId, Record};
-use kad_net::WireAddress;
+use kad_net::Transport as _;
+use kad_net::quic::QuicAddress;
 use kad_net::quic::QuicLimits;
 use kad_net::wire::watch::{Changes, Filter, MAX_FILTERS, MAX_WAIT, Watch};
 use parking_lot::{Mutex, MutexGuard};
@@ -17,8 +18,8 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::view::View;
-use crate::dht::engine::watchers::ChangeFeed;
-use crate::dht::tasks::TaskGuard;
+use crate::engine::watchers::ChangeFeed;
+use crate::tasks::TaskGuard;
 use crate::{Decision, Node, RecordOrigin};
 
 /// Watches that look up their holders and read at a time, so that other queries need not wait.
@@ -86,7 +87,7 @@ impl Subscriptions {
     }
 
     /// The session with a holder. `None` if sessions occupy half of the connections of the pool.
-    fn session<A: WireAddress>(&self, node: &Node<A>, holder: &Contact<A>) -> Option<Arc<Session>> {
+    fn session(&self, node: &Node, holder: &Contact<QuicAddress>) -> Option<Arc<Session>> {
         let mut sessions = self.sessions();
         if let Some(session) = sessions.get(&holder.id).and_then(running) {
             return Some(session);
@@ -135,9 +136,9 @@ fn running(session: &Weak<Session>) -> Option<Arc<Session>> {
 impl Subscription {
     /// Subscribes to all that a holder, which may be this node, stores after the return of this
     /// call. `None` if the holder refuses, lacks the kind or does not answer, or at a limit of this node.
-    pub(super) async fn start<A: WireAddress>(
-        node: &Node<A>,
-        holder: &Contact<A>,
+    pub(super) async fn start(
+        node: &Node,
+        holder: &Contact<QuicAddress>,
         view: &watch::Sender<View>,
     ) -> Option<Self> {
         let session = node.inner.subscriptions.session(node, holder)?;
@@ -165,13 +166,13 @@ impl Subscription {
 }
 
 /// The state of a session's task.
-struct Requester<A> {
-    node: Node<A>,
-    holder: Contact<A>,
+struct Requester {
+    node: Node,
+    holder: Contact<QuicAddress>,
     subscribers: BTreeMap<Filter, Vec<Subscriber>>,
 }
 
-impl<A: WireAddress> Requester<A> {
+impl Requester {
     async fn run(
         &mut self,
         mut arrivals: mpsc::Receiver<Subscriber>,
@@ -260,10 +261,10 @@ impl<A: WireAddress> Requester<A> {
         }
         let limit = ANSWER_TIMEOUT + request.cursor.map_or(Duration::ZERO, |_| MAX_WAIT);
         let frame = request.encode().map_err(|error| error.to_string())?;
-        let answer = timeout(limit, node.transport.exchange(&self.holder, frame)).await;
+        let answer = timeout(limit, node.transport.request(&self.holder, frame)).await;
         let answer = answer.map_err(|error| error.to_string())?;
-        Changes::decode(&answer.map_err(|error| ErrorChain(&*error.cause).to_string())?)
-            .map_err(|error| error.to_string())
+        let answer = answer.map_err(|error| ErrorChain(&error).to_string())?;
+        Changes::decode(&answer.frame).map_err(|error| error.to_string())
     }
 
     /// Ends the subscriptions of lists that count as complete, as the holder has no space under one

@@ -1,5 +1,3 @@
-use std::net::SocketAddr;
-
 use kad_core::raw::DueRecord;
 use kad_core::{Duration, Keypair, MutableVersion, NetworkId, Parameters, Rules, UnixTime};
 
@@ -42,7 +40,7 @@ impl Validator for Short {
 }
 
 fn policy(denied: &str) -> Policy {
-    Policy::new::<SocketAddr>(
+    Policy::new(
         Some(GuardedValidator::new(Short)),
         denied.parse().unwrap(),
         false,
@@ -82,7 +80,7 @@ async fn refused_records_are_removed_from_responses() {
     let long = version(2, 1, b"much too long");
     let denied = version(3, 1, b"x");
     let all = [&fine, &long, &denied];
-    let values = Response::<u32>::Values {
+    let values = Response::Values {
         is_partial: false,
         found: all.into_iter().cloned().map(Found::Record).collect(),
         next: None,
@@ -92,7 +90,7 @@ async fn refused_records_are_removed_from_responses() {
         panic!("it is another answer now")
     };
     assert_eq!(found, [Found::Record(fine.clone())]);
-    let fetched = Response::<u32>::Fetched {
+    let fetched = Response::Fetched {
         records: all.into_iter().cloned().collect(),
     };
     assert_eq!(
@@ -162,7 +160,7 @@ async fn a_panic_and_a_timeout_postpone_a_record_which_is_fetched_again() {
         let records = vec![record.clone(); 64];
         let began = tokio::time::Instant::now();
         let fetched = policy
-            .filter_response(Response::<u32>::Fetched { records }, PEER)
+            .filter_response(Response::Fetched { records }, PEER)
             .await;
         assert!(
             began.elapsed() <= VALIDATION_DEADLINE,
@@ -187,7 +185,7 @@ async fn entries_of_the_shared_set_bypass_the_validator_only_on_members() {
     let entry =
         Record::with_content(Content::SHARED, b"much too long", expiry, &rules(), NOW).unwrap();
     for is_member in [false, true] {
-        let policy = Policy::new::<SocketAddr>(
+        let policy = Policy::new(
             Some(GuardedValidator::new(Short)),
             DenyList::default(),
             is_member,

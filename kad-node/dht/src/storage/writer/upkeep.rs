@@ -9,7 +9,7 @@ use kad_store::StoreError;
 use tokio::time::Instant;
 
 use super::Writer;
-use crate::dht::storage::health::is_lasting;
+use crate::storage::health::is_lasting;
 
 /// The delay until a failed store is checked; it doubles up to [`LONGEST_RETRY_DELAY`]. Writes are
 /// refused until then.

@@ -157,7 +157,7 @@ fn a_padded_archive_is_restored() {
 fn secret_files_are_skipped_by_default() {
     let root = tempdir().unwrap();
     let key = root.path().join("notes.txt");
-    crate::identity::read_or_create(&key).unwrap();
+    kad_dht::identity::read_or_create(&key).unwrap();
     assert_eq!(scan(root.path()).skipped(), [key]);
     let options = PackOptions::default().skip_secrets(false);
     let archive = Archive::scan(root.path(), options).unwrap();

@@ -11,7 +11,8 @@ use kad_net::quic::{NatConfig, QuicAddress, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;
 
 use super::*;
-use crate::dht::tasks::Tasks;
+use crate::tasks::Tasks;
+use crate::transport::{DynTransport, admitting_all};
 use crate::{Builder, Node};
 
 /// Timeout, long enough for a busy machine.
@@ -48,7 +49,12 @@ async fn node(n: u8, transport: &Arc<QuicTransport>, builder: Builder) -> Node {
     let reachability =
         Reachability::follow(transport.reachability().network_report(), &Tasks::default());
     let builder = builder.network("proof").scope(Scope::Any);
-    let node = builder.spawn_on(key(n), transport.clone(), Some(reachability), Vec::new());
+    let node = builder.spawn_on(
+        key(n),
+        DynTransport::new(transport.clone()),
+        Some(reachability),
+        Vec::new(),
+    );
     node.await.unwrap()
 }
 
@@ -147,14 +153,14 @@ async fn a_node_without_a_proof_joins_after_the_timeout_in_client_mode() {
 
 /// A joining node in virtual time, with others that it can contact.
 struct Fixture {
-    sender: watch::Sender<Reachability<SocketAddr>>,
-    own: MemoryTransport,
-    others: Vec<Contact<SocketAddr>>,
+    sender: watch::Sender<Reachability>,
+    own: Arc<NodeTransport>,
+    others: Vec<Contact<QuicAddress>>,
     _transports: Vec<MemoryTransport>,
 }
 
 impl Fixture {
-    fn new() -> (Self, ReachabilityCheck<SocketAddr>) {
+    fn new() -> (Self, ReachabilityCheck) {
         let network = Network::new(1, Conditions::default());
         let address = |n: u8| SocketAddr::from(([10, 0, n, 1], 4000));
         let transports: Vec<_> = (2..22)
@@ -177,8 +183,12 @@ impl Fixture {
         };
         let fixture = Self {
             sender,
-            own: network.join(key(1).node_id(), address(1)),
-            others: transports.iter().map(Transport::local).collect(),
+            own: admitting_all(network.join(key(1).node_id(), address(1))),
+            others: transports
+                .iter()
+                .map(Transport::local)
+                .map(|other| Contact::new(other.id, other.address.into()))
+                .collect(),
             _transports: transports,
         };
         (fixture, check)
@@ -196,7 +206,7 @@ impl Fixture {
 
     /// Runs the check after two dials. Returns whether the node was reached, the seconds until
     /// then, and further dials.
-    async fn wait(&self, check: ReachabilityCheck<SocketAddr>) -> (bool, u64, usize) {
+    async fn wait(&self, check: ReachabilityCheck) -> (bool, u64, usize) {
         let began = Instant::now();
         let mut count = 0;
         let candidates = self.others.iter().cloned().inspect(|_| count += 1);

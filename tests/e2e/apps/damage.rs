@@ -13,13 +13,15 @@ use std::time::Duration;
 use kad_core::{Key, Keypair, Kind, UnixTime};
 use kad_net::memory::{Conditions, Network};
 use kad_node::files::PutFileOptions;
+use kad_node::{AppNode, Apps};
 use kad_node::{DenyList, Node, PutOptions, testing};
 use kad_store::{
     Backend, Limits, MemoryBackend, RedbBackend, RedbConfig, SCRUB_PERIOD, Store, StoreError, Table,
 };
 use kad_test_support::observed::{self, Call, Observed};
 
-use super::support::{HOUR, eventually, with_k};
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::{HOUR, eventually, with_k};
 
 /// Also the number of nodes, so that each holds every record.
 const K: u16 = 4;
@@ -47,14 +49,9 @@ const fn address(n: u8) -> SocketAddr {
 }
 
 /// The nth node in real time, with a database.
-async fn node(
-    network: &Network,
-    n: u8,
-    backend: impl Backend,
-    repair: Duration,
-) -> Node<SocketAddr> {
+async fn node(network: &Network, n: u8, backend: impl Backend, repair: Duration) -> AppNode {
     let transport = network.join(keypair(n).node_id(), address(n));
-    let mut builder = with_k(K).tune(move |config| {
+    let mut builder = with_apps(with_k(K)).tune(move |config| {
         config.repair_interval = repair;
         config.tuning.max_pending_requests = MAX_PENDING;
     });
@@ -73,7 +70,7 @@ async fn node(
 }
 
 /// Three nodes with working stores.
-async fn healthy(network: &Network) -> Vec<Node<SocketAddr>> {
+async fn healthy(network: &Network) -> Vec<AppNode> {
     let mut nodes = Vec::new();
     for n in 1..=3 {
         nodes.push(node(network, n, MemoryBackend::default(), SHORT_INTERVAL).await);
@@ -82,7 +79,7 @@ async fn healthy(network: &Network) -> Vec<Node<SocketAddr>> {
 }
 
 /// Puts a value and waits until a node holds it.
-async fn put(nodes: &[Node<SocketAddr>], last: &Node<SocketAddr>, value: &[u8]) -> Key {
+async fn put(nodes: &[AppNode], last: &AppNode, value: &[u8]) -> Key {
     let options = PutOptions::default().wait_for_all(true);
     let key = nodes[0].put(value, options).await.unwrap().key;
     until_held(&nodes[0], last, key).await;
@@ -90,7 +87,7 @@ async fn put(nodes: &[Node<SocketAddr>], last: &Node<SocketAddr>, value: &[u8]) 
 }
 
 /// Polls until a node reports a replica of the key.
-async fn until_held(client: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) {
+async fn until_held(client: &AppNode, node: &AppNode, key: Key) {
     eventually("the node holds the record", async || {
         holds(client, node, key).await
     })
@@ -98,7 +95,7 @@ async fn until_held(client: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key
 }
 
 /// Polls until a node has discarded the given number of damaged records.
-async fn until_discarded(node: &Node<SocketAddr>, records: u64) {
+async fn until_discarded(node: &AppNode, records: u64) {
     eventually("the node discards the record", async || {
         node.stats().await.unwrap().storage.discarded >= records
     })
@@ -106,7 +103,7 @@ async fn until_discarded(node: &Node<SocketAddr>, records: u64) {
 }
 
 /// Whether a node reports a replica of the key to another.
-async fn holds(client: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) -> bool {
+async fn holds(client: &AppNode, node: &AppNode, key: Key) -> bool {
     let holders = client.holders(key, Kind::Immutable).await.unwrap();
     holders
         .iter()
@@ -161,10 +158,10 @@ async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
 #[test]
 fn a_record_damaged_while_the_node_runs_is_discarded_when_requested() {
     testing::run(2, async |network| {
-        let nodes = network.start_many(3, with_k(K)).await.unwrap();
+        let nodes = network.start_apps(3, with_apps(with_k(K))).await.unwrap();
         let backend = Arc::new(MemoryBackend::default());
         let last = network
-            .start(with_k(K).store(backend.clone()))
+            .start_app(with_apps(with_k(K)).store(backend.clone()))
             .await
             .unwrap();
         let key = put(&nodes, &last, b"as it was put").await;
@@ -209,7 +206,7 @@ async fn the_scrub_finds_a_damaged_chunk_that_is_never_requested_and_repair_rest
 #[test]
 fn republishing_repairing_checking_listing_and_removing_a_pin_touch_no_chunk() {
     testing::run(10, async |network| {
-        network.start_many(3, with_k(K)).await.unwrap();
+        network.start_apps(3, with_apps(with_k(K))).await.unwrap();
         let touched = Arc::new(AtomicUsize::new(0));
         let counter = touched.clone();
         let before = move |backend: &MemoryBackend, call: Call<'_>| {
@@ -227,13 +224,13 @@ fn republishing_repairing_checking_listing_and_removing_a_pin_touch_no_chunk() {
             Ok(())
         };
         let backend = Arc::default();
-        let builder = with_k(K)
+        let builder = with_apps(with_k(K))
             .store(Observed { backend, before })
             .tune(|config| {
                 config.repair_interval = SHORT_INTERVAL;
                 config.republish_interval = SHORT_INTERVAL;
             });
-        let last = network.start(builder).await.unwrap();
+        let last = network.start_app(builder).await.unwrap();
         let content = Vec::from_iter((0..150_000_u32).flat_map(u32::to_be_bytes));
         let file = last
             .files()
@@ -316,7 +313,7 @@ fn a_node_starts_without_reading_a_record() {
     testing::run(7, async |network| {
         let backend = Arc::new(MemoryBackend::default());
         let first = network
-            .start(with_k(K).store(backend.clone()))
+            .start_app(with_apps(with_k(K)).store(backend.clone()))
             .await
             .unwrap();
         for number in 0..20 {
@@ -413,7 +410,7 @@ async fn a_ping_is_answered_while_forty_reads_wait_for_the_disk() {
         .collect();
     let waiting = tokio::task::spawn_blocking(move || reads.iter().take(READS).count());
     assert_eq!(waiting.await.unwrap(), READS);
-    let pinged = nodes[0].ping(*last.local()).await;
+    let pinged = nodes[0].ping(last.local().clone()).await;
     pinged.expect("a PING is answered while all reads wait");
     drop(end);
     for get in gets {

@@ -13,12 +13,15 @@ use std::{panic, thread};
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::{PinError, PinFilter};
 use kad_node::testing::{self, Network};
+use kad_node::{AppNode, Apps};
 use kad_node::{Content, Key, Kind, UnixTime};
 
 use super::family::{DAY, LAPTOP, MAX_STORAGE, Machine, docs, pass, start_all};
 use super::pins::Counting;
-use super::support::{CHUNK, HOUR, MINUTE, pins, read};
-use crate::members::authority;
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::{pins, read};
+use crate::support::members::authority;
+use crate::support::{CHUNK, HOUR, MINUTE};
 
 /// The machines with a nightly job come first. The first machine is the operator's: it is always on,
 /// and its clock is right.

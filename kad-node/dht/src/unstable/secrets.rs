@@ -4,7 +4,7 @@
 //! file is identified by such a string, or by the name of its secret field.
 //!
 //! ```
-//! use kad_node::secrets;
+//! use kad_dht::unstable::secrets;
 //!
 //! let text = secrets::encode(&[7; 32]);
 //! assert!(secrets::is_secret(text.as_bytes()));

@@ -1,9 +1,11 @@
 //! A node behind a slow uplink stores as reliably as any other.
 
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
 use std::time::Duration;
 
 use kad_net::access_link::AccessLink;
 use kad_node::files::PutFileOptions;
+use kad_node::{AppNode, Apps};
 use kad_node::{ModePolicy, Node, PutOptions, testing};
 
 /// Nodes on fast links.
@@ -12,8 +14,8 @@ const HOLDERS: usize = 9;
 #[test]
 fn a_file_reaches_all_holders_over_a_slow_uplink_without_timeouts() {
     testing::run(1, async |network| {
-        let builder = Node::builder().copies(HOLDERS);
-        network.start_many(HOLDERS, builder.clone()).await.unwrap();
+        let builder = with_apps(Node::builder()).copies(HOLDERS);
+        network.start_apps(HOLDERS, builder.clone()).await.unwrap();
         let client = network
             .start_behind(builder.mode(ModePolicy::Client), AccessLink::ADSL)
             .await

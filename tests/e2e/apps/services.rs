@@ -6,12 +6,14 @@ use futures::future::join_all;
 use kad_node::services::{
     Naming, Service, ServiceError, ServiceState, Target, Tunnel, TunnelError,
 };
+use kad_node::{AppNode, Apps};
 use kad_node::{Node, topic_key};
 use kad_test_support::{eventually, soon};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use crate::members::{authority, builder, join_file, network};
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::members::{authority, builder, join_file, network};
 
 async fn web() -> (Service, TcpListener) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -35,11 +37,11 @@ async fn echoing_web() -> Service {
     service
 }
 
-async fn connect(node: &Node, address: &str) -> Result<Tunnel, ServiceError> {
+async fn connect(node: &AppNode, address: &str) -> Result<Tunnel, ServiceError> {
     soon(node.services().connect(&address.parse().unwrap())).await
 }
 
-async fn refusal(node: &Node, address: &str) -> TunnelError {
+async fn refusal(node: &AppNode, address: &str) -> TunnelError {
     match connect(node, address).await {
         Err(ServiceError::Tunnel { source, .. }) => source,
         other => panic!("{other:?}"),
@@ -104,7 +106,7 @@ async fn a_name_claimed_on_both_sides_of_a_partition_is_ambiguous() {
         node.services().add(web.clone()).await.unwrap();
     }
     let laptop = builder(join_file("laptop", true), &both)
-        .spawn()
+        .spawn_app()
         .await
         .unwrap();
     eventually("the name is ambiguous", async || {
@@ -263,7 +265,7 @@ async fn a_second_process_with_a_key_is_refused_unless_the_first_has_died() {
     let web = echoing_web().await;
     let again = async || {
         builder(join_file("laptop", true), &nodes[..1])
-            .spawn()
+            .spawn_app()
             .await
             .unwrap()
     };

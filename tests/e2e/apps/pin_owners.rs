@@ -6,12 +6,15 @@ use kad_node::files::pins::{Pin, PinError, PinFilter, PinState};
 use kad_node::files::{DEFAULT_UNDO_PERIOD, PutFileOptions};
 use kad_node::members::{MemberError, MemberOptions};
 use kad_node::testing;
+use kad_node::{AppNode, Apps};
 
 use super::family::{
     DAY, LAPTOP, MAX_STORAGE, Machine, content, docs, docs_of, family, pass, wait_until_healthy,
 };
-use super::support::{CHUNK, HOUR, MINUTE, client, eventually, noise, pins, read, server};
-use crate::members::authority;
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::{client, pins, read, server};
+use crate::support::members::authority;
+use crate::support::{CHUNK, HOUR, MINUTE, eventually, noise};
 
 #[test]
 fn a_bare_name_resolves_to_the_own_or_only_match_and_only_its_owner_changes_it() {
@@ -208,8 +211,11 @@ fn a_removal_can_be_undone_for_a_week_from_its_arrival_and_then_frees_its_space(
 #[test]
 fn outside_a_network_of_members_a_removed_name_returns_with_its_versions() {
     testing::run(1, async |network| {
-        let reader = network.start(server()).await.unwrap();
-        let node = network.start(client().undo_period(30 * DAY)).await.unwrap();
+        let reader = network.start_app(server()).await.unwrap();
+        let node = network
+            .start_app(Apps::new().undo_period(30 * DAY).attach(client()))
+            .await
+            .unwrap();
         let name = docs();
         for seed in 0..2 {
             let bytes = content(seed);
@@ -221,7 +227,7 @@ fn outside_a_network_of_members_a_removed_name_returns_with_its_versions() {
         let removed = node.names().remove(&name).await.unwrap();
         assert_eq!(removed.restorable_until, Some(node.now() + 30 * DAY));
         pass(&network, 29 * DAY).await;
-        let node = network.restart(&node).await.unwrap();
+        let node = network.restart_app(&node).await.unwrap();
 
         assert_eq!(
             node.pins()

@@ -6,18 +6,21 @@ use futures::{StreamExt as _, stream};
 use kad_node::files::pins::{FileCopies, PinFilter, PinProblem};
 use kad_node::files::{ErasureCode, PutFileOptions};
 use kad_node::members::MemberError;
-use kad_node::testing::{self, TestNode};
+use kad_node::testing::{self};
+use kad_node::{AppNode, Apps};
 use kad_node::{Key, Node};
 
 use super::family::{LAPTOP, Machine, content, family, wait_until_healthy};
-use super::support::{CHUNK, MINUTE, noise, read};
-use crate::members::authority;
+use crate::support::apps::read;
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::members::authority;
+use crate::support::{CHUNK, MINUTE, noise};
 
-async fn copies_of(node: &TestNode, key: Key) -> FileCopies {
+async fn copies_of(node: &AppNode, key: Key) -> FileCopies {
     node.pins().copies(PinFilter::Key(key)).await.unwrap()[0]
 }
 
-async fn pin_problems(node: &TestNode) -> Vec<String> {
+async fn pin_problems(node: &AppNode) -> Vec<String> {
     let problems = node.health().await.unwrap().problems;
     let of_pins = problems.iter().filter_map(|problem| problem.downcast_ref());
     of_pins.map(PinProblem::to_string).collect()
@@ -230,8 +233,8 @@ fn copies_are_counted_and_verified_in_an_open_network_with_many_regions() {
             max_value: CHUNK as u32,
             ..Default::default()
         };
-        let builder = || Node::builder().parameters(parameters).copies(5);
-        let nodes = network.start_many(60, builder()).await.unwrap();
+        let builder = || with_apps(Node::builder()).parameters(parameters).copies(5);
+        let nodes = network.start_apps(60, builder()).await.unwrap();
         let bytes = noise(0, 80 * CHUNK);
         let put = nodes[0]
             .pins()

@@ -10,11 +10,13 @@ use kad_core::raw::Content;
 use kad_core::record::immutable_key;
 use kad_net::WireAddress;
 use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions};
+use kad_node::{AppNode, Apps};
 use kad_node::{
     Builder, Decision, Entry, ModePolicy, NetworkKind, PutOptions, RecordOrigin, Validator, testing,
 };
 
-use super::support::{eventually, noise, with_k};
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::{eventually, noise, with_k};
 
 /// Refuses all records while its flag is set.
 struct Refuser(Arc<AtomicBool>);
@@ -31,17 +33,19 @@ impl Validator for Refuser {
 
 /// A node of a network in which `k` nodes hold each record, and `copies` nodes each chunk.
 fn builder(k: u16, copies: usize) -> Builder {
-    with_k(k).copies(copies).network_kind(NetworkKind::Own)
+    with_apps(with_k(k))
+        .copies(copies)
+        .network_kind(NetworkKind::Own)
 }
 
 /// Over QUIC, whose flow control has to pass many chunks of the full size, and onto a disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_stored_through_one_node_is_read_through_another() {
     let on_loopback = builder(4, 4).listen(([127, 0, 0, 1], 0).into());
-    let mut nodes = vec![on_loopback.clone().spawn().await.unwrap()];
+    let mut nodes = vec![on_loopback.clone().spawn_app().await.unwrap()];
     let joining = on_loopback.bootstrap(nodes[0].local().address.sockets()[0]);
     for _ in 1..8 {
-        let node = joining.clone().spawn().await.unwrap();
+        let node = joining.clone().spawn_app().await.unwrap();
         node.joined().await.unwrap();
         nodes.push(node);
     }
@@ -107,13 +111,13 @@ async fn a_file_stored_through_one_node_is_read_through_another() {
 #[test]
 fn by_default_each_chunk_has_a_quarter_of_k_replicas_and_the_index_has_k() {
     testing::run(1, async |network| {
-        let nodes = network.start_many(12, builder(8, 2)).await.unwrap();
+        let nodes = network.start_apps(12, builder(8, 2)).await.unwrap();
         let bytes = noise(0, 1_200_000);
         let options = PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
         // A node in server mode may hold a replica of what it stores, besides those of the others.
         let client = network
-            .start(
-                with_k(8)
+            .start_app(
+                with_apps(with_k(8))
                     .network_kind(NetworkKind::Own)
                     .mode(ModePolicy::Client),
             )
@@ -159,7 +163,7 @@ fn by_default_each_chunk_has_a_quarter_of_k_replicas_and_the_index_has_k() {
 #[test]
 fn small_values_can_be_read_as_files_and_unknown_keys_are_not_found() {
     testing::run(1, async |network| {
-        let nodes = network.start_many(3, builder(20, 5)).await.unwrap();
+        let nodes = network.start_apps(3, builder(20, 5)).await.unwrap();
         let value = nodes[0]
             .put(noise(0, 256 * 1024), PutOptions::default())
             .await
@@ -205,11 +209,11 @@ fn small_values_can_be_read_as_files_and_unknown_keys_are_not_found() {
 #[test]
 fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_its_reference() {
     testing::run(1, async |network| {
-        let mut nodes = network.start_many(3, builder(20, 5)).await.unwrap();
+        let mut nodes = network.start_apps(3, builder(20, 5)).await.unwrap();
         // Two further nodes refuse the file at first, and then hold nothing until a repair runs.
         let is_refusing = Arc::new(AtomicBool::new(true));
         let refusing = builder(20, 5).validator(Refuser(is_refusing.clone()));
-        nodes.extend(network.start_many(2, refusing).await.unwrap());
+        nodes.extend(network.start_apps(2, refusing).await.unwrap());
         for node in nodes.iter().rev() {
             node.health().await.unwrap();
         }

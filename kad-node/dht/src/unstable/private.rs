@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::Path;
 
 /// Opens a file and sets its mode to 0600.
-pub(crate) fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+pub fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     #[cfg(unix)]
     options.mode(0o600);
     let file = options.open(path)?;
@@ -17,7 +17,7 @@ pub(crate) fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
 
 /// Sets the mode of an existing file to 0600.
 #[cfg_attr(not(unix), expect(unused_variables, reason = "only Unix has modes"))]
-pub(crate) fn restrict(path: &Path) -> io::Result<()> {
+pub fn restrict(path: &Path) -> io::Result<()> {
     #[cfg(unix)]
     if is_exposed(path) {
         fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
@@ -27,29 +27,29 @@ pub(crate) fn restrict(path: &Path) -> io::Result<()> {
 
 /// Whether other users of this machine may read or write a file or directory.
 #[cfg(unix)]
-pub(crate) fn is_exposed(path: &Path) -> bool {
+pub fn is_exposed(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 != 0)
 }
 
 #[cfg(not(unix))]
-pub(crate) fn is_exposed(_: &Path) -> bool {
+pub fn is_exposed(_: &Path) -> bool {
     false
 }
 
 /// Whether other users of this machine may list or change a directory. Entering it shows no names.
 #[cfg(unix)]
-pub(crate) fn is_listable(path: &Path) -> bool {
+pub fn is_listable(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o066 != 0)
 }
 
 #[cfg(not(unix))]
-pub(crate) fn is_listable(_: &Path) -> bool {
+pub fn is_listable(_: &Path) -> bool {
     false
 }
 
 /// Creates a directory with mode 0700, and its parents with the default mode. An existing directory
 /// keeps its mode, as it may be shared on purpose.
-pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
+pub fn create_dir(path: &Path) -> io::Result<()> {
     if let Some(parent) = path
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty())

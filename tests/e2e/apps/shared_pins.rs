@@ -8,15 +8,18 @@ use kad_core::record::immutable_key;
 use kad_node::files::pins::{PinError, PinFilter, PinProblem, PinState};
 use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, Name, PutFileOptions};
 use kad_node::members::{AdoptionError, JoinFile};
+use kad_node::{AppNode, Apps};
 use kad_node::{
-    Builder, Content, DenyList, HealthState, Key, Keypair, Kind, Node, Problem, SpawnError,
+    AppNode, Builder, Content, DenyList, HealthState, Key, Keypair, Kind, Problem, SpawnError,
     WireAddress as _,
 };
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::support::{CHUNK, eventually, noise, on_loopback};
-use crate::members;
+use crate::support::apps::on_loopback;
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::members;
+use crate::support::{CHUNK, eventually, noise};
 
 /// The longest lifetime in the tests that outlast it.
 const LIFETIME: Duration = Duration::from_secs(12);
@@ -39,7 +42,7 @@ impl Machines {
         }
     }
 
-    fn builder(&self, name: &str, through: &[Node]) -> Builder {
+    fn builder(&self, name: &str, through: &[AppNode]) -> Builder {
         let mut file = members::join_file(name, name != "laptop");
         file.parameters.max_value = CHUNK as u32;
         file.parameters.max_lifetime = self.lifetime;
@@ -54,10 +57,10 @@ impl Machines {
         })
     }
 
-    async fn start<const N: usize>(&self, names: [&str; N], through: &[Node]) -> [Node; N] {
+    async fn start<const N: usize>(&self, names: [&str; N], through: &[AppNode]) -> [AppNode; N] {
         let mut nodes = through.to_vec();
         for name in names {
-            nodes.push(self.builder(name, &nodes).spawn().await.unwrap());
+            nodes.push(self.builder(name, &nodes).spawn_app().await.unwrap());
         }
         for node in &nodes {
             eventually("all members are contacts", async || {
@@ -69,7 +72,7 @@ impl Machines {
     }
 }
 
-async fn stop(nodes: impl IntoIterator<Item = Node>) {
+async fn stop(nodes: impl IntoIterator<Item = AppNode>) {
     for node in nodes {
         node.shutdown().await.unwrap();
     }
@@ -87,7 +90,7 @@ fn options() -> PutFileOptions {
     PutFileOptions::default().min_copies(1)
 }
 
-async fn put(node: &Node, label: &str, bytes: &[u8]) -> Key {
+async fn put(node: &AppNode, label: &str, bytes: &[u8]) -> Key {
     node.pins()
         .put(label, bytes, options(), |_| ())
         .await
@@ -95,7 +98,7 @@ async fn put(node: &Node, label: &str, bytes: &[u8]) -> Key {
         .key
 }
 
-async fn put_version(node: &Node, keep: Option<u16>, seed: u8) -> Key {
+async fn put_version(node: &AppNode, keep: Option<u16>, seed: u8) -> Key {
     let name = docs();
     let bytes = content(seed);
     let put = node.names().put(&name, &bytes[..], options(), |_| ());
@@ -111,7 +114,7 @@ fn docs_of(member: &str) -> Name {
     format!("docs@{member}").parse().unwrap()
 }
 
-async fn read(node: &Node, key: Key) -> Option<Vec<u8>> {
+async fn read(node: &AppNode, key: Key) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     node.files()
         .get(key, &mut bytes, GetFileOptions::default(), |_| ())
@@ -120,7 +123,7 @@ async fn read(node: &Node, key: Key) -> Option<Vec<u8>> {
         .map(|_| bytes)
 }
 
-async fn pinned(node: &Node) -> BTreeSet<Key> {
+async fn pinned(node: &AppNode) -> BTreeSet<Key> {
     node.pins()
         .list(PinFilter::All, None, 100)
         .await
@@ -131,11 +134,11 @@ async fn pinned(node: &Node) -> BTreeSet<Key> {
         .collect()
 }
 
-async fn records(node: &Node) -> u64 {
+async fn records(node: &AppNode) -> u64 {
     node.stats().await.unwrap().storage.records
 }
 
-async fn wait_until_healthy(nodes: &[Node]) {
+async fn wait_until_healthy(nodes: &[AppNode]) {
     for node in nodes {
         eventually("a member is healthy", async || {
             node.health().await.unwrap().state() == HealthState::Healthy
@@ -149,7 +152,7 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
     let mut machines = Machines::new(LIFETIME);
     machines.waits_for_slow_members = true;
     let large = noise(0, 70 * CHUNK);
-    let nodes = machines.start(["a", "b", "c", "d", "e"], &[]).await;
+    let nodes = machines.start_app(["a", "b", "c", "d", "e"], &[]).await;
     let file = put(&nodes[0], "large", &large).await;
     let version = put_version(&nodes[0], None, 1).await;
     let expiring = nodes[0]
@@ -161,7 +164,7 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
     for chunk in large.chunks(CHUNK) {
         let key = immutable_key(Content::CHUNK, chunk);
         let author = nodes[0].id();
-        let mut ids = nodes.each_ref().map(Node::id);
+        let mut ids = nodes.each_ref().map(AppNode::id);
         ids.sort_by_key(|id| id.distance(key));
         // A write sends three copies to other members, and keeps a fourth if its node is a holder.
         let due = if ids[..3].contains(&author) {
@@ -183,7 +186,7 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
     sleep(LIFETIME).await;
 
     machines.waits_for_slow_members = false;
-    let nodes = machines.start(["c", "d", "e", "laptop"], &[]).await;
+    let nodes = machines.start_app(["c", "d", "e", "laptop"], &[]).await;
     let laptop = &nodes[3];
     assert_eq!(laptop.names().resolve(&docs()).await.unwrap().key, version);
     eventually("the file is readable", async || {
@@ -201,7 +204,7 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
 #[tokio::test(flavor = "multi_thread")]
 async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
     let machines = Machines::new(LIFETIME);
-    let [a, b] = machines.start(["a", "b"], &[]).await;
+    let [a, b] = machines.start_app(["a", "b"], &[]).await;
     let removed = put(&a, "removed", &content(0)).await;
     let contested = put(&a, "contested", &content(1)).await;
     put_version(&a, None, 2).await;
@@ -213,7 +216,7 @@ async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
     let version_of_b = put_version(&b, Some(1), 4).await;
     stop([b]).await;
 
-    let [a] = machines.start(["a"], &[]).await;
+    let [a] = machines.start_app(["a"], &[]).await;
     for key in [removed, contested] {
         a.pins().remove(key, None).await.unwrap();
     }
@@ -223,7 +226,9 @@ async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
     })
     .await;
 
-    let [b, c] = machines.start(["b", "c"], std::slice::from_ref(&a)).await;
+    let [b, c] = machines
+        .start_app(["b", "c"], std::slice::from_ref(&a))
+        .await;
     let nodes = [a, b, c];
     wait_until_healthy(&nodes).await;
     for node in &nodes {
@@ -253,7 +258,7 @@ async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
 #[tokio::test(flavor = "multi_thread")]
 async fn any_member_watches_a_name_that_its_owner_changes_removes_and_restores() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let [a, b, laptop] = machines.start(["a", "b", "laptop"], &[]).await;
+    let [a, b, laptop] = machines.start_app(["a", "b", "laptop"], &[]).await;
     let changes = laptop.names().watch(&docs()).unwrap();
     let mut changes =
         changes.map(|change| change.unwrap().map(|version| (version.seq, version.key)));
@@ -299,7 +304,7 @@ async fn any_member_watches_a_name_that_its_owner_changes_removes_and_restores()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_of_members_keeps_all_versions_until_they_are_pruned() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let [a] = machines.start(["a"], &[]).await;
+    let [a] = machines.start_app(["a"], &[]).await;
     let mut versions = vec![put_version(&a, Some(1), 0).await];
     for seed in 1..5 {
         versions.push(put_version(&a, None, seed).await);
@@ -315,7 +320,7 @@ async fn a_name_of_members_keeps_all_versions_until_they_are_pruned() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_full_copies_reads_them_without_peers() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let [a, laptop] = machines.start(["a", "laptop"], &[]).await;
+    let [a, laptop] = machines.start_app(["a", "laptop"], &[]).await;
     let pins = laptop.pins().local(true);
     let names = laptop.names().local(true);
     let own = pins
@@ -360,11 +365,16 @@ async fn a_member_with_full_copies_reads_them_without_peers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let a = machines.builder("a", &[]).copies(1).spawn().await.unwrap();
+    let a = machines
+        .builder("a", &[])
+        .copies(1)
+        .spawn_app()
+        .await
+        .unwrap();
     let b = machines
         .builder("b", std::slice::from_ref(&a))
         .copies(1)
-        .spawn()
+        .spawn_app()
         .await
         .unwrap();
     eventually("b counts", async || {
@@ -395,7 +405,7 @@ async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_with_parity_is_incomplete_while_a_restored_chunk_cannot_be_stored() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let [a] = machines.start(["a"], &[]).await;
+    let [a] = machines.start_app(["a"], &[]).await;
     let options = options().parity(ErasureCode::new(3, 2).unwrap());
     let file = a
         .pins()
@@ -427,18 +437,18 @@ async fn a_joining_node_brings_its_pins_and_replaces_no_name_of_the_network() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
     let before = on_loopback()
         .data(machines.directory.path().join("b"))
-        .spawn()
+        .spawn_app()
         .await
         .unwrap();
     let file = put(&before, "old", &content(0)).await;
     let older = put_version(&before, None, 1).await;
     let newer = put_version(&before, None, 2).await;
     stop([before]).await;
-    let [a] = machines.start(["a"], &[]).await;
+    let [a] = machines.start_app(["a"], &[]).await;
     // A common older version must not let the joining node take over the name.
     let of_network = put_version(&a, None, 1).await;
 
-    let [b] = machines.start(["b"], std::slice::from_ref(&a)).await;
+    let [b] = machines.start_app(["b"], std::slice::from_ref(&a)).await;
     eventually("the pins arrive", async || {
         pinned(&a).await == [file, older, newer, of_network].into()
     })
@@ -465,7 +475,7 @@ async fn a_new_member_that_has_reached_no_member_acknowledges_nothing() {
     let mut file = members::join_file("new", true);
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     file.bootstrap.push(silent.local_addr().unwrap().into());
-    let node = members::builder(file, &[]).spawn().await.unwrap();
+    let node = members::builder(file, &[]).spawn_app().await.unwrap();
     let put = node
         .pins()
         .put("one copy", &b"value"[..], PutFileOptions::default(), |_| ())
@@ -477,11 +487,11 @@ async fn a_new_member_that_has_reached_no_member_acknowledges_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_begins_to_store_retains_earlier_pins() {
     let machines = Machines::new(LIFETIME);
-    let a = machines.start(["a"], &[]).await;
+    let a = machines.start_app(["a"], &[]).await;
     let b = machines
         .builder("b", &a)
         .stores(false)
-        .spawn()
+        .spawn_app()
         .await
         .unwrap();
     let file = put(&a[0], "early", &content(0)).await;
@@ -492,7 +502,7 @@ async fn a_member_that_begins_to_store_retains_earlier_pins() {
     .await;
     stop([b]).await;
 
-    let b = machines.start(["b"], &a).await;
+    let b = machines.start_app(["b"], &a).await;
     wait_until_healthy(&b).await;
     stop(a).await;
     sleep(LIFETIME).await;
@@ -502,7 +512,7 @@ async fn a_member_that_begins_to_store_retains_earlier_pins() {
 #[tokio::test(flavor = "multi_thread")]
 async fn removing_a_name_ends_its_full_copies() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let [a, laptop] = machines.start(["a", "laptop"], &[]).await;
+    let [a, laptop] = machines.start_app(["a", "laptop"], &[]).await;
     put_version(&a, None, 0).await;
     let names = laptop.names().local(true);
     names.follow(&docs(), None, |_| ()).await.unwrap();
@@ -517,11 +527,11 @@ async fn removing_a_name_ends_its_full_copies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let other = on_loopback().spawn().await.unwrap();
+    let other = on_loopback().spawn_app().await.unwrap();
     let before = on_loopback()
         .bootstrap(other.local().address.sockets()[0])
         .data(machines.directory.path().join("a"));
-    let before = before.spawn().await.unwrap();
+    let before = before.spawn_app().await.unwrap();
     let mut own = Vec::new();
     before.joined().await.unwrap();
     // The store lists names in the order of their hashes.
@@ -544,7 +554,7 @@ async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows()
     let publisher = other.id();
     stop([before, other]).await;
 
-    let [a] = machines.start(["a"], &[]).await;
+    let [a] = machines.start_app(["a"], &[]).await;
     for name in own {
         let version = a.names().resolve(&name).await.unwrap();
         assert_eq!(read(&a, version.key).await.unwrap(), b"own", "{name}");
@@ -557,7 +567,7 @@ async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows()
 #[tokio::test(flavor = "multi_thread")]
 async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let [a] = machines.start(["a"], &[]).await;
+    let [a] = machines.start_app(["a"], &[]).await;
     let version = put_version(&a, None, 0).await;
     stop([a]).await;
     let reassign = |builder: Builder| {
@@ -565,7 +575,7 @@ async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
             .data(machines.directory.path().join("a"))
             .reassign_store(true)
     };
-    let outside = reassign(on_loopback()).spawn().await;
+    let outside = reassign(on_loopback()).spawn_app().await;
     let Err(SpawnError::Application(cause)) = outside else {
         panic!("{outside:?}")
     };
@@ -590,9 +600,9 @@ async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
         file.parameters.max_value = CHUNK as u32;
         file
     });
-    let new = [members::builder(first, &[]).spawn().await.unwrap()];
+    let new = [members::builder(first, &[]).spawn_app().await.unwrap()];
     let a = [reassign(members::builder(second, &new))
-        .spawn()
+        .spawn_app()
         .await
         .unwrap()];
     wait_until_healthy(&a).await;
@@ -606,10 +616,10 @@ async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
 async fn a_joining_node_is_healthy_only_once_another_member_has_its_names() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
     let before = on_loopback().data(machines.directory.path().join("b"));
-    let before = before.spawn().await.unwrap();
+    let before = before.spawn_app().await.unwrap();
     let version = put_version(&before, None, 0).await;
     stop([before]).await;
-    let [a, b] = machines.start(["a", "b"], &[]).await;
+    let [a, b] = machines.start_app(["a", "b"], &[]).await;
     wait_until_healthy(std::slice::from_ref(&b)).await;
     assert!(b.blackhole());
     assert_eq!(pinned(&a).await, [version].into());
@@ -618,9 +628,9 @@ async fn a_joining_node_is_healthy_only_once_another_member_has_its_names() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_counts_the_copies_of_a_pin_that_it_has_not_fetched_yet() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let a = machines.start(["a"], &[]).await;
+    let a = machines.start_app(["a"], &[]).await;
     let file = put(&a[0], "new", &content(0)).await;
-    let laptop = machines.builder("laptop", &a).spawn().await.unwrap();
+    let laptop = machines.builder("laptop", &a).spawn_app().await.unwrap();
     let copies = laptop.pins().copies(PinFilter::Key(file)).await.unwrap();
     assert_eq!(copies[0].copies, 1);
 }

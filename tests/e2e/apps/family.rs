@@ -9,13 +9,15 @@ use kad_core::record::immutable_key;
 use kad_node::files::pins::{Pin, PinError, PinFilter, Version};
 use kad_node::files::{Name, PutFileOptions, StoredFile};
 use kad_node::members::{JoinFile, MemberName, MemberOptions};
-use kad_node::testing::{Network, TestNode};
+use kad_node::testing::Network;
+use kad_node::{AppNode, Apps};
 use kad_node::{Content, HealthState, Key, Keypair, Node};
 use kad_store::{Backend as _, Change, Commit, Table};
 
 use super::pins::Counting;
-use super::support::{CHUNK, HOUR, MINUTE, eventually_within, noise};
-use crate::members::authority;
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::members::authority;
+use crate::support::{CHUNK, HOUR, MINUTE, eventually_within, noise};
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -29,7 +31,7 @@ pub(super) const LAPTOP: &str = "laptop";
 #[derive(Clone)]
 pub(super) struct Machine {
     pub(super) name: MemberName,
-    pub(super) node: TestNode,
+    pub(super) node: AppNode,
     pub(super) disk: Arc<Counting>,
 }
 
@@ -71,16 +73,19 @@ impl Machine {
     async fn join(network: &Network, file: JoinFile, max_storage: u64) -> Self {
         let disk = Arc::new(Counting::default());
         let name = file.certificate().name().clone();
-        let builder = Node::builder().membership(file).store(disk.clone());
+        let builder = Apps::new()
+            .membership(file)
+            .attach(Node::builder())
+            .store(disk.clone());
         let node = network
-            .start(builder.max_storage(max_storage))
+            .start_app(builder.max_storage(max_storage))
             .await
             .unwrap();
         Self { name, node, disk }
     }
 
     pub(super) async fn restart(&mut self, network: &Network) {
-        self.node = network.restart(&self.node).await.unwrap();
+        self.node = network.restart_app(&self.node).await.unwrap();
     }
 
     /// Stores and pins a file with a label.
@@ -94,7 +99,7 @@ impl Machine {
     pub(super) async fn put_version(
         &self,
         bytes: &[u8],
-    ) -> Result<(StoredFile<std::net::SocketAddr>, Version), PinError> {
+    ) -> Result<(StoredFile, Version), PinError> {
         self.node
             .names()
             .put(&docs(), bytes, options(), |_| ())

@@ -9,16 +9,20 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use kad_core::Key;
 use kad_core::raw::Content;
+use kad_node::Node;
 use kad_node::files::pins::{PinError, PinFilter, PinKind, PinProblem, PinState};
 use kad_node::files::{DEFAULT_UNDO_PERIOD, GetFileError, PutFileOptions};
-use kad_node::testing::{self, TestNode};
+use kad_node::testing::{self};
+use kad_node::{AppNode, Apps};
 use kad_node::{MutableOptions, PutOptions};
 use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
 use tokio::io::AsyncWriteExt as _;
 
-use super::support::{CHUNK, HOUR, client, eventually, noise, pins, read, server};
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::{client, pins, read, server};
+use crate::support::{CHUNK, HOUR, eventually, noise};
 
-pub(super) async fn put_expiring(node: &TestNode, bytes: &[u8]) -> Key {
+pub(super) async fn put_expiring(node: &AppNode, bytes: &[u8]) -> Key {
     node.files()
         .put(bytes, PutFileOptions::default(), |_| ())
         .await
@@ -26,7 +30,7 @@ pub(super) async fn put_expiring(node: &TestNode, bytes: &[u8]) -> Key {
         .key
 }
 
-async fn put_pinned(node: &TestNode, label: &str, bytes: &[u8]) -> Key {
+async fn put_pinned(node: &AppNode, label: &str, bytes: &[u8]) -> Key {
     node.pins()
         .put(label, bytes, PutFileOptions::default(), |_| ())
         .await
@@ -34,7 +38,7 @@ async fn put_pinned(node: &TestNode, label: &str, bytes: &[u8]) -> Key {
         .key
 }
 
-async fn pinned_bytes(node: &TestNode) -> u64 {
+async fn pinned_bytes(node: &AppNode) -> u64 {
     node.stats().await.unwrap().storage.pinned_bytes
 }
 
@@ -120,7 +124,7 @@ fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_restar
         let backend = Arc::new(MemoryBackend::default());
         let bytes = noise(0, 45 * CHUNK);
         let mut node = network
-            .start(server().store(backend.clone()))
+            .start_app(server().store(backend.clone()))
             .await
             .unwrap();
         let mut expected: BTreeSet<(&str, Key, usize)> = BTreeSet::new();
@@ -131,7 +135,7 @@ fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_restar
             match (action % 8, old) {
                 (0, _) => {
                     node.shutdown().await.unwrap();
-                    node = network.restart(&node).await.unwrap();
+                    node = network.restart_app(&node).await.unwrap();
                 }
                 (1, Some((_, key, length))) => {
                     node.pins().add(key, Some(label), |_| ()).await.unwrap();
@@ -190,8 +194,8 @@ fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_restar
 #[test]
 fn removing_a_pin_does_not_delete_what_was_acknowledged_with_a_lifetime() {
     testing::run(1, async |network| {
-        let node = network.start(server()).await.unwrap();
-        let peer = network.start(client()).await.unwrap();
+        let node = network.start_app(server()).await.unwrap();
+        let peer = network.start_app(client()).await.unwrap();
         for (seed, writer, is_pinned_first) in [
             (0, &node, true),
             (1, &node, false),
@@ -222,7 +226,7 @@ fn removing_a_pin_does_not_delete_what_was_acknowledged_with_a_lifetime() {
 #[test]
 fn an_upload_that_is_cancelled_or_cut_off_by_a_stop_leaves_nothing_pinned() {
     testing::run(1, async |network| {
-        let mut node = network.start(server()).await.unwrap();
+        let mut node = network.start_app(server()).await.unwrap();
         for stops in [false, true] {
             let (mut input, reader) = tokio::io::duplex(99 * CHUNK);
             input.write_all(&noise(0, 30 * CHUNK)).await.unwrap();
@@ -247,7 +251,7 @@ fn an_upload_that_is_cancelled_or_cut_off_by_a_stop_leaves_nothing_pinned() {
                 () = interruption => {}
             }
             if stops {
-                node = network.restart(&node).await.unwrap();
+                node = network.restart_app(&node).await.unwrap();
             }
             eventually("the chunks are released", async || {
                 pinned_bytes(&node).await == 0
@@ -255,7 +259,7 @@ fn an_upload_that_is_cancelled_or_cut_off_by_a_stop_leaves_nothing_pinned() {
             .await;
             assert_eq!(pins(&node).await, []);
             node.shutdown().await.unwrap();
-            node = network.restart(&node).await.unwrap();
+            node = network.restart_app(&node).await.unwrap();
         }
     });
 }
@@ -263,9 +267,9 @@ fn an_upload_that_is_cancelled_or_cut_off_by_a_stop_leaves_nothing_pinned() {
 #[test]
 fn a_pin_that_cannot_be_completed_fails_or_in_the_background_degrades_the_health() {
     testing::run(1, async |network| {
-        let server = network.start(server()).await.unwrap();
+        let server = network.start_app(server()).await.unwrap();
         let node = network
-            .start(client().max_storage(44 * CHUNK as u64))
+            .start_app(client().max_storage(44 * CHUNK as u64))
             .await
             .unwrap();
         // It is too large only with its parity.
@@ -335,11 +339,11 @@ fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_re
         let disks = [(); 2].map(|()| Arc::new(Counting::default()));
         let bytes = noise(0, 5 * CHUNK);
         let server = network
-            .start(server().store(disks[0].clone()))
+            .start_app(server().store(disks[0].clone()))
             .await
             .unwrap();
         let node = network
-            .start(client().store(disks[1].clone()))
+            .start_app(client().store(disks[1].clone()))
             .await
             .unwrap();
         let key = put_pinned(&node, "", &bytes).await;
@@ -363,7 +367,7 @@ fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_re
 #[test]
 fn pinned_values_records_and_announcements_are_listed_until_they_are_removed() {
     testing::run(1, async |network| {
-        let node = network.start(server()).await.unwrap();
+        let node = network.start_app(server()).await.unwrap();
         let mut options = MutableOptions::default();
         let owner = node.keypair();
         options.put = PutOptions::default().pin(true);
@@ -408,7 +412,10 @@ fn pinned_values_records_and_announcements_are_listed_until_they_are_removed() {
 fn adding_listing_and_removing_cost_the_same_among_5000_pins_as_among_100_and_read_no_body() {
     testing::run(1, async |network| {
         let disk = Arc::new(Counting::default());
-        let node = &network.start(server().store(disk.clone())).await.unwrap();
+        let node = &network
+            .start_app(server().store(disk.clone()))
+            .await
+            .unwrap();
         let mut costs = Vec::new();
         for numbers in [0..100_u32, 100..5000] {
             let put = |number: u32| async move {
@@ -433,7 +440,7 @@ fn adding_listing_and_removing_cost_the_same_among_5000_pins_as_among_100_and_re
 #[test]
 fn denying_a_file_removes_its_chunks_but_not_those_of_another_file() {
     testing::run(1, async |network| {
-        let node = network.start(server()).await.unwrap();
+        let node = network.start_app(server()).await.unwrap();
         let bytes = noise(0, 90 * CHUNK);
         let other = put_expiring(&node, &bytes[..50 * CHUNK]).await;
         let before = node.stats().await.unwrap().storage.records;

@@ -5,14 +5,18 @@ use std::time::Duration;
 
 use kad_core::{Key, Keypair};
 use kad_node::MutableOptions;
+use kad_node::Node;
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::{PinError, PinState, Version};
-use kad_node::testing::{self, TestNode};
+use kad_node::testing::{self};
+use kad_node::{AppNode, Apps};
 use kad_store::MemoryBackend;
 
-use super::support::{CHUNK, client, eventually, noise, pins, read, server};
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::{client, pins, read, server};
+use crate::support::{CHUNK, eventually, noise};
 
-async fn publish(node: &TestNode, keep: Option<u16>, seed: u8) -> Result<Version, PinError> {
+async fn publish(node: &AppNode, keep: Option<u16>, seed: u8) -> Result<Version, PinError> {
     let name = "docs".parse().unwrap();
     let bytes = noise(seed, 3 * CHUNK);
     let put = node
@@ -25,7 +29,7 @@ async fn publish(node: &TestNode, keep: Option<u16>, seed: u8) -> Result<Version
     Ok(version)
 }
 
-async fn versions(node: &TestNode) -> Vec<u64> {
+async fn versions(node: &AppNode) -> Vec<u64> {
     let mut versions = Vec::from_iter(pins(node).await.iter().filter_map(|pin| pin.seq));
     versions.sort_unstable();
     versions
@@ -34,7 +38,7 @@ async fn versions(node: &TestNode) -> Vec<u64> {
 #[test]
 fn all_versions_stay_pinned_until_they_are_pruned() {
     testing::run(1, async |network| {
-        let node = network.start(server()).await.unwrap();
+        let node = network.start_app(server()).await.unwrap();
         for seed in [1, 2, 3, 4, 4] {
             publish(&node, None, seed).await.unwrap();
         }
@@ -62,7 +66,7 @@ fn all_versions_stay_pinned_until_they_are_pruned() {
 #[test]
 fn a_name_has_no_secret_and_changes_only_after_the_file_has_its_copies() {
     testing::run(1, async |network| {
-        let node = network.start(server()).await.unwrap();
+        let node = network.start_app(server()).await.unwrap();
         let name = "docs".parse().unwrap();
         let options = PutFileOptions::default().encrypt(true);
         let (stored, _) = node
@@ -91,7 +95,7 @@ fn a_name_has_no_secret_and_changes_only_after_the_file_has_its_copies() {
 #[test]
 fn a_name_does_not_replace_another_signed_record() {
     testing::run(1, async |network| {
-        let node = network.start(server()).await.unwrap();
+        let node = network.start_app(server()).await.unwrap();
         node.put_mutable(node.keypair(), b"docs", "text", MutableOptions::default())
             .await
             .unwrap();
@@ -105,8 +109,8 @@ fn a_name_does_not_replace_another_signed_record() {
 #[test]
 fn a_follower_skips_a_version_that_it_cannot_complete_and_outlasts_the_publisher() {
     testing::run(1, async |network| {
-        let publisher = network.start(server()).await.unwrap();
-        let follower = network.start(client()).await.unwrap();
+        let publisher = network.start_app(server()).await.unwrap();
+        let follower = network.start_app(client()).await.unwrap();
         let first = publish(&publisher, None, 1).await.unwrap();
         follower
             .names()
@@ -148,8 +152,8 @@ fn a_follower_skips_a_version_that_it_cannot_complete_and_outlasts_the_publisher
 #[test]
 fn a_follower_keeps_all_versions_once_it_follows_without_a_number() {
     testing::run(1, async |network| {
-        let publisher = network.start(server()).await.unwrap();
-        let follower = network.start(client()).await.unwrap();
+        let publisher = network.start_app(server()).await.unwrap();
+        let follower = network.start_app(client()).await.unwrap();
         let name = publish(&publisher, None, 1).await.unwrap().name;
         follower
             .names()
@@ -168,18 +172,18 @@ fn a_follower_keeps_all_versions_once_it_follows_without_a_number() {
 #[test]
 fn an_owner_whose_store_lacks_the_latest_version_pins_it_after_a_start() {
     testing::run(1, async |network| {
-        network.start(server()).await.unwrap();
+        network.start_app(server()).await.unwrap();
         let owner = client().keypair(Keypair::from_secret(&[7; 32]));
         let backup = Arc::new(MemoryBackend::default());
         for (seed, store) in [(1, backup.clone()), (2, Arc::default())] {
-            let node = network.start(owner.clone().store(store)).await.unwrap();
+            let node = network.start_app(owner.clone().store(store)).await.unwrap();
             assert_eq!(
                 publish(&node, None, seed).await.unwrap().seq,
                 u64::from(seed)
             );
             node.shutdown().await.unwrap();
         }
-        let node = network.start(owner.store(backup)).await.unwrap();
+        let node = network.start_app(owner.store(backup)).await.unwrap();
         eventually("the second version is pinned", async || {
             versions(&node).await == [1, 2]
         })
@@ -198,8 +202,8 @@ fn an_owner_whose_store_lacks_the_latest_version_pins_it_after_a_start() {
 #[test]
 fn interrupted_and_rapid_puts_leave_consecutive_versions_and_a_readable_name() {
     testing::run(1, async |network| {
-        network.start(server()).await.unwrap();
-        let node = network.start(client()).await.unwrap();
+        network.start_app(server()).await.unwrap();
+        let node = network.start_app(client()).await.unwrap();
         let name = publish(&node, None, 0).await.unwrap().name;
         for seed in 1..=12 {
             // Each put is dropped a few polls later than the previous one, from the moment at which

@@ -5,7 +5,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use crate::private;
+use crate::unstable::private;
 
 /// What happens if the target exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,13 +80,13 @@ pub fn write(target: &Path, bytes: &[u8], existing: Existing) -> io::Result<()> 
 }
 
 /// Replaces a file with the JSON of a value, with mode 0600.
-pub(crate) fn write_json(target: &Path, value: &impl serde::Serialize) -> io::Result<()> {
+pub fn write_json(target: &Path, value: &impl serde::Serialize) -> io::Result<()> {
     let text = serde_json::to_string_pretty(value)? + "\n";
     write(target, text.as_bytes(), Existing::Replace)
 }
 
 /// The directory that contains a file.
-pub(crate) fn directory_of(file: &Path) -> &Path {
+pub fn directory_of(file: &Path) -> &Path {
     let parent = file
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty());

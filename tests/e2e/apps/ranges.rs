@@ -6,14 +6,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures::{StreamExt as _, TryStreamExt as _};
 use kad_node::files::{GetFileError, Parity, PutFileOptions};
 use kad_node::testing;
+use kad_node::{AppNode, Apps};
 
 use super::pins::{Counting, put_expiring};
-use super::support::{CHUNK, client, noise, read, server};
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::{client, read, server};
+use crate::support::{CHUNK, noise};
 
 #[test]
 fn ranges_of_files_in_each_format_equal_slices_of_their_content() {
     testing::run(1, async |network| {
-        let node = network.start(server()).await.unwrap();
+        let node = network.start_app(server()).await.unwrap();
         // An encrypted chunk has 16 bytes less content.
         let offsets = [
             0,
@@ -60,7 +63,10 @@ fn ranges_of_files_in_each_format_equal_slices_of_their_content() {
 fn a_range_in_the_middle_reads_its_chunk_the_index_path_and_the_end_of_an_encrypted_file() {
     testing::run(1, async |network| {
         let disk = Arc::new(Counting::default());
-        let node = network.start(server().store(disk.clone())).await.unwrap();
+        let node = network
+            .start_app(server().store(disk.clone()))
+            .await
+            .unwrap();
         for (encrypt, records) in [(false, 3), (true, 5)] {
             let options = PutFileOptions::default().encrypt(encrypt);
             let stored = node
@@ -90,9 +96,12 @@ fn lost_chunks_are_restored_from_parity_and_beyond_that_the_stream_ends_with_an_
     testing::run(1, async |network| {
         let disk = Arc::new(Counting::default());
         let bytes = noise(0, 60 * CHUNK);
-        let server = network.start(server().store(disk.clone())).await.unwrap();
+        let server = network
+            .start_app(server().store(disk.clone()))
+            .await
+            .unwrap();
         let key = put_expiring(&server, &bytes).await;
-        let reader = network.start(client()).await.unwrap();
+        let reader = network.start_app(client()).await.unwrap();
         let mut lost = bytes.chunks(CHUNK).skip(22);
         lost.by_ref().take(5).for_each(|chunk| disk.lose(chunk));
         assert!(read(&reader, key).await.unwrap() == bytes);

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use kad_node::members::{MemberError, MemberOptions};
+use kad_node::{AppNode, Apps};
 use kad_node::{ConnectionError, Node, Protocol, PutOptions, testing};
 use tokio::time::timeout;
 
-use super::support::{MINUTE, copies, has_contact};
-use crate::members::{authority, join_file, network};
+use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::members::{authority, join_file, network};
+use crate::support::{MINUTE, copies, has_contact};
 
 #[tokio::test]
 async fn a_revocation_ends_the_connections_of_applications_at_other_members() {
@@ -16,7 +18,7 @@ async fn a_revocation_ends_the_connections_of_applications_at_other_members() {
     let _listener = stolen.listen(protocol.clone()).unwrap();
     let connection = home.connect(stolen.id(), protocol).await.unwrap();
     // A thief's node would not close anything by itself.
-    assert!(stolen.blackhole());
+    assert!(kad_node::unstable::Internals::of(&stolen).blackhole());
     server
         .members()
         .revoke(&authority(), &stolen.id().into())
@@ -54,14 +56,16 @@ fn members_refuse_strangers_and_a_revoked_member_on_another_transport() {
         network.set_latency(Duration::from_millis(30)..=Duration::from_millis(70));
         let mut nodes = Vec::new();
         for name in ["server", "home", "office", "stolen"] {
-            let builder = Node::builder().membership(join_file(name, true));
-            nodes.push(network.start(builder).await.unwrap());
+            let builder = Apps::new()
+                .membership(join_file(name, true))
+                .attach(Node::builder());
+            nodes.push(network.start_app(builder).await.unwrap());
         }
         network.sleep(MINUTE).await;
         assert_eq!(nodes[0].members().list().await.unwrap().len(), 4);
-        let stranger = network.start(Node::builder()).await.unwrap();
-        assert!(stranger.ping(*nodes[0].local()).await.is_err());
-        assert!(nodes[0].ping(*stranger.local()).await.is_err());
+        let stranger = network.start_app(Node::builder()).await.unwrap();
+        assert!(stranger.ping(nodes[0].local().clone()).await.is_err());
+        assert!(nodes[0].ping(stranger.local().clone()).await.is_err());
 
         // The member is off during its revocation, and is notified by its first refusal.
         let stolen = nodes.pop().unwrap();
@@ -73,13 +77,13 @@ fn members_refuse_strangers_and_a_revoked_member_on_another_transport() {
             .await
             .unwrap();
         network.sleep(MINUTE).await;
-        let stolen = network.restart(&stolen).await.unwrap();
+        let stolen = network.restart_app(&stolen).await.unwrap();
         network.sleep(MINUTE).await;
         assert!(stolen.members().is_revoked(id));
         for node in &nodes {
             assert!(!node.unban(id).await.unwrap());
             assert!(!has_contact(node, id).await);
-            assert!(stolen.ping(*node.local()).await.is_err());
+            assert!(stolen.ping(node.local().clone()).await.is_err());
         }
         assert!(stolen.put("loot", PutOptions::default()).await.is_err());
         let options = PutOptions::default().wait_for_all(true);

@@ -1,8 +1,10 @@
 //! Networks of members for tests of the library.
 
+use crate::support::apps::SpawnApp as _;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use kad_node::members::JoinFile;
+use kad_node::{AppNode, Apps};
 use kad_node::{Builder, Keypair, Node, WireAddress as _};
 
 /// The authority of the network "family".
@@ -18,21 +20,19 @@ pub(crate) fn join_file(name: &str, stores: bool) -> JoinFile {
 }
 
 /// A member on loopback, which joins through these nodes.
-pub(crate) fn builder(file: JoinFile, through: &[Node]) -> Builder {
+pub(crate) fn builder(file: JoinFile, through: &[AppNode]) -> Builder {
     let builder = Node::builder().listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
     let addresses = through.iter().map(|node| node.local().address.sockets()[0]);
-    addresses.fold(
-        builder.port_mapping(false).membership(file),
-        Builder::bootstrap,
-    )
+    let builder = addresses.fold(builder.port_mapping(false), Builder::bootstrap);
+    Apps::new().membership(file).attach(builder)
 }
 
 /// Storing members that have joined.
-pub(crate) async fn network<const N: usize>(names: [&str; N]) -> [Node; N] {
+pub(crate) async fn network<const N: usize>(names: [&str; N]) -> [AppNode; N] {
     let mut nodes = Vec::new();
     for name in names {
         let node = builder(join_file(name, true), &nodes)
-            .spawn()
+            .spawn_app()
             .await
             .expect("a member starts");
         if !nodes.is_empty() {
