@@ -198,9 +198,3 @@ pub use self::record::{
 pub use self::routing::contact::{Address, Contact};
 pub use self::routing::id::{Distance, Key, NodeId, ParseIdError, Subkey};
 pub use self::util::error_chain::ErrorChain;
-
-// Former paths, until the other crates have been converted.
-#[doc(hidden)]
-pub mod raw;
-#[doc(hidden)]
-pub use self::{driver::contract, replication::summary, routing::table};

@@ -60,7 +60,7 @@ def records() -> None:
         "kad-node/apps/src/members/upkeep.rs",
         "() = connect => {}",
         """() = async {
-            let content = kad_core::raw::Content::Plain(kad_core::raw::ReplicaClass::Next);
+            let content = kad_core::record::Content::Plain(kad_core::record::ReplicaClass::Next);
             loop {
                 sleep(Duration::from_secs(1)).await;
                 let now = kad_core::UnixTime::system();

@@ -4,7 +4,7 @@
 use std::marker::PhantomData;
 
 use kad_core::Key;
-use kad_core::raw::ID_BYTES;
+use kad_core::routing::ID_BYTES;
 use kad_store::{Meta, StoreError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -20,9 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::{Config, NetworkKind};
 use kad_core::record::{RecordType, RecordTypeId, RecordTypes};
-use kad_core::{Keypair, Parameters};
+use kad_core::{Config, Keypair, NetworkKind, Parameters};
 use kad_net::admission::GateConfig;
 use kad_net::quic::{DatagramSocket, QuicLimits};
 use kad_net::wire::Scope;

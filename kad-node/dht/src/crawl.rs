@@ -5,7 +5,7 @@
 //! `bucket_counts.rs` counts the contents of the routing tables, and `report.rs` computes the
 //! result.
 //!
-//! Each request is a [`Command::QueryPeer`](kad_core::raw::Command::QueryPeer) and subject to the
+//! Each request is a [`Command::QueryPeer`](kad_core::Command::QueryPeer) and subject to the
 //! dial limits of lookups. In global scope, only a few unverified nodes of an address group are
 //! dialled at a time, so a crawl of many nodes at one address is slow. If many contacts that only
 //! one node has named do not answer, its other contacts are not asked, as it may direct crawlers at

@@ -5,7 +5,7 @@
 //!
 //! # Structure
 //! ```text
-//!   Node ──commands──► driver ──► kad_core::raw::Kademlia
+//!   Node ──commands──► driver ──► kad_core::Kademlia
 //!                        │  ▲
 //!          a task for each  completions
 //!               request  │  │
@@ -67,16 +67,17 @@ pub use self::storage::validator::{
 
 // Types of the other crates in signatures of this one.
 pub use bytes::Bytes;
-pub use kad_core::outcome::{Copies, RequestOutcome, Traced, TracedRequest};
-pub use kad_core::raw::{
-    Config, Event, Failure, Finished, Holder, MAX_CALL_BYTES, NetworkKind, QueryStats, Rejection,
-    ReplicaClass, Space, Stats, StoringNode,
+pub use kad_core::outcome::{
+    Copies, Finished, Holder, QueryStats, RequestOutcome, Traced, TracedRequest,
 };
-pub use kad_core::record::{Content, mutable_key};
+pub use kad_core::protocol::{Failure, MAX_CALL_BYTES, Rejection, Space};
+pub use kad_core::record::{Content, ReplicaClass, mutable_key};
+pub use kad_core::replication::StoringNode;
 pub use kad_core::{
-    Access, BanTarget, Checked, Contact, ErrorChain, Key, Keypair, Kind, Listing, MAX_BANS,
-    NetworkId, NodeId, Parameters, ParseBanTargetError, PublicKey, QueryError, QueryId, Record,
-    RecordError, RecordType, RecordTypeId, Rules, Subkey, Subnet, TooManyBans, UnixTime,
+    Access, BanTarget, Checked, Config, Contact, ErrorChain, Event, Key, Keypair, Kind, Listing,
+    MAX_BANS, NetworkId, NetworkKind, NodeId, Parameters, ParseBanTargetError, PublicKey,
+    QueryError, QueryId, Record, RecordError, RecordType, RecordTypeId, Rules, Stats, Subkey,
+    Subnet, TooManyBans, UnixTime,
 };
 pub use kad_net::admission::{Applicant, MAX_METADATA, PeerRule, RULE_DEADLINE, Rechecked};
 pub use kad_net::nat::candidates::{Candidate, CandidateKind};

@@ -33,10 +33,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kad_core::raw::{
-    Command, Config, Event, Kademlia, NetworkKind, QueryStats, Stats, WriteLimits,
+use kad_core::limits::WriteLimits;
+use kad_core::outcome::{self, QueryStats};
+use kad_core::{
+    Command, Config, Contact, Event, Kademlia, Key, Keypair, NetworkId, NetworkKind, NodeId,
+    Parameters, Rules, Stats, UnixTime,
 };
-use kad_core::{Contact, Key, Keypair, NetworkId, NodeId, Parameters, Rules, UnixTime, outcome};
 use parking_lot::Mutex;
 
 use kad_net::admission::Gate;

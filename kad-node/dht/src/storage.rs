@@ -21,8 +21,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kad_core::raw::{Origin, Slot, Source, StoreEntry, StoreReply};
-use kad_core::{Key, Record, RecordError, UnixTime};
+use kad_core::driver::Origin;
+use kad_core::limits::Source;
+use kad_core::protocol::StoreEntry;
+use kad_core::record::Slot;
+use kad_core::{Key, Record, RecordError, StoreReply, UnixTime};
 use kad_store::{CallMonitor, Meta, Prefetch, Store, StoreError};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;

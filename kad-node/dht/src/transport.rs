@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kad_core::raw::Failure;
+use kad_core::protocol::Failure;
 use kad_core::{Contact, NetworkId, NodeId};
 use kad_net::admission::Gated;
 use kad_net::quic::QuicAddress;

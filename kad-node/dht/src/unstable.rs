@@ -15,8 +15,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kad_core::outcome::{Copies, Synchronized};
-use kad_core::raw::{Command, Config, Read, ReplicaClass};
-use kad_core::{Contact, Key, NodeId, Parameters, Record, UnixTime};
+use kad_core::record::ReplicaClass;
+use kad_core::{Command, Config, Contact, Key, NodeId, Parameters, Read, Record, UnixTime};
 use kad_net::quic::QuicAddress;
 use kad_store::{Meta, Reader, StoreError};
 

@@ -14,7 +14,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use kad_core::Key;
-use kad_core::raw::ID_BYTES;
+use kad_core::routing::ID_BYTES;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 

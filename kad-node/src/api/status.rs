@@ -4,7 +4,7 @@ mod health;
 mod network;
 
 use bytesize::ByteSize;
-use kad_core::raw::MAX_RECORD;
+use kad_core::record::MAX_RECORD;
 use kad_net::WireAddress as _;
 
 pub(super) use self::health::HealthCache;

@@ -12,8 +12,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::ValueEnum;
-use kad_core::raw::{Config, MAX_CLOSER, MAX_VALUE};
-use kad_core::{Keypair, Parameters};
+use kad_core::protocol::MAX_CLOSER;
+use kad_core::record::MAX_VALUE;
+use kad_core::{Config, Keypair, Parameters};
 use kad_net::quic::QuicLimits;
 use kad_store::Limits;
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,7 @@ use std::hint::black_box;
 use std::net::SocketAddr;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use kad_core::raw::{Request, Response, StoreEntry};
+use kad_core::protocol::{Request, Response, StoreEntry};
 use kad_core::{
     Contact, Duration, Key, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Record, Rules,
     UnixTime,

@@ -5,9 +5,12 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use kad_core::raw::{Command, Config, Input, Kademlia, Outbox, Output, ReplyId, Request, Response};
-use kad_core::table::{ClosestScratch, RoutingTable, TableConfig};
-use kad_core::{Contact, Instant, Key, NodeId, Now, UnixTime};
+use kad_core::protocol::{Request, Response};
+use kad_core::routing::table::{ClosestScratch, RoutingTable, TableConfig};
+use kad_core::{
+    Command, Config, Contact, Input, Instant, Kademlia, Key, NodeId, Now, Outbox, Output, ReplyId,
+    UnixTime,
+};
 
 /// SplitMix64: the same ids in every run.
 struct Rng(u64);

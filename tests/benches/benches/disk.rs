@@ -9,9 +9,12 @@
 use std::path::Path;
 use std::time::Instant;
 
-use kad_core::raw::{FindValue, MAX_RECORDS, MAX_VALUE, Slot, Source, StoreOp, StoreReply, Want};
+use kad_core::limits::Source;
+use kad_core::protocol::{FindValue, MAX_RECORDS, Want};
+use kad_core::record::{MAX_VALUE, Slot};
 use kad_core::{
-    Duration, Key, Kind, NetworkId, NodeId, Parameters, Record, Rules, Subkey, UnixTime, Verdict,
+    Duration, Key, Kind, NetworkId, NodeId, Parameters, Record, Rules, StoreOp, StoreReply, Subkey,
+    UnixTime, Verdict,
 };
 use kad_store::{Limits, Put, RedbBackend, RedbConfig, Store, answer};
 

@@ -5,8 +5,7 @@
 use std::sync::Arc;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use kad_core::Duration;
-use kad_core::raw::Config;
+use kad_core::{Config, Duration};
 use kad_sim::{Growth, Links, Sessions, Site, World};
 
 const NODES: usize = 300;

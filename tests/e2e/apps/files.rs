@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kad_core::Kind;
-use kad_core::raw::Content;
-use kad_core::record::immutable_key;
+use kad_core::record::{Content, immutable_key};
 use kad_net::WireAddress;
 use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions};
 use kad_node::{AppNode, Apps};

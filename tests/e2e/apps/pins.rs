@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use kad_core::Key;
-use kad_core::raw::Content;
+use kad_core::record::Content;
 use kad_node::Node;
 use kad_node::files::pins::{PinError, PinFilter, PinKind, PinProblem, PinState};
 use kad_node::files::{DEFAULT_UNDO_PERIOD, GetFileError, PutFileOptions};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kad_core::Duration;
-use kad_core::raw::Response;
+use kad_core::protocol::Response;
 use kad_net::quic::QuicTransport;
 use kad_net::{Reply as _, Transport as _};
 use nix::sys::signal::Signal;
@@ -25,7 +25,7 @@ fn answer_from_the_future(node: &Arc<QuicTransport>) {
                 .decode_request(now(), inbound.frame.clone())
                 .unwrap();
             let answer = match asked.request {
-                kad_core::raw::Request::Ping => {
+                kad_core::protocol::Request::Ping => {
                     let pong = Response::Pong {
                         unix: now() + AHEAD,
                         observed: inbound.from.address.clone(),
@@ -53,7 +53,7 @@ async fn a_daemon_with_a_wrong_clock_reports_it_in_its_log_and_final_output() {
         let member = Arc::new(member(number));
         answer_from_the_future(&member);
         // A server that sends a request gets a PING, and enters the table with its answer.
-        let ping = kad_core::raw::Request::Ping;
+        let ping = kad_core::protocol::Request::Ping;
         answer_to(&member, &to, frame(&ping), &ping).await;
         daemon.wait_for_contact(&member.local().id.to_string());
         members.push(member);

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::process::Child;
 
-use kad_core::raw::{Request, Response};
+use kad_core::protocol::{Request, Response};
 use kad_core::{Contact, Key};
 use kad_net::quic::{QuicAddress, QuicTransport};
 use kad_net::{Reply as _, Transport as _};

@@ -6,8 +6,7 @@ use std::sync::mpsc::{TryRecvError, sync_channel};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kad_core::raw::Slot;
-use kad_core::record::{Content, immutable_key};
+use kad_core::record::{Content, Slot, immutable_key};
 use kad_core::{Key, Kind, Subkey};
 use kad_store::{Limits, RedbBackend, RedbConfig, Store};
 use nix::sys::signal::Signal;

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use kad_core::raw::{Request, Response, StoreEntry};
+use kad_core::protocol::{Request, Response, StoreEntry};
 use kad_core::record::Content;
 use kad_core::{Duration, Record, Verdict};
 use nix::sys::signal::Signal;

@@ -18,7 +18,7 @@ use crate::command::process::{DEADLINE, Daemon, kad_node, noise, outcome, path, 
 pub(crate) const LARGE: Option<u64> = Some(1_000_000_000);
 
 /// A store with less free space takes no chunk of a file.
-const CHUNK_BYTES: u64 = kad_core::raw::MAX_RECORD as u64;
+const CHUNK_BYTES: u64 = kad_core::record::MAX_RECORD as u64;
 
 pub(crate) struct Machine {
     /// `None` while it is stopped.

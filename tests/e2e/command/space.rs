@@ -4,9 +4,8 @@ use std::fs;
 use std::io::Write as _;
 use std::process::Stdio;
 
-use kad_core::raw::Content;
-use kad_core::record::immutable_key;
-use kad_core::summary::UPLOAD_LIFETIME;
+use kad_core::record::{Content, immutable_key};
+use kad_core::replication::summary::UPLOAD_LIFETIME;
 use kad_node::files::tree::MAX_CHUNK;
 use nix::sys::signal::Signal;
 

@@ -7,8 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kad_core::Parameters;
-use kad_core::raw::Config;
+use kad_core::{Config, Parameters};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{NatConfig, QuicLimits};
 use kad_node::files::{GetFileOptions, PutFileOptions};
@@ -109,7 +108,7 @@ fn every_flag_has_its_documented_default() {
 fn every_reason_to_refuse_a_record_is_documented_and_tested() {
     let rows = rows("docs/reference/security.md");
     let documented: Vec<&str> = rows.iter().map(|row| row[0].as_str()).collect();
-    for (reason, _) in kad_core::raw::Refused::default().by_name() {
+    for (reason, _) in kad_core::driver::Refused::default().by_name() {
         assert!(documented.contains(&reason), "security.md lacks {reason}");
     }
     rows.iter().for_each(|row| is_shown(&row[3]));

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use kad_core::raw::{Difference, Rejection, Request, Response, Segment};
+use kad_core::protocol::{Rejection, Request, Response};
 use kad_core::record::{Content, Record};
+use kad_core::replication::summary::{Difference, Segment};
 use kad_net::memory::MemoryTransport;
 use kad_net::wire::{Codec, Scope};
 use kad_net::{Reply as _, Transport as _};

@@ -183,8 +183,7 @@ fn find_files(root: &Path, folder: &Path, files: &mut BTreeMap<Module, PathBuf>)
             .file_stem()
             .and_then(|name| name.to_str())
             .expect("a name");
-        // Like `lib.rs`, `raw.rs` only re-exports items.
-        if name == "raw" || name == "tests" || name == "main" {
+        if name == "tests" || name == "main" {
             continue;
         }
         if path.is_dir() {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::Source;
+use kad_core::limits::Source;
 use kad_core::{Key, Keypair};
 use kad_node::testing::{self};
 use kad_node::{Builder, NetworkKind, Node, NodeError, PutOptions};
@@ -142,7 +142,7 @@ fn the_writer_takes_the_copy_of_a_chunk_that_a_full_holder_refuses() {
         }
         // With these keys, the writer is the last node in the order of some of these chunks.
         let file: Vec<u8> = (0..16)
-            .flat_map(|chunk| vec![chunk; kad_core::raw::MAX_VALUE])
+            .flat_map(|chunk| vec![chunk; kad_core::record::MAX_VALUE])
             .collect();
         let stored = nodes[2]
             .files()

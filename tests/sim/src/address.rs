@@ -1,7 +1,7 @@
 //! Four-byte addresses of simulated nodes, and their address groups.
 
 use kad_core::Address;
-use kad_core::raw::{AddressGroups, MAX_HOSTS};
+use kad_core::routing::{AddressGroups, MAX_HOSTS};
 
 /// The address of a simulated node: its number and its subnet.
 ///

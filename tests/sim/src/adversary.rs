@@ -1,6 +1,7 @@
 //! Adversaries: nodes that violate the protocol.
 
-use kad_core::raw::{Difference, FindValue, MAX_CLOSER, Request, Response};
+use kad_core::protocol::{FindValue, MAX_CLOSER, Request, Response};
+use kad_core::replication::summary::Difference;
 use kad_core::{Contact, Duration, Key, NodeId, UnixTime, Verdict};
 
 use crate::{NodeSet, SimAddress, SimRng};
@@ -131,12 +132,12 @@ impl Adversary for Lying {
             Request::Fetch { .. } => Response::Fetched {
                 records: Vec::new(),
             },
-            Request::Space | Request::Forget { .. } => Response::Space(kad_core::raw::Space {
+            Request::Space | Request::Forget { .. } => Response::Space(kad_core::protocol::Space {
                 free: u64::MAX,
                 storing_nodes: 1,
             }),
             Request::Call(_) => Response::Called {
-                answer: kad_core::raw::CallAnswer::Nothing,
+                answer: kad_core::protocol::CallAnswer::Nothing,
                 closer: Vec::new(),
             },
         })

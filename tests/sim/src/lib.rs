@@ -19,8 +19,7 @@
 //! ```
 //! use std::sync::Arc;
 //!
-//! use kad_core::raw::{Command, Config, Read};
-//! use kad_core::{Duration, Kind, Record, outcome};
+//! use kad_core::{Command, Config, Duration, Kind, Read, Record, outcome};
 //! use kad_sim::{Growth, Links, Site, World, check};
 //!
 //! /// How many of 20 values are still found after each of 200 nodes has died with this probability?

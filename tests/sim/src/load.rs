@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::raw::{Command, Event, MAX_BULK, Outcome, QueryStats, Slot};
-use kad_core::{Duration, Instant, QueryError, QueryId, Record, UnixTime, outcome};
+use kad_core::driver::{MAX_BULK, Outcome};
+use kad_core::outcome::{self, QueryStats};
+use kad_core::record::Slot;
+use kad_core::{Command, Duration, Event, Instant, QueryError, QueryId, Record, UnixTime};
 
 use crate::{Notification, SimAddress, World};
 

@@ -1,7 +1,7 @@
 //! The store of a simulated node: `kad-store`'s memory backend, used as in the daemon.
 
-use kad_core::raw::{Slot, StoreOp, StoreReply};
-use kad_core::{Key, Rules, UnixTime};
+use kad_core::record::Slot;
+use kad_core::{Key, Rules, StoreOp, StoreReply, UnixTime};
 use kad_store::{Limits, MAX_PAGE_RECORDS, Scan, Store, answer};
 
 /// A memory store that executes the core's store operations.
@@ -46,8 +46,7 @@ impl TestStore {
 mod tests {
     use std::sync::Arc;
 
-    use kad_core::raw::{Command, Config};
-    use kad_core::{Duration, Record};
+    use kad_core::{Command, Config, Duration, Record};
 
     use crate::{Growth, Links, Site, World};
 

@@ -1,7 +1,9 @@
 //! A running hash of all events.
 
-use kad_core::outcome;
-use kad_core::raw::{Difference, Event, Finished, Found, Request, Response, Segment};
+use kad_core::Event;
+use kad_core::outcome::{self, Finished};
+use kad_core::protocol::{Found, Request, Response};
+use kad_core::replication::summary::{Difference, Segment};
 
 use crate::SimAddress;
 

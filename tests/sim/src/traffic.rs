@@ -3,9 +3,9 @@
 use std::ops::{AddAssign, Sub};
 
 use kad_core::Contact;
-use kad_core::raw::{
-    CallAnswer, Difference, Fingerprint, Found, ID_BYTES, Request, Response, Segment,
-};
+use kad_core::protocol::{CallAnswer, Found, Request, Response};
+use kad_core::replication::summary::{Difference, Fingerprint, Segment};
+use kad_core::routing::ID_BYTES;
 
 use crate::SimAddress;
 
@@ -208,13 +208,13 @@ pub fn request_bytes(request: &Request) -> u64 {
                 ID_BYTES as u64 + 2 + number(ask.min_seq) + after
             }
             Request::Store { entries, .. } => {
-                let entry = |entry: &kad_core::raw::StoreEntry| {
+                let entry = |entry: &kad_core::protocol::StoreEntry| {
                     entry.record.as_ref().map_or(0, record) + 1 + entry.expected.map_or(0, number)
                 };
                 number(entries.len() as u64) + entries.iter().map(entry).sum::<u64>()
             }
             Request::Offer { entries } => {
-                let entry = |offered: &kad_core::raw::Offered| {
+                let entry = |offered: &kad_core::protocol::Offered| {
                     // Its key, five bytes for the seconds that it has left, and its holders.
                     (ID_BYTES + 5 + 1 + offered.holders.len() * ID_BYTES) as u64
                 };
@@ -324,7 +324,8 @@ const fn list(marks: &[u128]) -> u64 {
 mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
 
-    use kad_core::raw::{FindValue, Prefix, Rejection, StoreEntry, Want};
+    use kad_core::protocol::{FindValue, Rejection, StoreEntry, Want};
+    use kad_core::replication::summary::Prefix;
     use kad_core::{
         Duration, Kind, NetworkId, Parameters, Record, Rules, Subkey, UnixTime, Verdict,
     };

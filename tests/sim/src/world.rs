@@ -21,12 +21,12 @@ mod nodes;
 
 use std::sync::Arc;
 
-use kad_core::raw::{
-    Command, Config, Event, Failure, Input, Kademlia, Outbox, Outcome, QueryStats, Request,
-    RequestId, Response, StoreId, StoreOp, StoreReply,
-};
+use kad_core::driver::Outcome;
+use kad_core::outcome::QueryStats;
+use kad_core::protocol::{Failure, Request, Response};
 use kad_core::{
-    Contact, Duration, Instant, NetworkId, NodeId, Now, Parameters, QueryError, QueryId, Rules,
+    Command, Config, Contact, Duration, Event, Input, Instant, Kademlia, NetworkId, NodeId, Now,
+    Outbox, Parameters, QueryError, QueryId, RequestId, Rules, StoreId, StoreOp, StoreReply,
     UnixTime,
 };
 

@@ -3,11 +3,13 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{
-    Command, Config, Content, MAX_CLOSER, NetworkKind, Rejection, ReplicaClass, Request, Response,
-    sort_holders,
+use kad_core::protocol::{MAX_CLOSER, Rejection, Request, Response};
+use kad_core::record::{Content, ReplicaClass};
+use kad_core::replication::sort_holders;
+use kad_core::{
+    Command, Config, Contact, Distance, Duration, Key, NetworkKind, NodeId, Record, Verdict,
+    outcome,
 };
-use kad_core::{Contact, Distance, Duration, Key, NodeId, Record, Verdict, outcome};
 use kad_sim::adversary::{Act, Adversary, Lying, View};
 use kad_sim::load::store_in_bulk;
 use kad_sim::{Growth, Links, NodeSet, SimAddress, Site, World, check};
@@ -412,7 +414,7 @@ fn liars_at_one_address_that_report_no_difference_do_not_block_repair() {
             sort_holders(&mut nodes, record.key(), NetworkKind::Open);
             nodes
                 .iter()
-                .take(kad_core::raw::Config::default().replicas(record.replicas()))
+                .take(kad_core::Config::default().replicas(record.replicas()))
                 .any(|node| node.id == id)
         };
         let expected: Vec<&Record> = stored.iter().filter(belongs_here).collect();

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::{ReplicaClass, Slot};
-use kad_core::record::{Content, immutable_key};
+use kad_core::record::{Content, ReplicaClass, Slot, immutable_key};
 use kad_core::{ErrorChain, Key, Kind, QueryError, Record, UnixTime};
 use kad_dht::{Contact, CopyCount, QueryStats, QuicAddress};
 use tracing::Instrument as _;

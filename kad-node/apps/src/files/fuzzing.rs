@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use kad_core::Key;
-use kad_core::raw::ID_BYTES;
 use kad_core::record::{Content, immutable_key};
+use kad_core::routing::ID_BYTES;
 use zeroize::Zeroizing;
 
 use self::faulty::Map;

@@ -3,7 +3,8 @@
 use std::io;
 
 use futures::future::BoxFuture;
-use kad_core::raw::{Origin, Slot};
+use kad_core::driver::Origin;
+use kad_core::record::Slot;
 use kad_core::{Key, Kind, NodeId, Record, Rules, UnixTime, Verdict};
 use kad_store::{Meta, Put, Reader, Store, StoreError};
 

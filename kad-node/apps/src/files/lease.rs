@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::ReplicaClass;
-use kad_core::record::{Content, immutable_key};
+use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::{Key, UnixTime};
 use kad_store::{Meta, Prefetch, Store, StoreError};
 

@@ -11,7 +11,7 @@ use futures::future::RemoteHandle;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use kad_core::Key;
-use kad_core::raw::Content;
+use kad_core::record::Content;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit};
 use tokio::time::Instant;

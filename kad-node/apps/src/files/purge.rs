@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 use kad_core::{Key, Kind, Rules};
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 

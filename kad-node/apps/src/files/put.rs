@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kad_core::raw::{ID_BYTES, NetworkKind, ReplicaClass};
-use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, QueryError, UnixTime};
+use kad_core::record::{Content, ReplicaClass, immutable_key};
+use kad_core::routing::ID_BYTES;
+use kad_core::{Key, NetworkKind, QueryError, UnixTime};
 use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt};
 

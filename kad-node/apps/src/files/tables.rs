@@ -24,7 +24,7 @@ pub(crate) mod leases;
 pub(crate) mod names;
 pub(crate) mod removals;
 
-use kad_core::raw::{Content, Slot};
+use kad_core::record::{Content, Slot};
 use kad_core::{Key, Kind, NodeId, Record, RecordTypeId, Subkey, UnixTime};
 use kad_store::{Meta, Store, StoreError};
 use serde::{Deserialize, Serialize};

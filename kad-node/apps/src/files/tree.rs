@@ -47,7 +47,7 @@ mod index;
 mod reader;
 pub(super) mod shape;
 
-use kad_core::raw::ID_BYTES;
+use kad_core::routing::ID_BYTES;
 
 pub(super) use self::builder::{IndexNode, TreeBuilder};
 use self::index::Index;
@@ -55,7 +55,7 @@ pub(super) use self::reader::{Position, Step, Stripe, TreeReader};
 pub(super) use self::shape::{Format, Shape, SizeLimits};
 
 /// The largest chunk in bytes, 256 KiB.
-pub const MAX_CHUNK: u64 = kad_core::raw::MAX_VALUE as u64;
+pub const MAX_CHUNK: u64 = kad_core::record::MAX_VALUE as u64;
 
 /// The most levels of index nodes above the chunks. Networks with small values need four; by
 /// default, three address 100 PB.

@@ -10,8 +10,8 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use kad_core::raw::ReplicaClass;
-use kad_core::summary::UPLOAD_LIFETIME;
+use kad_core::record::ReplicaClass;
+use kad_core::replication::summary::UPLOAD_LIFETIME;
 use kad_core::{Key, UnixTime};
 use tokio::time::Instant;
 

@@ -7,8 +7,7 @@
 
 use std::time::Duration;
 
-use kad_core::raw::{ReplicaClass, Slot};
-use kad_core::record::{RawRecord, sign_again};
+use kad_core::record::{RawRecord, ReplicaClass, Slot, sign_again};
 use kad_core::{Kind, NodeId, Record, Rules};
 use kad_store::{Backend, Identity, Put, Scan, Store, StoreError, Table};
 

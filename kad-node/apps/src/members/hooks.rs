@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
-use kad_core::raw::Content;
+use kad_core::record::Content;
 use kad_core::{ErrorChain, QueryError, Record, RecordError, Rules, Verdict};
 use kad_store::{Backend, Meta, Put, Store, StoreError};
 use tokio::sync::Mutex;

@@ -1,6 +1,6 @@
 //! The interface through which the members reach the pins of files, without importing them.
 
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 use kad_core::{Key, NodeId, Record};
 use kad_store::{Meta, Store, StoreError};
 

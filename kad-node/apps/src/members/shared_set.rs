@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use kad_core::outcome::Synchronized;
-use kad_core::raw::ReplicaClass;
+use kad_core::record::ReplicaClass;
 use kad_core::{Contact, QueryError, Record};
 use kad_net::quic::QuicAddress;
 use tokio::sync::watch;

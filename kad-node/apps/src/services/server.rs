@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use kad_core::raw::Source;
+use kad_core::limits::Source;
 use kad_net::quic::{Admission, Connection, ConnectionError};
 use kad_net::semaphore::{FairSemaphore, Permit};
 use parking_lot::Mutex;

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::NetworkKind;
-use kad_core::{Keypair, NetworkId, Parameters};
+use kad_core::{Keypair, NetworkId, NetworkKind, Parameters};
 use kad_net::admission::Gate;
 
 use super::Builder;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use kad_core::raw::{Config, Kademlia, WRITER_BURST, WriteLimits};
-use kad_core::table::GroupLimits;
-use kad_core::{Contact, Keypair, Rules};
+use kad_core::limits::{WRITER_BURST, WriteLimits};
+use kad_core::routing::table::GroupLimits;
+use kad_core::{Config, Contact, Kademlia, Keypair, Rules};
 use kad_net::Transport;
 use kad_net::admission::{Gate, Gated, RULE_DEADLINE};
 use kad_net::quic::QuicTransport;

@@ -3,8 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use kad_core::raw::Config;
-use kad_core::{Keypair, Rules};
+use kad_core::{Config, Keypair, Rules};
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use kad_core::raw::NetworkKind;
+use kad_core::NetworkKind;
 use kad_core::wire::FIRST_USER_PORT;
 
 use super::bootstrap::{BootstrapAddresses, is_public};

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kad_core::raw::NetworkKind;
-use kad_core::{ErrorChain, NodeId, Rules};
+use kad_core::{ErrorChain, NetworkKind, NodeId, Rules};
 use kad_store::{
     CallMonitor, Deadlines, Identity, Limits, Reader, RedbBackend, RedbConfig, Store, StoreError,
     TAKEOVER_DELAY,

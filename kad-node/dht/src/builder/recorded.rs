@@ -3,7 +3,7 @@
 
 use std::io;
 
-use kad_core::raw::NetworkKind;
+use kad_core::NetworkKind;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::saved_state::{Document, SavedState};

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
-use kad_core::raw::{Event, Input, Kademlia, Request, StoringNode};
-use kad_core::table::ClosestScratch;
-use kad_core::{Contact, ErrorChain, NetworkId};
+use kad_core::protocol::Request;
+use kad_core::replication::StoringNode;
+use kad_core::routing::table::ClosestScratch;
+use kad_core::{Contact, ErrorChain, Event, Input, Kademlia, NetworkId};
 use kad_net::Transport;
 use kad_net::quic::QuicAddress;
 use kad_net::wire::Codec;

@@ -3,8 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use kad_core::raw::NetworkKind;
-use kad_core::{ErrorChain, Keypair, NetworkId};
+use kad_core::{ErrorChain, Keypair, NetworkId, NetworkKind};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{NatConfig, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;

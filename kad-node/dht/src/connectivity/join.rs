@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::raw::{Command, MAX_SEEDS};
-use kad_core::{Contact, QueryError, outcome};
+use kad_core::driver::MAX_SEEDS;
+use kad_core::{Command, Contact, QueryError, outcome};
 use kad_net::Transport;
 use kad_net::quic::QuicAddress;
 use tokio::sync::watch;

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::raw::Command;
-use kad_core::{Contact, NodeId, outcome};
+use kad_core::{Command, Contact, NodeId, outcome};
 use kad_net::WireAddress as _;
 use kad_net::quic::QuicAddress;
 use tokio::sync::broadcast::{self, error::RecvError};

@@ -76,7 +76,7 @@ pub(crate) async fn update_mode(
         if current.mode != *mode.borrow() {
             let client_mode = current.mode == Mode::Client;
             if engine
-                .send(DriverCommand::Input(kad_core::raw::Input::SetMode {
+                .send(DriverCommand::Input(kad_core::Input::SetMode {
                     client_mode,
                 }))
                 .await

@@ -17,9 +17,8 @@ mod schedule;
 
 use std::time::Duration;
 
-use kad_core::raw::Command;
 use kad_core::record::next_seq;
-use kad_core::{ErrorChain, Keypair, MutableVersion, Record, Rules, Verdict, outcome};
+use kad_core::{Command, ErrorChain, Keypair, MutableVersion, Record, Rules, Verdict, outcome};
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::QuicAddress;

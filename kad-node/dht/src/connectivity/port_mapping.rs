@@ -21,7 +21,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use kad_core::raw::AddressGroups;
+use kad_core::routing::AddressGroups;
 use kad_net::quic::NetworkReport;
 use kad_net::wire::Scope;
 use tokio::sync::{oneshot, watch};

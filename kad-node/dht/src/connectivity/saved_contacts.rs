@@ -4,7 +4,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use kad_core::raw::StoringNode;
+use kad_core::replication::StoringNode;
 use kad_core::{Contact, NetworkId, UnixTime};
 use kad_net::WireAddress as _;
 use kad_net::quic::QuicAddress;

@@ -4,7 +4,7 @@
 //! in which it was named, and these are added to the totals afterwards.
 
 /// Buckets of a routing table, one for each bit of an id.
-const BUCKETS: usize = kad_core::raw::ID_BITS as usize;
+const BUCKETS: usize = kad_core::routing::ID_BITS as usize;
 
 /// How often a contact was named before its state was known, by bucket.
 pub(super) type Mentions = Vec<(u8, u32)>;

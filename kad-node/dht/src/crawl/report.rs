@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use kad_core::raw::AddressGroups;
+use kad_core::routing::AddressGroups;
 use kad_net::WireAddress as _;
 use kad_net::quic::QuicAddress;
 

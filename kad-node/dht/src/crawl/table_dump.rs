@@ -51,8 +51,8 @@ impl<A> TableDump<A> {
         Key::from_limbs(limbs)
     }
 
-    /// Handles an answer with at most [`MAX_CLOSER`](kad_core::raw::MAX_CLOSER) contacts. Returns
-    /// those that were in no earlier answer, each with its bucket in the node's table.
+    /// Handles an answer with at most [`MAX_CLOSER`](kad_core::protocol::MAX_CLOSER) contacts.
+    /// Returns those that were in no earlier answer, each with its bucket in the node's table.
     pub(super) fn on_contacts(&mut self, closer: Vec<Contact<A>>) -> Vec<(u8, Contact<A>)> {
         self.unanswered = 0;
         // An empty answer means that the routing table is empty.
@@ -80,7 +80,7 @@ impl<A> TableDump<A> {
 #[cfg(test)]
 mod tests {
     use kad_core::Instant;
-    use kad_core::table::{ClosestScratch, RoutingTable, TableConfig};
+    use kad_core::routing::table::{ClosestScratch, RoutingTable, TableConfig};
     use proptest::prelude::*;
 
     use super::*;

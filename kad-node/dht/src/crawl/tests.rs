@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kad_core::table::{ClosestScratch, RoutingTable, TableConfig};
+use kad_core::routing::table::{ClosestScratch, RoutingTable, TableConfig};
 use kad_core::{Contact, Instant, NodeId, QueryError};
 use proptest::prelude::*;
 
@@ -366,7 +366,7 @@ fn invented_nodes_cost_a_limited_number_of_requests() {
             let id = NodeId::from_limbs([near[0], near[1], rng.next_u64(), rng.next_u64()]);
             Contact::new(id, rng.next_u64() as u32)
         };
-        let invented = (0..kad_core::raw::MAX_CLOSER)
+        let invented = (0..kad_core::protocol::MAX_CLOSER)
             .map(|_| invent(&mut rng))
             .collect();
         crawler.on_contacts(dump, invented, Duration::ZERO);

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kad_core::Contact;
-use kad_core::raw::{Request, Response, Source};
+use kad_core::limits::Source;
+use kad_core::protocol::{Request, Response};
 use kad_net::MAX_FRAME;
 use kad_net::quic::{Connection, Protocol, QuicAddress, QuicTransport, Stream};
 use kad_net::semaphore::FairSemaphore;

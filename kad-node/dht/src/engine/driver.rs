@@ -21,11 +21,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::raw::{
-    Call, CallAnswer, Command, Event, Failure, Input, Kademlia, Outbox, ReplyId, Request,
-    RequestId, StoreId,
+use kad_core::protocol::{Call, CallAnswer, Failure, Request};
+use kad_core::{
+    Command, Contact, Event, Input, Kademlia, Keypair, NodeId, Outbox, QueryId, Record, ReplyId,
+    RequestId, StoreId, UnixTime, Verdict,
 };
-use kad_core::{Contact, Keypair, NodeId, QueryId, Record, UnixTime, Verdict};
 use kad_net::Transport;
 use kad_net::admission::PeerGuard;
 use kad_net::quic::QuicAddress;

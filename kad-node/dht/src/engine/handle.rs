@@ -3,8 +3,10 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kad_core::raw::{CallAnswer, Command, Event, Input, Kademlia, Outcome, QueryStats};
-use kad_core::{Contact, QueryError, QueryId, outcome};
+use kad_core::driver::Outcome;
+use kad_core::outcome::{self, QueryStats};
+use kad_core::protocol::CallAnswer;
+use kad_core::{Command, Contact, Event, Input, Kademlia, QueryError, QueryId};
 use kad_net::quic::QuicAddress;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};

@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kad_core::raw::{self, CallAnswer, MAX_CALL_BYTES, Source};
+use kad_core::limits::Source;
+use kad_core::protocol::{CallAnswer, MAX_CALL_BYTES};
 use kad_core::{Key, NodeId};
 use kad_net::admission::Gate;
 use kad_net::quic::Protocol;
@@ -87,7 +88,7 @@ struct Handler {
 pub(crate) struct AdmittedCall {
     handlers: Arc<Handlers>,
     from: NodeId,
-    call: raw::Call,
+    call: kad_core::protocol::Call,
     permit: Result<Permit, CallAnswer>,
 }
 
@@ -112,7 +113,7 @@ impl Handlers {
         self: &Arc<Self>,
         from: NodeId,
         source: Source,
-        call: raw::Call,
+        call: kad_core::protocol::Call,
     ) -> AdmittedCall {
         let permit = match self.by_protocol.get(&call.protocol) {
             Some(handler) => handler.permits.take(source).ok_or(CallAnswer::Busy),
@@ -138,7 +139,7 @@ impl AdmittedCall {
         if let Err(answer) = &self.permit {
             return answer.clone();
         }
-        let raw::Call {
+        let kad_core::protocol::Call {
             protocol,
             key,
             payload,

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::{ID_BYTES, MAX_RECORD, Slot};
+use kad_core::record::{MAX_RECORD, Slot};
+use kad_core::routing::ID_BYTES;
 use kad_core::{Key, Kind};
 use kad_net::quic::Protocol;
 use kad_store::{Reader, StoreError};

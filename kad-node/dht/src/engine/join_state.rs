@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use kad_core::Contact;
-use kad_core::raw::MAX_SEEDS;
+use kad_core::driver::MAX_SEEDS;
 use kad_net::quic::QuicAddress;
 use parking_lot::Mutex;
 use tokio::sync::watch;

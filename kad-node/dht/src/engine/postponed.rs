@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kad_core::raw::Input;
+use kad_core::Input;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::poll_immediate;
-use kad_core::raw::{Call, Failure, Request, Response, Source};
+use kad_core::limits::Source;
+use kad_core::protocol::{Call, Failure, Request, Response};
 use kad_core::{Access, Contact, ErrorChain, Record};
 use kad_net::admission::Gate;
 use kad_net::quic::QuicAddress;

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::NodeId;
-use kad_core::raw::{
-    Kademlia, MAX_RECORDS, Rejection, ReplicaClass, Response, Slot, Source, is_within_share,
-};
-use kad_core::record::MAX_MUTABLE_VALUE;
+use kad_core::limits::{Source, is_within_share};
+use kad_core::protocol::{MAX_RECORDS, Rejection, Response};
+use kad_core::record::{MAX_MUTABLE_VALUE, ReplicaClass, Slot};
+use kad_core::{Kademlia, NodeId};
 use kad_net::admission::Gate;
 use kad_net::quic::QuicAddress;
 use kad_net::wire::Codec;

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::{Event, Slot};
-use kad_core::record::{MAX_CLOCK_SKEW, MAX_PROVIDER_PAYLOAD, next_seq};
+use kad_core::record::{MAX_CLOCK_SKEW, MAX_PROVIDER_PAYLOAD, Slot, next_seq};
 use kad_core::{
-    Announcement, ErrorChain, Key, Keypair, Kind, NodeId, Record, RecordError, UnixTime,
+    Announcement, ErrorChain, Event, Key, Keypair, Kind, NodeId, Record, RecordError, UnixTime,
 };
 use kad_net::quic::QuicAddress;
 use kad_net::wire::Scope;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::{Call, CallAnswer, Failure, MAX_CALL_BYTES, Request, Response, Source};
+use kad_core::limits::Source;
+use kad_core::protocol::{Call, CallAnswer, Failure, MAX_CALL_BYTES, Request, Response};
 use kad_core::{Contact, NodeId};
 use kad_net::Transport as _;
 use kad_net::quic::QuicAddress;

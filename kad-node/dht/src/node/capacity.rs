@@ -1,8 +1,8 @@
 //! Estimates how many bytes a small network can still store, so that a put that cannot fit fails
 //! early.
 
-use kad_core::QueryError;
-use kad_core::raw::{NetworkKind, ReplicaClass};
+use kad_core::record::ReplicaClass;
+use kad_core::{NetworkKind, QueryError};
 
 use super::{Node, PutOptions};
 use crate::NodeError;

@@ -10,8 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use kad_core::raw::{Command, Event};
-use kad_core::{Access, Contact, NodeId, QueryError, outcome};
+use kad_core::{Access, Command, Contact, Event, NodeId, QueryError, outcome};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{

@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use kad_core::raw::NetworkKind;
-use kad_core::{RecordError, Verdict, outcome};
+use kad_core::{NetworkKind, RecordError, Verdict, outcome};
 use kad_net::quic::QuicAddress;
 
 use crate::NodeError;

@@ -6,10 +6,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::ErrorChain;
-use kad_core::QueryError;
 use kad_core::outcome::{Copies, Repaired};
-use kad_core::raw::{Command, Event, Input, MAX_RECORD, NetworkKind, StoringNode};
+use kad_core::record::MAX_RECORD;
+use kad_core::replication::StoringNode;
+use kad_core::{Command, ErrorChain, Event, Input, NetworkKind, QueryError};
 use kad_net::quic::QuicAddress;
 use kad_store::StoreError;
 use tokio::sync::broadcast::error::RecvError;

@@ -5,7 +5,7 @@
 
 use futures::future::{BoxFuture, join_all};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use kad_core::raw::Prefix;
+use kad_core::replication::summary::Prefix;
 use kad_core::{Contact, Key, Kind, NodeId, QueryError};
 use kad_net::quic::QuicAddress;
 use parking_lot::Mutex;

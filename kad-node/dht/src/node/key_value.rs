@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::Slot;
-use kad_core::record::{MAX_CLOCK_SKEW, next_key_value, next_seq, precedence};
+use kad_core::record::{MAX_CLOCK_SKEW, Slot, next_key_value, next_seq, precedence};
 use kad_core::{Kind, NodeId, PublicKey, Record, RecordError, UnixTime};
 use tokio::time::sleep;
 

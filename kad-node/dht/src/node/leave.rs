@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use kad_core::outcome::Copies;
-use kad_core::raw::{Command, Input, ReplicaClass, Space, StoringNode};
-use kad_core::summary::EXPIRING_LIFETIME;
-use kad_core::{Contact, Key, Kind, NodeId, QueryError, UnixTime};
+use kad_core::protocol::Space;
+use kad_core::record::ReplicaClass;
+use kad_core::replication::StoringNode;
+use kad_core::replication::summary::EXPIRING_LIFETIME;
+use kad_core::{Command, Contact, Input, Key, Kind, NodeId, QueryError, UnixTime};
 use kad_net::quic::QuicAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 

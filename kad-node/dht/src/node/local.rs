@@ -1,8 +1,7 @@
 //! Lists the records in this node's store, and validates them again.
 
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
-use kad_core::raw::Input;
-use kad_core::{Kind, Record, Rules, UnixTime};
+use kad_core::{Input, Kind, Record, Rules, UnixTime};
 use kad_store::{Reader, Scan, StoreError};
 
 use super::Node;

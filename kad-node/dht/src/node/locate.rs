@@ -1,8 +1,8 @@
 //! Lookup of one node by its id.
 
 use bytes::Bytes;
-use kad_core::raw::{Command, QueryStats};
-use kad_core::{Contact, NodeId, UnixTime, outcome};
+use kad_core::outcome::{self, QueryStats};
+use kad_core::{Command, Contact, NodeId, UnixTime};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::QuicAddress;
 

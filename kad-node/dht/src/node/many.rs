@@ -15,9 +15,8 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
-use kad_core::raw::{Command, Read};
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, Keypair, Kind, Record, RecordError, outcome};
+use kad_core::{Command, Key, Keypair, Kind, Read, Record, RecordError, outcome};
 
 use self::batches::batches;
 use super::announcer::Announcer;

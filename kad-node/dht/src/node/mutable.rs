@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kad_core::raw::{QueryStats, Read, Slot};
-use kad_core::record::{mutable_key, next_seq, next_version, precedence};
-use kad_core::{Keypair, Kind, NodeId, PublicKey, QueryError, Record, UnixTime, outcome};
+use kad_core::outcome::{self, QueryStats};
+use kad_core::record::{Slot, mutable_key, next_seq, next_version, precedence};
+use kad_core::{Keypair, Kind, NodeId, PublicKey, QueryError, Read, Record, UnixTime};
 use kad_net::quic::QuicAddress;
 use parking_lot::MutexGuard;
 use tokio::time::Instant;

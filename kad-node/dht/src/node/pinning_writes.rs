@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 use parking_lot::Mutex;
 
 /// Has an entry for each slot with a running write.

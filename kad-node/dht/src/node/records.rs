@@ -1,8 +1,8 @@
 //! Storing and reading values and provider announcements.
 
-use kad_core::raw::{Command, Holder, QueryStats, Read};
+use kad_core::outcome::{self, Holder, QueryStats};
 use kad_core::record::chosen_key;
-use kad_core::{Contact, Key, Keypair, Kind, Listing, NodeId, QueryError, Record, outcome};
+use kad_core::{Command, Contact, Key, Keypair, Kind, Listing, NodeId, QueryError, Read, Record};
 use kad_net::quic::QuicAddress;
 use kad_net::wire::announcement::split_address;
 

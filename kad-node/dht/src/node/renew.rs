@@ -1,8 +1,10 @@
 //! Extends the lifetimes of stored values by their keys, region by region.
 
 use futures::stream::{self, StreamExt as _};
-use kad_core::raw::{Command, MAX_BULK, Prefix, ReplicaClass};
-use kad_core::{Key, QueryError, UnixTime, outcome};
+use kad_core::driver::MAX_BULK;
+use kad_core::record::ReplicaClass;
+use kad_core::replication::summary::Prefix;
+use kad_core::{Command, Key, QueryError, UnixTime, outcome};
 
 use super::many::PARALLEL_REGIONS;
 use super::{CopyCount, Node, PutOptions};

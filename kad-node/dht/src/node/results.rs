@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use kad_core::outcome::Pong;
-use kad_core::raw::QueryStats;
+use kad_core::outcome::{self, QueryStats};
 use kad_core::record::Content;
-use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, Record, UnixTime, outcome};
+use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, Record, UnixTime};
 use kad_net::quic::QuicAddress;
 
 use super::CopyCount;
@@ -43,14 +43,14 @@ pub struct PeerInfo {
 #[non_exhaustive]
 pub struct PeerContacts {
     /// The contacts that it knows closest to the target, at most
-    /// [`MAX_CLOSER`](kad_core::raw::MAX_CLOSER); closest first, if it follows the protocol.
+    /// [`MAX_CLOSER`](kad_core::protocol::MAX_CLOSER); closest first, if it follows the protocol.
     pub contacts: Vec<Contact<QuicAddress>>,
     /// The round-trip time, without dialling.
     pub rtt: Duration,
 }
 
 impl PeerContacts {
-    /// Converts the outcome of a [`Command::QueryPeer`](kad_core::raw::Command::QueryPeer).
+    /// Converts the outcome of a [`Command::QueryPeer`](kad_core::Command::QueryPeer).
     pub(crate) fn of(outcome::Contacts { closer, rtt }: outcome::Contacts<QuicAddress>) -> Self {
         Self {
             contacts: closer,
@@ -111,7 +111,7 @@ pub struct Stored {
     /// Requests and time until the put succeeded.
     pub stats: QueryStats,
     /// The id of the write in [`Node::events`](super::Node::events). If the put succeeded before
-    /// all of the closest nodes had answered, an [`Event::Placed`](kad_core::raw::Event::Placed)
+    /// all of the closest nodes had answered, an [`Event::Placed`](kad_core::Event::Placed)
     /// with this id reports the final result.
     pub query: QueryId,
 }

@@ -1,7 +1,8 @@
 //! Asks the closest peers for their free space, and for their numbers of storing nodes.
 
 use futures::future::join_all;
-use kad_core::raw::{NetworkKind, Space};
+use kad_core::NetworkKind;
+use kad_core::protocol::Space;
 
 use super::Node;
 use crate::NodeError;
@@ -29,7 +30,7 @@ impl Node {
         }
         let engine = &self.inner.engine;
         engine
-            .inspect(kad_core::raw::Kademlia::count_unreachable_nodes)
+            .inspect(kad_core::Kademlia::count_unreachable_nodes)
             .await
     }
 

@@ -3,10 +3,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use futures::stream::BoxStream;
-use kad_core::raw::{Read, Slot};
-use kad_core::record::{MAX_KEY, chosen_key};
+use kad_core::record::{MAX_KEY, Slot, chosen_key};
 use kad_core::{
-    Checked, Key, Kind, Listing, Record, RecordError, RecordType, RecordTypeId, Subkey, UnixTime,
+    Checked, Key, Kind, Listing, Read, Record, RecordError, RecordType, RecordTypeId, Subkey,
+    UnixTime,
 };
 
 use super::{BatchReport, KeyOutcome, Node, PutOptions, Stored};

@@ -7,8 +7,7 @@
 
 use std::collections::HashMap;
 
-use kad_core::raw::Slot;
-use kad_core::record::precedence;
+use kad_core::record::{Slot, precedence};
 use kad_core::{Duration, Record, UnixTime};
 use tokio::time::Instant;
 

@@ -16,8 +16,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
-use kad_core::raw::Slot;
-use kad_core::record::version_order;
+use kad_core::record::{Slot, version_order};
 use kad_core::{Key, Kind, Listing, NodeId, Record, UnixTime};
 use tokio::sync::{mpsc, watch};
 

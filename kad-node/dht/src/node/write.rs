@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kad_core::outcome::Votes;
-use kad_core::raw::{Command, MAX_RECORD, QueryStats, ReplicaClass, Slot, Source};
-use kad_core::record::{MIN_PINNED_LIFETIME, is_renewable};
+use kad_core::limits::Source;
+use kad_core::outcome::{self, QueryStats, Votes};
+use kad_core::record::{MAX_RECORD, MIN_PINNED_LIFETIME, ReplicaClass, Slot, is_renewable};
 use kad_core::{
-    ErrorChain, Key, Kind, QueryError, QueryId, Record, RecordError, UnixTime, Verdict, outcome,
+    Command, ErrorChain, Key, Kind, QueryError, QueryId, Record, RecordError, UnixTime, Verdict,
 };
 use kad_net::quic::QuicAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
@@ -50,7 +50,7 @@ pub struct PutOptions {
     /// the class of its chunks.
     pub wanted: ReplicaClass,
     /// Whether to wait for the answers of all k closest nodes. Default false: the put succeeds once
-    /// three quarters of them ([`Config::write_quorum`](kad_core::raw::Config::write_quorum)), or
+    /// three quarters of them ([`Config::write_quorum`](kad_core::Config::write_quorum)), or
     /// `min_copies` if that is more, have acknowledged it, and continues in the background.
     pub wait_for_all: bool,
 }

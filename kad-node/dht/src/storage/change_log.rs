@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 
 use crate::environment::Environment;
 

@@ -18,7 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use kad_core::raw::RawRecord;
+use kad_core::record::RawRecord;
 use kad_core::{BanTarget, Key, NodeId, ParseIdError, PublicKey, Record};
 
 /// The most entries of a deny list. Each takes 64 bytes of memory, 4 MiB in all.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 use kad_core::{Record, Rules, UnixTime, Verdict};
 use kad_store::{Backend, Meta, Put, Reader, Store, StoreError};
 

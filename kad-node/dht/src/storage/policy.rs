@@ -15,9 +15,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kad_core::raw::{Content, Found, MAX_PEER_RECORD_BYTES, Pinned, Request, Response, StoreReply};
-use kad_core::summary::listed_mark;
-use kad_core::{Key, Kind, NodeId, Record, RecordError};
+use kad_core::driver::Pinned;
+use kad_core::protocol::{Found, MAX_PEER_RECORD_BYTES, Request, Response};
+use kad_core::record::Content;
+use kad_core::replication::summary::listed_mark;
+use kad_core::{Key, Kind, NodeId, Record, RecordError, StoreReply};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::QuicAddress;
 use kad_net::wire::Scope;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 use kad_core::{Kind, Rules};
 use kad_store::{Reader, Scan, StoreError};
 

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::sync_channel;
 
-use kad_core::raw::Content;
+use kad_core::record::Content;
 use kad_core::{
     Duration, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime,
     Verdict,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kad_core::raw::Content;
+use kad_core::record::Content;
 use kad_core::{Key, Kind, NodeId, PublicKey, Subkey, UnixTime};
 use tokio::time::timeout;
 

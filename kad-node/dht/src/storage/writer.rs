@@ -7,8 +7,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::raw::{MAX_RECORD, Origin, Slot, Source, StoreEntry, StoreReply};
-use kad_core::{ErrorChain, Key, Kind, Record, RecordError, UnixTime, Verdict};
+use kad_core::driver::Origin;
+use kad_core::limits::Source;
+use kad_core::protocol::StoreEntry;
+use kad_core::record::{MAX_RECORD, Slot};
+use kad_core::{ErrorChain, Key, Kind, Record, RecordError, StoreReply, UnixTime, Verdict};
 use kad_store::{Prefetch, Put, Reader, Store, StoreError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::Json;
 use axum::extract::State;
 use futures::future::try_join_all;
-use kad_core::raw::Failure;
+use kad_core::protocol::Failure;
 use kad_core::{Key, Kind, NodeId, outcome};
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::observation::NatMapping;

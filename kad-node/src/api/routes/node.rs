@@ -8,8 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytesize::ByteSize;
 use futures::stream::{self, StreamExt as _};
-use kad_core::ErrorChain;
-use kad_core::raw::{Event, NetworkKind};
+use kad_core::{ErrorChain, Event, NetworkKind};
 use tokio::sync::broadcast;
 use tokio::time::sleep;
 

@@ -10,8 +10,7 @@ use bytes::Bytes;
 use futures::future::ready;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use kad_core::raw::{MAX_RECORD, RawRecord};
-use kad_core::record::MAX_MUTABLE_VALUE;
+use kad_core::record::{MAX_MUTABLE_VALUE, MAX_RECORD, RawRecord};
 use kad_core::{Key, NodeId, RecordError, UnixTime};
 
 use super::events::{self, event};

@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
-use kad_core::raw::ReplicaClass;
-use kad_core::record::{Content, immutable_key};
+use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::{Key, NodeId, Parameters};
 use kad_net::quic::QuicLimits;
 use kad_node::{Builder, KvOptions, Mdns, Node, PutOptions, WireAddress as _};

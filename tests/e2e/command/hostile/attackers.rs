@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kad_core::raw::{Request, Response};
+use kad_core::protocol::{Request, Response};
 use kad_core::{Contact, Key, Keypair, NetworkId, Parameters, Rules, UnixTime};
 use kad_net::quic::{QuicAddress, QuicConfig, QuicTransport};
 use kad_net::wire::{Codec, Scope};
@@ -94,17 +94,17 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
                 closer,
             },
             Request::Compare { parts } => Response::Compared {
-                differences: vec![kad_core::raw::Difference::Same; parts.len()],
+                differences: vec![kad_core::replication::summary::Difference::Same; parts.len()],
             },
             Request::Fetch { .. } => Response::Fetched {
                 records: Vec::new(),
             },
-            Request::Space | Request::Forget { .. } => Response::Space(kad_core::raw::Space {
+            Request::Space | Request::Forget { .. } => Response::Space(kad_core::protocol::Space {
                 free: u64::MAX,
                 storing_nodes: 1,
             }),
             Request::Call(_) => Response::Called {
-                answer: kad_core::raw::CallAnswer::NoHandler,
+                answer: kad_core::protocol::CallAnswer::NoHandler,
                 closer,
             },
         },

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::{FutureExt as _, StreamExt as _};
-use kad_core::raw::{Request, Response};
+use kad_core::protocol::{Request, Response};
 use kad_core::{Contact, NodeId};
 use kad_net::Transport as _;
 use kad_net::quic::{QuicAddress, QuicError, QuicTransport};

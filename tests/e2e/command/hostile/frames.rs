@@ -1,7 +1,7 @@
 //! Malformed frames and false identities.
 
 use bytes::Bytes;
-use kad_core::raw::{Rejection, Request, Response};
+use kad_core::protocol::{Rejection, Request, Response};
 use kad_core::{Contact, NetworkId, Parameters};
 use kad_net::quic::{QuicConfig, QuicError, QuicTransport};
 use kad_net::{MAX_FRAME, Transport as _};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::{Found, Request, Response, StoreEntry};
+use kad_core::protocol::{Found, Request, Response, StoreEntry};
 use kad_core::{
     Contact, MutableVersion, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict,
 };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::{FindValue, Request, Response, StoreEntry, Want};
+use kad_core::protocol::{FindValue, Request, Response, StoreEntry, Want};
 use kad_core::{
     Key, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime,
     Verdict,
@@ -330,8 +330,8 @@ async fn held(
     });
     match answer_to(attacker, to, frame(&asked), &asked).await {
         Response::Values { found, .. } => found.first().map(|found| match found {
-            kad_core::raw::Found::Record(record) => record.seq(),
-            kad_core::raw::Found::Digest { seq, .. } => *seq,
+            kad_core::protocol::Found::Record(record) => record.seq(),
+            kad_core::protocol::Found::Digest { seq, .. } => *seq,
         }),
         other => panic!("{other:?}"),
     }

@@ -9,9 +9,9 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kad_core::crypto::{Domain, hash};
-use kad_core::raw::{Failure, Input, Output, RequestId};
+use kad_core::protocol::Failure;
 use kad_core::wire::{Codec, Datagrams};
-use kad_core::{Contact, Instant, Keypair, Now};
+use kad_core::{Contact, Input, Instant, Keypair, Now, Output, RequestId};
 use kad_fuzz::frames::{self, NOW, codec, rules};
 use kad_net::quic::QuicAddress;
 

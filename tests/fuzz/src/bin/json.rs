@@ -1,7 +1,8 @@
 //! Messages in a serde format: a request that verifies is within the limits of the codec.
 #![no_main]
 
-use kad_core::raw::{RawRecord, Request, Response};
+use kad_core::protocol::{Request, Response};
+use kad_core::record::RawRecord;
 use kad_fuzz::frames::{NOW, codec, json_seeds, rules};
 
 kad_fuzz::target!(json_seeds, check);

@@ -6,8 +6,7 @@
 #![no_main]
 
 use kad_core::crypto::{Domain, SIGNATURE_BYTES, hash};
-use kad_core::raw::{MAX_VALUE, RawRecord};
-use kad_core::record::{MAX_CLOCK_SKEW, mutable_key};
+use kad_core::record::{MAX_CLOCK_SKEW, MAX_VALUE, RawRecord, mutable_key};
 use kad_core::{
     Announcement, Key, KeyValueVersion, Keypair, Kind, MutableVersion, Record, RecordTypeId,
     UnixTime,

@@ -7,8 +7,11 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use kad_core::raw::{Due, FindValue, Found, Pinned, Prefix, Source, StoreOp, StoreReply, Want};
-use kad_core::{Record, UnixTime, Verdict};
+use kad_core::driver::{Due, Pinned};
+use kad_core::limits::Source;
+use kad_core::protocol::{FindValue, Found, Want};
+use kad_core::replication::summary::Prefix;
+use kad_core::{Record, StoreOp, StoreReply, UnixTime, Verdict};
 use kad_fuzz::frames::{self, NOW, rules};
 use kad_store::answer::execute;
 use kad_store::backend::SLOT_BYTES;

@@ -12,9 +12,8 @@ mod model;
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config};
-use kad_core::table::ClosestScratch;
-use kad_core::{Duration, Key, Parameters, outcome};
+use kad_core::routing::table::ClosestScratch;
+use kad_core::{Command, Config, Duration, Key, Parameters, outcome};
 
 use self::model::{Perfect, Tables, reaches};
 use super::{Experiment, Setup, node_bytes};

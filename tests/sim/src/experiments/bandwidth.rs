@@ -15,8 +15,8 @@ mod settings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Event, Finished, QueryStats};
-use kad_core::{Duration, Instant, Key, NodeId, QueryId};
+use kad_core::outcome::{Finished, QueryStats};
+use kad_core::{Command, Duration, Event, Instant, Key, NodeId, QueryId};
 use rand_distr::Exp1;
 
 use self::settings::{SETTINGS, Setting};

@@ -10,8 +10,8 @@ mod sybils;
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config, Content, Read, ReplicaClass};
-use kad_core::{Contact, Duration, Key, Kind, Record, outcome};
+use kad_core::record::{Content, ReplicaClass};
+use kad_core::{Command, Config, Contact, Duration, Key, Kind, Read, Record, outcome};
 
 use self::sybils::{Behaviour, ROUND_INTERVAL, Sybils, sybil_id};
 use super::{Experiment, Setup, node_bytes};

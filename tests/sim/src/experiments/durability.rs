@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::raw::{Config, Content};
-use kad_core::{Duration, Key, NodeId, Record};
+use kad_core::record::Content;
+use kad_core::{Config, Duration, Key, NodeId, Record};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::store_in_bulk;

@@ -7,8 +7,7 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config};
-use kad_core::{Contact, Duration, Key, outcome};
+use kad_core::{Command, Config, Contact, Duration, Key, outcome};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::drive;
@@ -173,7 +172,7 @@ impl Sample {
             .collect();
         world.rng().shuffle(&mut nodes);
         for &node in nodes.iter().take(TABLES) {
-            let Some(table) = world.kademlia(node).map(kad_core::raw::Kademlia::table) else {
+            let Some(table) = world.kademlia(node).map(kad_core::Kademlia::table) else {
                 continue;
             };
             let me = world.contact(node);

@@ -10,8 +10,8 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config, Content, ReplicaClass, Slot};
-use kad_core::{Duration, Record, outcome};
+use kad_core::record::{Content, ReplicaClass, Slot};
+use kad_core::{Command, Config, Duration, Record, outcome};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::report::{Report, Row, Target};

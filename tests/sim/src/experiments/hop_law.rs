@@ -10,9 +10,8 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::Config;
-use kad_core::table::ClosestScratch;
-use kad_core::{Duration, Key, Parameters};
+use kad_core::routing::table::ClosestScratch;
+use kad_core::{Config, Duration, Key, Parameters};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::{drive, random_lookup};

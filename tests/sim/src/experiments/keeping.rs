@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config, Content, Slot};
-use kad_core::{Duration, Record, outcome};
+use kad_core::record::{Content, Slot};
+use kad_core::{Command, Config, Duration, Record, outcome};
 use kad_net::access_link::AccessLink;
 
 use super::{Experiment, Setup, node_bytes};

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config, Read, Slot};
-use kad_core::{Duration, Key, Kind, outcome};
+use kad_core::record::Slot;
+use kad_core::{Command, Config, Duration, Key, Kind, Read, outcome};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::{drive, random_lookup, random_put};

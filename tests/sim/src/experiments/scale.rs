@@ -7,8 +7,7 @@
 use std::sync::Arc;
 use std::time::Instant as Wall;
 
-use kad_core::raw::{Command, Config};
-use kad_core::{Duration, Parameters, outcome};
+use kad_core::{Command, Config, Duration, Parameters, outcome};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::drive;

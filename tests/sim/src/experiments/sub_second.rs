@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::{Command, Config, QueryStats, Read};
-use kad_core::{Duration, Key, Kind, outcome};
+use kad_core::outcome::{self, QueryStats};
+use kad_core::{Command, Config, Duration, Key, Kind, Read};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::{drive, random_put};

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use kad_core::Duration;
-use kad_core::raw::{Config, Slot, Stats};
+use kad_core::record::Slot;
+use kad_core::{Config, Duration, Stats};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::publish;
@@ -103,7 +103,7 @@ fn run(setup: &Setup<'_>) -> Report {
     report.notes.push(format!(
         "The owner has at most one page of 64 records in memory for each of {} regions. Published \
          one by one, each key takes a lookup of about 27 requests.",
-        kad_core::raw::MAX_REPUBLISHED_REGIONS,
+        kad_core::driver::MAX_REPUBLISHED_REGIONS,
     ));
     report
 }
@@ -175,7 +175,7 @@ fn cycle(setup: &Setup<'_>, report: &mut Report, keys: usize) -> Cycle {
 fn stats(world: &World, node: usize) -> Stats {
     world
         .kademlia(node)
-        .map(kad_core::raw::Kademlia::stats)
+        .map(kad_core::Kademlia::stats)
         .unwrap_or_default()
 }
 

@@ -1,6 +1,6 @@
 //! The access links of the nodes: a message takes time for its bytes, and queues in each direction.
 
-use kad_core::raw::Request;
+use kad_core::protocol::Request;
 use kad_core::{Duration, Instant};
 use kad_net::access_link::{AccessLink, FIRST_FLIGHT, HANDSHAKE_BYTES, Queues};
 
@@ -168,8 +168,7 @@ impl World {
 mod tests {
     use std::sync::Arc;
 
-    use kad_core::raw::{Command, Config};
-    use kad_core::{Record, outcome};
+    use kad_core::{Command, Config, Record, outcome};
 
     use super::*;
     use crate::{AccessLinks, Growth, Links, Site};

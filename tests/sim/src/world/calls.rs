@@ -1,7 +1,6 @@
 //! In-flight requests, tracked until their responses arrive.
 
-use kad_core::Instant;
-use kad_core::raw::RequestId;
+use kad_core::{Instant, RequestId};
 
 /// One request.
 #[derive(Debug, Clone, Copy)]

@@ -23,7 +23,7 @@ impl Default for Growth {
 }
 
 /// Contacts that a node saves when it stops, as the daemon's snapshot does.
-const SAVED_CONTACTS: usize = kad_core::raw::MAX_SEEDS;
+const SAVED_CONTACTS: usize = kad_core::driver::MAX_SEEDS;
 
 /// The delay before a failed join is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Message delivery between nodes, with connections.
 
-use kad_core::raw::{Failure, Input, ReplyId, Request, RequestId, Response};
-use kad_core::{Contact, Duration};
+use kad_core::protocol::{Failure, Request, Response};
+use kad_core::{Contact, Duration, Input, ReplyId, RequestId};
 
 use super::calls::{Call, CallId};
 use super::nodes::Handler;

@@ -1,9 +1,8 @@
 //! Drives each node's core in virtual time, following the driver contract of `kad-core`.
 
-use kad_core::raw::{
-    Command, Difference, Event, Finished, Input, Outbox, Output, StoreOp, StoreReply,
-};
-use kad_core::{Instant, Now, QueryId};
+use kad_core::outcome::Finished;
+use kad_core::replication::summary::Difference;
+use kad_core::{Command, Event, Input, Instant, Now, Outbox, Output, QueryId, StoreOp, StoreReply};
 
 use super::calls::CallId;
 use super::nodes::Handler;

@@ -1,7 +1,8 @@
 //! The nodes of a world.
 
-use kad_core::Key;
-use kad_core::raw::{Fingerprint, Input, Slot};
+use kad_core::record::Slot;
+use kad_core::replication::summary::Fingerprint;
+use kad_core::{Input, Key};
 
 use super::*;
 use crate::AccessLinks;

@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::Keypair;
-use kad_core::raw::Content;
+use kad_core::record::Content;
 use kad_dht::unstable::Environment;
 use kad_store::Limits;
 

@@ -3,7 +3,7 @@
 //! A member signs each change as an entry of the shared set, and applies that entry as it would apply
 //! the entry of a peer. So the entry, the rows and the lease of an upload share one commit.
 
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 use kad_core::{Key, Keypair, Kind, NodeId, Record, Rules};
 use kad_store::{Meta, Put, Store, StoreError};
 use serde::Serialize;

@@ -2,8 +2,7 @@
 
 use std::convert::Infallible;
 
-use kad_core::Key;
-use kad_core::raw::Event;
+use kad_core::{Event, Key};
 
 use crate::AppNode;
 use crate::files::lease::Lease;

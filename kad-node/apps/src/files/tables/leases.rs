@@ -1,6 +1,6 @@
 //! Leases: the sets of records that files and uploads keep pinned.
 
-use kad_core::raw::Slot;
+use kad_core::record::Slot;
 use kad_core::{Key, Kind, UnixTime};
 use kad_store::{Meta, Prefetch, RETAINED_LIFETIME, Store, StoreError};
 use serde::{Deserialize, Serialize};

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::{QueryStats, ReplicaClass};
-use kad_core::record::{Content, immutable_key};
+use kad_core::outcome::QueryStats;
+use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::{Key, QueryError, UnixTime};
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kad_core::summary::UPLOAD_LIFETIME;
+use kad_core::replication::summary::UPLOAD_LIFETIME;
 use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep};

@@ -40,7 +40,7 @@ fn printed() -> BTreeMap<String, String> {
 
 fn usual() -> Plan {
     Plan {
-        limits: SizeLimits::of_network(kad_core::raw::MAX_VALUE),
+        limits: SizeLimits::of_network(kad_core::record::MAX_VALUE),
         ..plan(1)
     }
 }

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kad_core::Key;
-use kad_core::raw::{ID_BYTES, ReplicaClass};
+use kad_core::record::ReplicaClass;
+use kad_core::routing::ID_BYTES;
 
 use super::super::code::ErasureCode;
 use super::super::encryption::{COMMITMENT_BYTES, Commitment};

@@ -1,6 +1,7 @@
 //! Sizes of trees, derived from the network's parameters and the format of a file.
 
-use kad_core::raw::{Content, ID_BYTES, ReplicaClass};
+use kad_core::record::{Content, ReplicaClass};
+use kad_core::routing::ID_BYTES;
 
 use super::super::code::ErasureCode;
 use super::super::encryption::{self, Commitment};

@@ -4,7 +4,7 @@
 //! entry, in whatever order they arrive.
 
 use kad_core::crypto::SIGNATURE_BYTES;
-use kad_core::raw::Content;
+use kad_core::record::Content;
 use kad_core::{Keypair, NetworkId, NodeId, PublicKey, Record, RecordError, Rules, UnixTime};
 use kad_store::RETAINED_LIFETIME;
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures::future::select_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::NodeId;
-use kad_core::raw::{Event, Fingerprint, Segment};
+use kad_core::replication::summary::{Fingerprint, Segment};
+use kad_core::{Event, NodeId};
 use kad_net::quic::QuicAddress;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, sleep};

@@ -1,8 +1,9 @@
 //! The shared set in the store: which entries a member accepts, and the rows that are derived from
 //! them.
 //!
-//! An entry is an immutable value with [`Content::SHARED`](kad_core::raw::Content::SHARED). Its rows
-//! are written in the commit of the entry, and do not depend on the order in which entries arrive.
+//! An entry is an immutable value with [`Content::SHARED`](kad_core::record::Content::SHARED). Its
+//! rows are written in the commit of the entry, and do not depend on the order in which entries
+//! arrive.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -9,8 +9,7 @@
 
 use std::time::Duration;
 
-use kad_core::raw::Command;
-use kad_core::{Contact, ErrorChain, NodeId, outcome};
+use kad_core::{Command, Contact, ErrorChain, NodeId, outcome};
 use kad_net::Transport;
 use kad_net::quic::QuicAddress;
 

@@ -1,5 +1,5 @@
-use kad_core::raw::{Command, Event, Finished, QueryStats};
-use kad_core::{Keypair, QueryId, outcome};
+use kad_core::outcome::{self, Finished, QueryStats};
+use kad_core::{Command, Event, Keypair, QueryId};
 use kad_net::memory::{Conditions, Network};
 use tokio::sync::mpsc;
 

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use kad_core::Instant;
-use kad_core::raw::AddressGroups;
+use kad_core::routing::AddressGroups;
 
 /// Dials at once.
 const MAX_BATCH: usize = 4;

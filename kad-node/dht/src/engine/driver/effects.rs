@@ -5,11 +5,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use kad_core::raw::{
-    Event, Failure, Input, Origin, Output, ReplyId, Request, RequestId, Response, StoreId, StoreOp,
-    StoreReply,
+use kad_core::driver::Origin;
+use kad_core::protocol::{Failure, Request, Response};
+use kad_core::{
+    Contact, Event, Input, Now, Output, QueryId, Record, ReplyId, RequestId, StoreId, StoreOp,
+    StoreReply, UnixTime, Verdict,
 };
-use kad_core::{Contact, Now, QueryId, Record, UnixTime, Verdict};
 use kad_net::quic::QuicAddress;
 use kad_net::{Reply as _, Transport};
 use tokio::sync::mpsc::error::TrySendError;

@@ -1,7 +1,6 @@
 //! Keeps the peers without full access out of the routing table and the storing nodes.
 
-use kad_core::raw::Input;
-use kad_core::{Access, Contact};
+use kad_core::{Access, Contact, Input};
 use kad_net::quic::QuicAddress;
 
 use super::Driver;

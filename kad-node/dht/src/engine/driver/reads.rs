@@ -11,11 +11,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::raw::{
-    CallAnswer, Command, Event, Finished, Input, QueryStats, Read, Slot, StoreId, StoreOp,
-    StoreReply,
+use kad_core::outcome::{Finished, QueryStats};
+use kad_core::protocol::CallAnswer;
+use kad_core::record::Slot;
+use kad_core::{
+    Command, Contact, ErrorChain, Event, Input, Kind, QueryError, QueryId, Read, StoreId, StoreOp,
+    StoreReply, UnixTime,
 };
-use kad_core::{Contact, ErrorChain, Kind, QueryError, QueryId, UnixTime};
 use kad_net::quic::QuicAddress;
 use kad_store::StoreError;
 use kad_store::answer::{self, Damage};

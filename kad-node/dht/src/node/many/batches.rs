@@ -1,7 +1,8 @@
 //! Grouping of records that are stored with one lookup.
 
 use kad_core::Record;
-use kad_core::raw::{MAX_BULK, Prefix};
+use kad_core::driver::MAX_BULK;
+use kad_core::replication::summary::Prefix;
 
 use super::Numbered;
 

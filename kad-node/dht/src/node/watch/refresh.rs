@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::raw::{Event, Read, Slot, Source};
-use kad_core::{Contact, Key, Kind, NodeId};
+use kad_core::limits::Source;
+use kad_core::record::Slot;
+use kad_core::{Contact, Event, Key, Kind, NodeId, Read};
 use kad_net::quic::QuicAddress;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::raw::RawRecord;
+use kad_core::record::RawRecord;
 use kad_core::{Contact, ErrorChain, NodeId, Record};
 use kad_net::Transport as _;
 use kad_net::quic::QuicAddress;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::raw::QueryStats;
+use kad_core::outcome::QueryStats;
 use kad_core::record::precedence;
 use kad_core::{Key, Kind, NodeId, Record, Subkey, UnixTime};
 

@@ -1,4 +1,4 @@
-use kad_core::raw::DueRecord;
+use kad_core::driver::DueRecord;
 use kad_core::{Duration, Keypair, MutableVersion, NetworkId, Parameters, Rules, UnixTime};
 
 use super::*;

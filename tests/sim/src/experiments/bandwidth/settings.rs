@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use kad_core::Duration;
-use kad_core::raw::Config;
+use kad_core::{Config, Duration};
 
 /// Parameters of the core that trade bytes for latency and success; everything else has its
 /// default.

@@ -3,9 +3,8 @@
 
 use std::sync::Arc;
 
-use kad_core::raw::Config;
-use kad_core::table::GroupLimits;
-use kad_core::{Contact, Duration, Key, NodeId};
+use kad_core::routing::table::GroupLimits;
+use kad_core::{Config, Contact, Duration, Key, NodeId};
 
 use crate::adversary::Flooding;
 use crate::experiments::Setup;
@@ -104,7 +103,7 @@ fn capture(
     }
     world.run_for(FLOOD_DURATION);
     report.close(&world);
-    let Some(table) = world.kademlia(victim).map(kad_core::raw::Kademlia::table) else {
+    let Some(table) = world.kademlia(victim).map(kad_core::Kademlia::table) else {
         return Captured {
             contacts: 0,
             share: f64::NAN,

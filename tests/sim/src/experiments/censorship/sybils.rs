@@ -1,6 +1,6 @@
 //! Sybil nodes with ids generated next to a key, to eclipse it.
 
-use kad_core::raw::{MAX_CLOSER, Request, Response};
+use kad_core::protocol::{MAX_CLOSER, Request, Response};
 use kad_core::{Contact, Distance, Duration, Key, NodeId};
 
 use crate::adversary::{Act, Adversary, Lying, View};
