@@ -63,7 +63,7 @@ use parking_lot::Mutex;
 use quinn::Endpoint;
 use tokio::sync::{Semaphore, broadcast, mpsc};
 
-pub use self::address::{ParseQuicAddressError, QuicAddress};
+pub use self::address::{NodeAddress, ParseNodeAddressError};
 pub use self::config::QuicLimits;
 pub use self::counters::SocketStats;
 pub use self::datagram_socket::DatagramSocket;
@@ -145,7 +145,7 @@ pub struct QuicTransport {
     pub(crate) peers: Arc<PeerNetwork>,
     pub(crate) id: NodeId,
     network: NetworkId,
-    address: QuicAddress,
+    address: NodeAddress,
     requests: tokio::sync::Mutex<mpsc::Receiver<Request>>,
 }
 
@@ -262,7 +262,7 @@ impl QuicTransport {
             peers,
             id,
             network: config.network,
-            address: QuicAddress::new(&reachable).unwrap_or_else(|| first.into()),
+            address: NodeAddress::new(&reachable).unwrap_or_else(|| first.into()),
             requests: tokio::sync::Mutex::new(requests),
         })
     }
@@ -312,7 +312,7 @@ impl QuicTransport {
     pub async fn connect(
         &self,
         to: NodeId,
-        peer_record: &PeerRecord<QuicAddress>,
+        peer_record: &PeerRecord<NodeAddress>,
         protocol: Protocol,
     ) -> Result<Connection, ConnectError> {
         self.connect_with_hints(to, peer_record, &AddressHints::default(), protocol)
@@ -330,7 +330,7 @@ impl QuicTransport {
     pub async fn connect_with_hints(
         &self,
         to: NodeId,
-        peer_record: &PeerRecord<QuicAddress>,
+        peer_record: &PeerRecord<NodeAddress>,
         hints: &AddressHints,
         protocol: Protocol,
     ) -> Result<Connection, ConnectError> {
@@ -342,7 +342,7 @@ impl QuicTransport {
     pub fn update_peer_record(
         &self,
         peer: NodeId,
-        peer_record: &PeerRecord<QuicAddress>,
+        peer_record: &PeerRecord<NodeAddress>,
         hints: &AddressHints,
     ) {
         peer::connect::update(&self.peers, peer, peer_record, hints);
@@ -359,7 +359,7 @@ impl QuicTransport {
     /// [`NatConfig::links_peers`]. A receiver that lags by more than 64 connections misses the
     /// oldest.
     #[must_use]
-    pub fn link_connections(&self) -> Option<broadcast::Receiver<Contact<QuicAddress>>> {
+    pub fn link_connections(&self) -> Option<broadcast::Receiver<Contact<NodeAddress>>> {
         Some(self.peers.links.as_ref()?.connected.subscribe())
     }
 
@@ -419,7 +419,7 @@ impl QuicTransport {
 }
 
 impl Transport for QuicTransport {
-    type Address = QuicAddress;
+    type Address = NodeAddress;
     type Reply = QuicReply;
     type Error = QuicError;
 
@@ -427,7 +427,7 @@ impl Transport for QuicTransport {
     ///
     /// A socket on all interfaces (`0.0.0.0`, `::`) is reported as loopback, as only other nodes
     /// can observe which address reaches this machine.
-    fn local(&self) -> Contact<QuicAddress> {
+    fn local(&self) -> Contact<NodeAddress> {
         Contact::new(self.id, self.address.clone())
     }
 
@@ -437,7 +437,7 @@ impl Transport for QuicTransport {
 
     /// Connects to an address within [`QuicLimits::handshake_timeout`] and returns the node there,
     /// with the socket address that answered first.
-    async fn identify(&self, address: &QuicAddress) -> Result<Contact<QuicAddress>, QuicError> {
+    async fn identify(&self, address: &NodeAddress) -> Result<Contact<NodeAddress>, QuicError> {
         let pooled = dial::dial(&self.state, address, None).await?;
         let address = if pooled.dialled {
             pooled.address.into()
@@ -447,13 +447,13 @@ impl Transport for QuicTransport {
         Ok(Contact::new(pooled.peer, address))
     }
 
-    async fn request(&self, to: &Contact<QuicAddress>, frame: Bytes) -> Result<Answer, QuicError> {
+    async fn request(&self, to: &Contact<NodeAddress>, frame: Bytes) -> Result<Answer, QuicError> {
         self.request_with_progress(to, frame, &|_| ()).await
     }
 
     async fn request_with_progress(
         &self,
-        to: &Contact<QuicAddress>,
+        to: &Contact<NodeAddress>,
         frame: Bytes,
         progress: &(dyn Fn(bool) + Sync),
     ) -> Result<Answer, QuicError> {
@@ -499,7 +499,7 @@ impl Transport for QuicTransport {
 
     /// The addresses at which this node has reached the peer. `None` in client mode, where no
     /// contacts are passed on, and in private networks.
-    fn confirmed_address(&self, to: &Contact<QuicAddress>) -> Option<QuicAddress> {
+    fn confirmed_address(&self, to: &Contact<NodeAddress>) -> Option<NodeAddress> {
         let is_server = self.peers.reachability.network_report().borrow().mode == Mode::Server;
         if !is_server || self.peers.connector.scope() == Scope::Any {
             return None;
@@ -516,7 +516,7 @@ impl Transport for QuicTransport {
 
     /// Adds the address in the other family. In an idle network, a routing table would get it up to
     /// an hour later, and IPv6-only nodes could not reach the contact until then.
-    fn add_confirmed_addresses(&self, contact: &mut Contact<QuicAddress>) {
+    fn add_confirmed_addresses(&self, contact: &mut Contact<NodeAddress>) {
         if self.peers.connector.scope() == Scope::Global {
             contact.address = self
                 .state
@@ -533,7 +533,7 @@ impl Transport for QuicTransport {
         }
     }
 
-    async fn accept(&self) -> Option<Inbound<QuicAddress, QuicReply>> {
+    async fn accept(&self) -> Option<Inbound<NodeAddress, QuicReply>> {
         self.requests.lock().await.recv().await
     }
 

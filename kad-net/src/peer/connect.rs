@@ -52,7 +52,7 @@ use super::session::path::{PathInfo, PathKind};
 use crate::nat::NatConfig;
 use crate::nat::candidates::Candidate;
 use crate::nat::rate_limit::TargetLimiter;
-use crate::quic::address::{QuicAddress, canonical};
+use crate::quic::address::{NodeAddress, canonical};
 use crate::wire::Scope;
 use crate::wire::peer_record::PeerRecord;
 
@@ -173,7 +173,7 @@ pub(crate) fn inbound_path(network: &PeerNetwork, from: SocketAddr) -> PathInfo 
 pub(crate) async fn connect(
     network: &Arc<PeerNetwork>,
     to: NodeId,
-    peer_record: &PeerRecord<QuicAddress>,
+    peer_record: &PeerRecord<NodeAddress>,
     hints: &AddressHints,
     protocol: Protocol,
 ) -> Result<Connection, ConnectError> {

@@ -20,7 +20,7 @@ use crate::wire::{DecodeError, EncodeAddress, EncodeError, Scope, read_sockets, 
 /// repetitions, IPv4-mapped IPv6 addresses as IPv4, flow labels and scope ids zero. So link-local
 /// IPv6 addresses cannot be dialled. Port zero and unspecified addresses are dropped.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct QuicAddress(Sockets);
+pub struct NodeAddress(Sockets);
 
 /// The sockets of an address. A lookup decodes hundreds of contacts, and most have one socket,
 /// which needs no allocation.
@@ -31,7 +31,7 @@ enum Sockets {
     Many(Arc<[SocketAddr]>),
 }
 
-impl QuicAddress {
+impl NodeAddress {
     /// Creates an address from any number of socket addresses; `None` if none of them is usable. It
     /// keeps the first four in canonical order.
     #[must_use]
@@ -84,7 +84,7 @@ impl QuicAddress {
     }
 }
 
-impl Address for QuicAddress {
+impl Address for NodeAddress {
     /// The groups of the first socket address.
     fn groups(&self) -> Option<AddressGroups> {
         AddressGroups::of_ip(self.sockets().first()?.ip())
@@ -106,7 +106,7 @@ impl Address for QuicAddress {
     }
 }
 
-impl EncodeAddress for QuicAddress {
+impl EncodeAddress for NodeAddress {
     fn encode(&self, body: &mut BodyWriter) -> Result<(), EncodeError> {
         write_sockets(body, self.sockets())
     }
@@ -116,7 +116,7 @@ impl EncodeAddress for QuicAddress {
     }
 }
 
-impl WireAddress for QuicAddress {
+impl WireAddress for NodeAddress {
     fn from_sockets(sockets: &[SocketAddr]) -> Option<Self> {
         Self::new(sockets)
     }
@@ -129,7 +129,7 @@ impl WireAddress for QuicAddress {
     }
 }
 
-impl From<SocketAddr> for QuicAddress {
+impl From<SocketAddr> for NodeAddress {
     /// Does not check the address, only brings it into canonical form.
     fn from(socket: SocketAddr) -> Self {
         Self(Sockets::One(canonical(socket)))
@@ -137,8 +137,8 @@ impl From<SocketAddr> for QuicAddress {
 }
 
 /// The socket addresses, separated by commas, unless the address
-/// [is relayed](QuicAddress::is_relayed).
-impl fmt::Display for QuicAddress {
+/// [is relayed](NodeAddress::is_relayed).
+impl fmt::Display for NodeAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_relayed() {
             return f.write_str("a relayed address");
@@ -153,7 +153,7 @@ impl fmt::Display for QuicAddress {
     }
 }
 
-impl fmt::Debug for QuicAddress {
+impl fmt::Debug for NodeAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -163,21 +163,21 @@ impl fmt::Debug for QuicAddress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected one to four IP:PORT, separated by commas, such as 192.0.2.7:4001")]
 #[non_exhaustive]
-pub struct ParseQuicAddressError;
+pub struct ParseNodeAddressError;
 
-impl FromStr for QuicAddress {
-    type Err = ParseQuicAddressError;
+impl FromStr for NodeAddress {
+    type Err = ParseNodeAddressError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut sockets = Vec::new();
         for part in text.split(',') {
-            let socket: SocketAddr = part.trim().parse().map_err(|_| ParseQuicAddressError)?;
+            let socket: SocketAddr = part.trim().parse().map_err(|_| ParseNodeAddressError)?;
             if sockets.len() == Self::MAX_SOCKETS || !usable(&socket) {
-                return Err(ParseQuicAddressError);
+                return Err(ParseNodeAddressError);
             }
             sockets.push(socket);
         }
-        Self::new(&sockets).ok_or(ParseQuicAddressError)
+        Self::new(&sockets).ok_or(ParseNodeAddressError)
     }
 }
 
@@ -201,15 +201,15 @@ mod tests {
 
     #[test]
     fn equivalent_socket_lists_are_equal_addresses() {
-        let one: QuicAddress = "[::1]:2,127.0.0.1:1".parse().unwrap();
-        let other: QuicAddress = "127.0.0.1:1, [::ffff:127.0.0.1]:1, [::1]:2"
+        let one: NodeAddress = "[::1]:2,127.0.0.1:1".parse().unwrap();
+        let other: NodeAddress = "127.0.0.1:1, [::ffff:127.0.0.1]:1, [::1]:2"
             .parse()
             .unwrap();
         assert_eq!(one, other);
         assert_eq!(one.to_string(), "127.0.0.1:1,[::1]:2");
         assert_eq!(one.to_string().parse(), Ok(one.clone()));
-        assert_eq!(QuicAddress::from_sockets(one.sockets()), Some(one));
-        assert_eq!(size_of::<QuicAddress>(), size_of::<SocketAddr>());
+        assert_eq!(NodeAddress::from_sockets(one.sockets()), Some(one));
+        assert_eq!(size_of::<NodeAddress>(), size_of::<SocketAddr>());
     }
 
     #[test]
@@ -226,18 +226,18 @@ mod tests {
             "localhost:1",
         ] {
             assert_eq!(
-                bad.parse::<QuicAddress>(),
-                Err(ParseQuicAddressError),
+                bad.parse::<NodeAddress>(),
+                Err(ParseNodeAddressError),
                 "{bad}"
             );
         }
         assert_eq!(
-            "1.1.1.1:1,1.1.1.1:2,1.1.1.1:3,1.1.1.1:4,1.1.1.1:5".parse::<QuicAddress>(),
-            Err(ParseQuicAddressError)
+            "1.1.1.1:1,1.1.1.1:2,1.1.1.1:3,1.1.1.1:4,1.1.1.1:5".parse::<NodeAddress>(),
+            Err(ParseNodeAddressError)
         );
-        assert_eq!(QuicAddress::from_sockets(&[]), None);
+        assert_eq!(NodeAddress::from_sockets(&[]), None);
         assert_eq!(
-            QuicAddress::from_sockets(&["0.0.0.0:1".parse().unwrap()]),
+            NodeAddress::from_sockets(&["0.0.0.0:1".parse().unwrap()]),
             None
         );
     }
@@ -248,14 +248,14 @@ mod tests {
             .map(|port| SocketAddr::from(([192, 0, 2, 1], port)))
             .collect();
         assert_eq!(
-            QuicAddress::from_sockets(&many).unwrap().sockets(),
+            NodeAddress::from_sockets(&many).unwrap().sockets(),
             &many[..4]
         );
     }
 
     #[test]
     fn families_alternate_when_dialling() {
-        let address: QuicAddress = "1.1.1.1:1,1.1.1.1:2,[::2]:1".parse().unwrap();
+        let address: NodeAddress = "1.1.1.1:1,1.1.1.1:2,[::2]:1".parse().unwrap();
         let order = |first| -> Vec<String> {
             let order = address.dial_order(first);
             order.iter().map(ToString::to_string).collect()
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn the_groups_of_an_address_come_from_its_first_socket() {
-        let address: QuicAddress = "8.8.8.8:1,[2001:db8::1]:1".parse().unwrap();
+        let address: NodeAddress = "8.8.8.8:1,[2001:db8::1]:1".parse().unwrap();
         assert_eq!(
             address.groups(),
             AddressGroups::of_ip("8.8.8.8".parse().unwrap())
@@ -274,7 +274,7 @@ mod tests {
         let both = ["8.8.8.8", "2001:db8::1"].map(|ip| AddressGroups::of_ip(ip.parse().unwrap()));
         assert_eq!(address.all_groups(), [both[0], both[1], None, None]);
         assert_eq!(
-            QuicAddress::from(SocketAddr::from(([127, 0, 0, 1], 1))).groups(),
+            NodeAddress::from(SocketAddr::from(([127, 0, 0, 1], 1))).groups(),
             None
         );
     }

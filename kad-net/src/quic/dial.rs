@@ -11,7 +11,7 @@ use kad_core::limits::Source;
 use kad_core::{Contact, NodeId};
 use quinn::{ClientConfig, Endpoint};
 
-use super::address::{QuicAddress, canonical};
+use super::address::{NodeAddress, canonical};
 use super::dual_stack;
 use super::error::{QuicError, code};
 use super::pool::{ConnectionGuard, PoolEntry, PooledConnection};
@@ -28,7 +28,7 @@ const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// address share one dial. It continues if they are dropped, as the connection will be useful.
 pub(crate) async fn get_or_dial(
     state: &Arc<TransportState>,
-    to: &Contact<QuicAddress>,
+    to: &Contact<NodeAddress>,
 ) -> Result<(ConnectionGuard, bool), QuicError> {
     if to.id == state.local {
         return Err(QuicError::SelfDial);
@@ -58,7 +58,7 @@ pub(crate) async fn get_or_dial(
 }
 
 /// Removes a shared dial from the pool when dropped.
-struct PendingDial(Arc<TransportState>, Contact<QuicAddress>);
+struct PendingDial(Arc<TransportState>, Contact<NodeAddress>);
 
 impl Drop for PendingDial {
     fn drop(&mut self) {
@@ -70,7 +70,7 @@ impl Drop for PendingDial {
 /// in that family. A connection in the other family is replaced and drains.
 pub(crate) async fn get_or_dial_in_family(
     state: &Arc<TransportState>,
-    to: &Contact<QuicAddress>,
+    to: &Contact<NodeAddress>,
 ) -> Result<ConnectionGuard, QuicError> {
     let same_family = |pooled: &ConnectionGuard| {
         to.address
@@ -87,7 +87,7 @@ pub(crate) async fn get_or_dial_in_family(
 /// Opens a connection and adds it to the pool.
 pub(crate) async fn dial(
     state: &Arc<TransportState>,
-    address: &QuicAddress,
+    address: &NodeAddress,
     expected: Option<NodeId>,
 ) -> Result<ConnectionGuard, QuicError> {
     let config = if state.probes_mtu() {
@@ -134,7 +134,7 @@ pub(crate) fn add_to_pool(
 pub(crate) async fn connect(
     state: &TransportState,
     config: &ClientConfig,
-    address: &QuicAddress,
+    address: &NodeAddress,
     expected: Option<NodeId>,
 ) -> Result<(quinn::Connection, NodeId), QuicError> {
     let passes_uplink = state.limits.limit_loopback

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use kad_core::{Duration, Instant, NodeId};
 use parking_lot::Mutex;
 
-use super::address::QuicAddress;
+use super::address::NodeAddress;
 use crate::nat::prefix::Family;
 
 /// Peers whose addresses are remembered, several times the size of a routing table. Full: the one
@@ -108,9 +108,9 @@ impl AddressBook {
         now: Instant,
         peer: &NodeId,
         known: SocketAddr,
-    ) -> Option<QuicAddress> {
+    ) -> Option<NodeAddress> {
         let other = self.get(now, peer, Family::of(known.ip()).other())?;
-        QuicAddress::new(&[known, other])
+        NodeAddress::new(&[known, other])
     }
 
     /// Queues an unconfirmed address for a dial, unless the peer was already reached in that

@@ -24,7 +24,7 @@ use kad_core::{Contact, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::{SetOnce, watch};
 
-use super::address::{QuicAddress, canonical, is_virtual};
+use super::address::{NodeAddress, canonical, is_virtual};
 use super::config::{QuicLimits, SMALL_POOL};
 use super::error::{QuicError, code};
 use super::gauge::Gauge;
@@ -117,9 +117,9 @@ impl PooledConnection {
     }
 
     /// The address of the peer for routing tables.
-    pub(crate) fn contact_address(&self) -> QuicAddress {
+    pub(crate) fn contact_address(&self) -> NodeAddress {
         if is_virtual(self.address.ip()) {
-            QuicAddress::relayed()
+            NodeAddress::relayed()
         } else {
             self.address.into()
         }
@@ -247,7 +247,7 @@ struct Inner {
     /// closed.
     draining: VecDeque<Arc<PooledConnection>>,
     /// Dials in progress; the dialling task removes them.
-    dials: HashMap<(NodeId, QuicAddress), watch::Receiver<DialResult>>,
+    dials: HashMap<(NodeId, NodeAddress), watch::Receiver<DialResult>>,
 }
 
 impl Pool {
@@ -283,7 +283,7 @@ impl Pool {
     }
 
     /// The open connection to a peer, or the dial that opens it.
-    pub(super) fn lookup(&self, to: &Contact<QuicAddress>) -> Result<PoolEntry, QuicError> {
+    pub(super) fn lookup(&self, to: &Contact<NodeAddress>) -> Result<PoolEntry, QuicError> {
         let mut inner = self.inner.lock();
         if let Some(pooled) = inner.connections.get(&to.id) {
             return Ok(PoolEntry::Open(self.touch(pooled)));
@@ -308,7 +308,7 @@ impl Pool {
     }
 
     /// Removes a finished dial.
-    pub(crate) fn remove_dial(&self, peer: NodeId, address: &QuicAddress) {
+    pub(crate) fn remove_dial(&self, peer: NodeId, address: &NodeAddress) {
         self.inner.lock().dials.remove(&(peer, address.clone()));
     }
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quinn::Endpoint;
 use tokio::sync::mpsc;
 
-use super::address::{QuicAddress, canonical, is_virtual};
+use super::address::{NodeAddress, canonical, is_virtual};
 use super::clock::Clock;
 use super::config::QuicLimits;
 use super::connection_gate::ConnectionGate;
@@ -35,7 +35,7 @@ use crate::semaphore::FairSemaphore;
 use crate::transport::{Inbound, WireAddress as _};
 
 /// A request of a peer.
-pub(crate) type Request = Inbound<QuicAddress, QuicReply>;
+pub(crate) type Request = Inbound<NodeAddress, QuicReply>;
 
 /// Divisor of the free request slots that one connection may take beyond its share. With the
 /// default limit of 1024, a single connection may have all its 64 streams, 20 greedy ones 19
@@ -209,7 +209,7 @@ impl TransportState {
     }
 
     /// Adds the address at which the peer was reached in the other address family.
-    pub(crate) fn with_other_family(&self, peer: &NodeId, address: QuicAddress) -> QuicAddress {
+    pub(crate) fn with_other_family(&self, peer: &NodeId, address: NodeAddress) -> NodeAddress {
         let &[socket] = address.sockets() else {
             return address;
         };

@@ -6,8 +6,8 @@ use kad_core::Contact;
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
-    ConnectError, Connection, ConnectionError, DatagramError, ListenError, PathKind, Protocol,
-    QuicAddress, QuicTransport, StreamError,
+    ConnectError, Connection, ConnectionError, DatagramError, ListenError, NodeAddress, PathKind,
+    Protocol, QuicTransport, StreamError,
 };
 use kad_net::{Transport, WireAddress as _};
 use kad_test_support::quic::*;
@@ -21,7 +21,7 @@ fn protocol(name: &str) -> Protocol {
 /// Connects to a peer by a record that lists its addresses.
 pub(crate) async fn connect_at(
     from: &QuicTransport,
-    to: &Contact<QuicAddress>,
+    to: &Contact<NodeAddress>,
     protocol: Protocol,
 ) -> Result<Connection, ConnectError> {
     let candidate = |&address| Candidate {

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, UdpSocket};
 
 use kad_core::{Keypair, NetworkId, Parameters};
 use kad_net::conformance::{self, Factory};
-use kad_net::quic::{QuicAddress, QuicConfig, QuicTransport};
+use kad_net::quic::{NodeAddress, QuicConfig, QuicTransport};
 use kad_net::{Transport as _, WireAddress as _};
 
 struct Quic {
@@ -29,7 +29,7 @@ impl Factory for Quic {
         QuicTransport::bind(QuicConfig::new(keypair, self.network, vec![LOOPBACK])).unwrap()
     }
 
-    async fn unused_address(&self) -> QuicAddress {
+    async fn unused_address(&self) -> NodeAddress {
         self.silent.local_addr().unwrap().into()
     }
 

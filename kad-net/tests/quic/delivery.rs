@@ -10,7 +10,7 @@ use kad_core::Contact;
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
-    AddressHints, Connection, ConnectionError, Protocol, QuicAddress, QuicConfig, QuicLimits,
+    AddressHints, Connection, ConnectionError, NodeAddress, Protocol, QuicConfig, QuicLimits,
     QuicTransport, Stream,
 };
 use kad_net::{Transport, WireAddress};
@@ -51,7 +51,7 @@ async fn connected(a: &QuicTransport, b: &QuicTransport) -> (Connection, Connect
 async fn connected_at(
     a: &QuicTransport,
     b: &QuicTransport,
-    to: Contact<QuicAddress>,
+    to: Contact<NodeAddress>,
 ) -> (Connection, Connection) {
     let protocol = Protocol::new("test/1").unwrap();
     let listener = b.listen(protocol.clone()).unwrap();

@@ -114,7 +114,7 @@ async fn addresses_are_raced() {
     let mut sockets = b.local().address.sockets().to_vec();
     sockets.push(dead.local_addr().unwrap());
     sockets.push("[::1]:9".parse().unwrap());
-    let address = kad_net::quic::QuicAddress::new(&sockets).unwrap();
+    let address = kad_net::quic::NodeAddress::new(&sockets).unwrap();
     assert_eq!(soon(a.identify(&address)).await.unwrap(), b.local());
 }
 

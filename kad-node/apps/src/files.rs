@@ -93,7 +93,7 @@ mod window;
 use std::time::Duration;
 
 use kad_core::{Contact, Key, UnixTime};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 
 pub use kad_dht::unstable::atomic_file::Existing;
 
@@ -206,7 +206,7 @@ pub struct StoredFile {
     /// Requests sent to other nodes, without those of failed attempts.
     pub requests: u64,
     /// The nodes that acknowledged the root.
-    pub root_holders: Vec<Contact<QuicAddress>>,
+    pub root_holders: Vec<Contact<NodeAddress>>,
 }
 
 impl StoredFile {

@@ -20,7 +20,7 @@ mod tests;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::QueryError;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use tokio::time::Instant;
 
 use self::crawler::Crawler;
@@ -140,7 +140,7 @@ impl Node {
     /// dropped, `crawler` has the partial result.
     async fn run_crawler(
         &self,
-        crawler: &mut Crawler<QuicAddress>,
+        crawler: &mut Crawler<NodeAddress>,
         parallel: usize,
         mut progress: impl FnMut(CrawlProgress),
     ) -> Result<(), NodeError> {

@@ -54,7 +54,7 @@ pub use self::node::{
     Answers, ApplicationProblem, Ban, BatchReport, CallError, Change, Closest, ConnectError,
     CopyCount, DEFAULT_LIFETIME, Destination, ForgetError, Health, HealthState, KeyOutcome,
     KeyValueStore, KvOptions, LeaveError, LeaveProgress, LocalRecord, MutableOptions, MutableValue,
-    Node, NodeAddresses, NodeStats, Pair, PeerAnswer, PeerContacts, PeerInfo, Pong, Problem,
+    Node, NodeLocation, NodeStats, Pair, PeerAnswer, PeerContacts, PeerInfo, Pong, Problem,
     Provider, PutOptions, Records, Revalidated, ShutdownReport, Stored, Value, Watch, WatchOptions,
     topic_key,
 };
@@ -86,7 +86,7 @@ pub use kad_net::peer_record::PeerRecord;
 pub use kad_net::quic::ConnectError as DialError;
 pub use kad_net::quic::{
     Admission, BindError, Connection, ConnectionError, DatagramError, DatagramSocket,
-    InvalidProtocol, ListenError, Listener, PathKind, PathReport, Protocol, QuicAddress,
+    InvalidProtocol, ListenError, Listener, NodeAddress, PathKind, PathReport, Protocol,
     QuicLimits, Stream, StreamError,
 };
 pub use kad_net::wire::Scope;

@@ -44,7 +44,7 @@ use parking_lot::Mutex;
 use kad_net::admission::Gate;
 use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::{QuicAddress, QuicTransport};
+use kad_net::quic::{NodeAddress, QuicTransport};
 use kad_net::wire::{Codec, Scope};
 use kad_net::{BoxFuture, Transport as _, TransportStats};
 use kad_store::{Reader, StoreError};
@@ -61,7 +61,7 @@ pub(super) use self::hooks::Applications;
 pub use self::key_value::{KeyValueStore, KvOptions, Pair};
 pub use self::leave::{ForgetError, LeaveError, LeaveProgress};
 pub use self::local::{LocalRecord, Revalidated};
-pub use self::locate::NodeAddresses;
+pub use self::locate::NodeLocation;
 pub use self::many::{BatchReport, KeyOutcome};
 pub use self::mutable::MutableOptions;
 pub use self::peers::Ban;
@@ -159,8 +159,8 @@ pub(super) struct Inner {
     pub(super) parameters: Parameters,
     /// The requested listening addresses, which may be wildcards.
     pub(super) listen: Vec<SocketAddr>,
-    pub(super) local: Contact<QuicAddress>,
-    pub(super) events: broadcast::Sender<Event<QuicAddress>>,
+    pub(super) local: Contact<NodeAddress>,
+    pub(super) events: broadcast::Sender<Event<NodeAddress>>,
     pub(super) join: Receiver<JoinState>,
     pub(super) storage: Arc<Storage>,
     pub(super) reader: Reader,
@@ -255,7 +255,7 @@ impl Node {
     /// The id and the listening address of this node. Of a wildcard address such as `0.0.0.0`, only
     /// the port is useful.
     #[must_use]
-    pub fn local(&self) -> &Contact<QuicAddress> {
+    pub fn local(&self) -> &Contact<NodeAddress> {
         &self.inner.local
     }
 
@@ -283,7 +283,7 @@ impl Node {
     /// The addresses at which peers reach this node, its relays and the class of its NAT, as
     /// detected so far. `None` with a transport that does not detect them.
     #[must_use]
-    pub fn reachability(&self) -> Option<PeerRecord<QuicAddress>> {
+    pub fn reachability(&self) -> Option<PeerRecord<NodeAddress>> {
         let reachability = self.inner.reachability.as_ref()?;
         Some(reachability.borrow().peer_record.clone())
     }
@@ -485,7 +485,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Peer`] if no node answers there, or if it has another id than `peer` names, or
     /// belongs to another network.
-    pub async fn identify(&self, peer: &Peer) -> Result<Contact<QuicAddress>, NodeError> {
+    pub async fn identify(&self, peer: &Peer) -> Result<Contact<NodeAddress>, NodeError> {
         Ok(identify(&self.inner.transport, peer).await?)
     }
 
@@ -497,7 +497,7 @@ impl Node {
         let (outcome::Closest(contacts), stats) =
             self.inner.engine.ask(Command::FindNode { target }).await?;
         let with_metadata =
-            |contact: &Contact<QuicAddress>| Some((contact.id, self.metadata_of(contact.id)?));
+            |contact: &Contact<NodeAddress>| Some((contact.id, self.metadata_of(contact.id)?));
         let metadata = contacts.iter().filter_map(with_metadata).collect();
         Ok(Closest {
             contacts,
@@ -514,7 +514,7 @@ impl Node {
     pub async fn trace(
         &self,
         target: Key,
-    ) -> Result<(outcome::Traced<QuicAddress>, QueryStats), NodeError> {
+    ) -> Result<(outcome::Traced<NodeAddress>, QueryStats), NodeError> {
         self.inner.engine.ask(Command::Trace { target }).await
     }
 
@@ -524,8 +524,8 @@ impl Node {
     /// [`NodeError::Query`] if it does not answer.
     pub async fn ping(
         &self,
-        contact: Contact<QuicAddress>,
-    ) -> Result<Pong<QuicAddress>, NodeError> {
+        contact: Contact<NodeAddress>,
+    ) -> Result<Pong<NodeAddress>, NodeError> {
         Ok(self.inner.engine.ask(Command::Ping { contact }).await?.0)
     }
 
@@ -538,7 +538,7 @@ impl Node {
     /// the request.
     pub async fn ask_closest(
         &self,
-        contact: Contact<QuicAddress>,
+        contact: Contact<NodeAddress>,
         target: Key,
     ) -> Result<PeerContacts, NodeError> {
         let (answer, _) = self
@@ -565,7 +565,7 @@ impl Node {
     /// Events from now on. A receiver that falls more than 1024 events behind misses the oldest
     /// ones, and gets their number.
     #[must_use]
-    pub fn events(&self) -> broadcast::Receiver<Event<QuicAddress>> {
+    pub fn events(&self) -> broadcast::Receiver<Event<NodeAddress>> {
         self.inner.events.subscribe()
     }
 
@@ -574,7 +574,7 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
-    pub async fn contacts(&self) -> Result<Vec<(u32, Contact<QuicAddress>)>, NodeError> {
+    pub async fn contacts(&self) -> Result<Vec<(u32, Contact<NodeAddress>)>, NodeError> {
         self.inner
             .engine
             .inspect(|machine| {
@@ -583,7 +583,7 @@ impl Node {
                     .table()
                     .contacts()
                     .map(|entry| entry.contact.clone());
-                let with_bucket = |contact: Contact<QuicAddress>| {
+                let with_bucket = |contact: Contact<NodeAddress>| {
                     (contact.id.distance(local).leading_zeros(), contact)
                 };
                 contacts.map(with_bucket).collect()

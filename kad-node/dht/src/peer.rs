@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use kad_core::{Contact, ErrorChain, NodeId};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::{Transport, TransportError as _, WireAddress as _};
 use tokio::time::timeout;
 
@@ -141,8 +141,8 @@ impl From<SocketAddr> for Peer {
 }
 
 /// The id of the contact, and the first socket of its address.
-impl From<&Contact<QuicAddress>> for Peer {
-    fn from(contact: &Contact<QuicAddress>) -> Self {
+impl From<&Contact<NodeAddress>> for Peer {
+    fn from(contact: &Contact<NodeAddress>) -> Self {
         Self {
             id: Some(contact.id),
             ..Self::from(contact.address.sockets()[0])
@@ -210,10 +210,10 @@ impl fmt::Display for Peer {
 pub(crate) async fn identify(
     transport: &NodeTransport,
     peer: &Peer,
-) -> Result<Contact<QuicAddress>, PeerError> {
+) -> Result<Contact<NodeAddress>, PeerError> {
     let sockets = peer.resolve().await?;
     let address =
-        QuicAddress::new(&sockets).ok_or_else(|| peer.error(PeerErrorKind::NoUsableAddress))?;
+        NodeAddress::new(&sockets).ok_or_else(|| peer.error(PeerErrorKind::NoUsableAddress))?;
     let contact = identify_at(transport, &address)
         .await
         .map_err(|kind| peer.error(kind))?;
@@ -228,9 +228,9 @@ pub(crate) async fn identify(
 
 /// Finds the contact at an address, with a handshake.
 pub(crate) async fn identify_at(
-    transport: &impl Transport<Address = QuicAddress>,
-    address: &QuicAddress,
-) -> Result<Contact<QuicAddress>, PeerErrorKind> {
+    transport: &impl Transport<Address = NodeAddress>,
+    address: &NodeAddress,
+) -> Result<Contact<NodeAddress>, PeerErrorKind> {
     match timeout(IDENTIFY_TIMEOUT, transport.identify(address)).await {
         Ok(result) => result.map_err(|error| PeerErrorKind::Transport(error.into_cause())),
         Err(_) => Err(PeerErrorKind::Timeout),

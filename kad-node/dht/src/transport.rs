@@ -1,7 +1,7 @@
 //! The transport of a node as a trait object, so that [`Node`](crate::Node) has no type parameter
 //! and is compiled once.
 //!
-//! Each [`WireAddress`] is a short list of sockets, so [`QuicAddress`] can stand for all of them.
+//! Each [`WireAddress`] is a short list of sockets, so [`NodeAddress`] can stand for all of them.
 //! The price of the trait object is one allocation for each request and two for each reply.
 
 use std::any::Any;
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kad_core::protocol::Failure;
 use kad_core::{Contact, NetworkId, NodeId};
 use kad_net::admission::Gated;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::{
     Answer, BoxFuture, Inbound, Reply, Transport, TransportError, TransportStats, WireAddress,
 };
@@ -43,11 +43,11 @@ pub(crate) fn admitting_all(transport: impl Transport) -> Arc<NodeTransport> {
 }
 
 impl Transport for DynTransport {
-    type Address = QuicAddress;
+    type Address = NodeAddress;
     type Reply = DynReply;
     type Error = DynError;
 
-    fn local(&self) -> Contact<QuicAddress> {
+    fn local(&self) -> Contact<NodeAddress> {
         self.0.local()
     }
 
@@ -55,28 +55,28 @@ impl Transport for DynTransport {
         self.0.network()
     }
 
-    async fn identify(&self, address: &QuicAddress) -> Result<Contact<QuicAddress>, DynError> {
+    async fn identify(&self, address: &NodeAddress) -> Result<Contact<NodeAddress>, DynError> {
         self.0.identify(address).await
     }
 
-    async fn request(&self, to: &Contact<QuicAddress>, frame: Bytes) -> Result<Answer, DynError> {
+    async fn request(&self, to: &Contact<NodeAddress>, frame: Bytes) -> Result<Answer, DynError> {
         self.0.request(to, frame, &|_| ()).await
     }
 
     async fn request_with_progress(
         &self,
-        to: &Contact<QuicAddress>,
+        to: &Contact<NodeAddress>,
         frame: Bytes,
         progress: Progress<'_>,
     ) -> Result<Answer, DynError> {
         self.0.request(to, frame, progress).await
     }
 
-    fn confirmed_address(&self, to: &Contact<QuicAddress>) -> Option<QuicAddress> {
+    fn confirmed_address(&self, to: &Contact<NodeAddress>) -> Option<NodeAddress> {
         self.0.confirmed_address(to)
     }
 
-    fn add_confirmed_addresses(&self, contact: &mut Contact<QuicAddress>) {
+    fn add_confirmed_addresses(&self, contact: &mut Contact<NodeAddress>) {
         self.0.add_confirmed_addresses(contact);
     }
 
@@ -84,7 +84,7 @@ impl Transport for DynTransport {
         self.0.disconnect(peer);
     }
 
-    async fn accept(&self) -> Option<Inbound<QuicAddress, DynReply>> {
+    async fn accept(&self) -> Option<Inbound<NodeAddress, DynReply>> {
         self.0.accept().await
     }
 
@@ -153,7 +153,7 @@ impl TransportError for DynError {
 /// A peer has named an address that the transport cannot represent.
 #[derive(Debug, thiserror::Error)]
 #[error("the transport cannot use the address {0}")]
-struct UnusableAddress(QuicAddress);
+struct UnusableAddress(NodeAddress);
 
 impl TransportError for UnusableAddress {
     fn failure(&self) -> Failure {
@@ -163,29 +163,29 @@ impl TransportError for UnusableAddress {
 
 /// The dyn-compatible form of [`Transport`].
 trait ErasedTransport: Send + Sync {
-    fn local(&self) -> Contact<QuicAddress>;
+    fn local(&self) -> Contact<NodeAddress>;
 
     fn network(&self) -> Option<NetworkId>;
 
     fn identify<'a>(
         &'a self,
-        address: &'a QuicAddress,
-    ) -> BoxFuture<'a, Result<Contact<QuicAddress>, DynError>>;
+        address: &'a NodeAddress,
+    ) -> BoxFuture<'a, Result<Contact<NodeAddress>, DynError>>;
 
     fn request<'a>(
         &'a self,
-        to: &'a Contact<QuicAddress>,
+        to: &'a Contact<NodeAddress>,
         frame: Bytes,
         progress: Progress<'a>,
     ) -> BoxFuture<'a, Result<Answer, DynError>>;
 
-    fn confirmed_address(&self, to: &Contact<QuicAddress>) -> Option<QuicAddress>;
+    fn confirmed_address(&self, to: &Contact<NodeAddress>) -> Option<NodeAddress>;
 
-    fn add_confirmed_addresses(&self, contact: &mut Contact<QuicAddress>);
+    fn add_confirmed_addresses(&self, contact: &mut Contact<NodeAddress>);
 
     fn disconnect(&self, peer: NodeId);
 
-    fn accept(&self) -> BoxFuture<'_, Option<Inbound<QuicAddress, DynReply>>>;
+    fn accept(&self) -> BoxFuture<'_, Option<Inbound<NodeAddress, DynReply>>>;
 
     fn close(&self) -> BoxFuture<'_, ()>;
 
@@ -193,7 +193,7 @@ trait ErasedTransport: Send + Sync {
 }
 
 impl<T: Transport> ErasedTransport for T {
-    fn local(&self) -> Contact<QuicAddress> {
+    fn local(&self) -> Contact<NodeAddress> {
         erase_contact(&Transport::local(self))
     }
 
@@ -203,8 +203,8 @@ impl<T: Transport> ErasedTransport for T {
 
     fn identify<'a>(
         &'a self,
-        address: &'a QuicAddress,
-    ) -> BoxFuture<'a, Result<Contact<QuicAddress>, DynError>> {
+        address: &'a NodeAddress,
+    ) -> BoxFuture<'a, Result<Contact<NodeAddress>, DynError>> {
         Box::pin(async move {
             let address = restore(address).map_err(DynError::new)?;
             let contact = Transport::identify(self, &address).await;
@@ -214,7 +214,7 @@ impl<T: Transport> ErasedTransport for T {
 
     fn request<'a>(
         &'a self,
-        to: &'a Contact<QuicAddress>,
+        to: &'a Contact<NodeAddress>,
         frame: Bytes,
         progress: Progress<'a>,
     ) -> BoxFuture<'a, Result<Answer, DynError>> {
@@ -225,12 +225,12 @@ impl<T: Transport> ErasedTransport for T {
         })
     }
 
-    fn confirmed_address(&self, to: &Contact<QuicAddress>) -> Option<QuicAddress> {
+    fn confirmed_address(&self, to: &Contact<NodeAddress>) -> Option<NodeAddress> {
         let to = restore_contact(to).ok()?;
         Transport::confirmed_address(self, &to).as_ref().map(erase)
     }
 
-    fn add_confirmed_addresses(&self, contact: &mut Contact<QuicAddress>) {
+    fn add_confirmed_addresses(&self, contact: &mut Contact<NodeAddress>) {
         if let Ok(mut restored) = restore_contact(contact) {
             Transport::add_confirmed_addresses(self, &mut restored);
             contact.address = erase(&restored.address);
@@ -241,7 +241,7 @@ impl<T: Transport> ErasedTransport for T {
         Transport::disconnect(self, peer);
     }
 
-    fn accept(&self) -> BoxFuture<'_, Option<Inbound<QuicAddress, DynReply>>> {
+    fn accept(&self) -> BoxFuture<'_, Option<Inbound<NodeAddress, DynReply>>> {
         Box::pin(async move {
             let Inbound { from, frame, reply } = Transport::accept(self).await?;
             Some(Inbound {
@@ -279,25 +279,25 @@ impl<R: Reply> ErasedReply for R {
 }
 
 /// Converts the address of a transport to the address of the node.
-fn erase<A: WireAddress>(address: &A) -> QuicAddress {
-    if let Some(address) = (address as &dyn Any).downcast_ref::<QuicAddress>() {
+fn erase<A: WireAddress>(address: &A) -> NodeAddress {
+    if let Some(address) = (address as &dyn Any).downcast_ref::<NodeAddress>() {
         return address.clone();
     }
 
     // `new` drops what cannot be dialled, but a transport may listen at a wildcard address.
     let sockets = address.sockets();
-    QuicAddress::new(sockets).unwrap_or_else(|| {
+    NodeAddress::new(sockets).unwrap_or_else(|| {
         let first = sockets.first();
-        QuicAddress::from(*first.expect("a `WireAddress` has at least one socket"))
+        NodeAddress::from(*first.expect("a `WireAddress` has at least one socket"))
     })
 }
 
-fn erase_contact<A: WireAddress>(contact: &Contact<A>) -> Contact<QuicAddress> {
+fn erase_contact<A: WireAddress>(contact: &Contact<A>) -> Contact<NodeAddress> {
     Contact::new(contact.id, erase(&contact.address))
 }
 
 /// Converts the address of the node to the address of a transport.
-fn restore<A: WireAddress>(address: &QuicAddress) -> Result<A, UnusableAddress> {
+fn restore<A: WireAddress>(address: &NodeAddress) -> Result<A, UnusableAddress> {
     if let Some(address) = (address as &dyn Any).downcast_ref::<A>() {
         return Ok(address.clone());
     }
@@ -305,7 +305,7 @@ fn restore<A: WireAddress>(address: &QuicAddress) -> Result<A, UnusableAddress> 
 }
 
 fn restore_contact<A: WireAddress>(
-    contact: &Contact<QuicAddress>,
+    contact: &Contact<NodeAddress>,
 ) -> Result<Contact<A>, UnusableAddress> {
     Ok(Contact::new(contact.id, restore(&contact.address)?))
 }
@@ -323,7 +323,7 @@ mod tests {
             assert_eq!(restore::<SocketAddr>(&erase(&socket)).unwrap(), socket);
         }
 
-        let both: QuicAddress = "192.0.2.7:4001,[2001:db8::7]:4001".parse().unwrap();
-        assert_eq!(restore::<QuicAddress>(&erase(&both)).unwrap(), both);
+        let both: NodeAddress = "192.0.2.7:4001,[2001:db8::7]:4001".parse().unwrap();
+        assert_eq!(restore::<NodeAddress>(&erase(&both)).unwrap(), both);
     }
 }

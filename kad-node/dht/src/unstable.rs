@@ -17,7 +17,7 @@ use std::sync::Arc;
 use kad_core::outcome::{Copies, Synchronized};
 use kad_core::record::ReplicaClass;
 use kad_core::{Command, Config, Contact, Key, NodeId, Parameters, Read, Record, UnixTime};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_store::{Meta, Reader, StoreError};
 
 pub use crate::builder::{Attachment, ClosedNetwork};
@@ -249,7 +249,7 @@ impl<'a> Internals<'a> {
     ///
     /// # Errors
     /// [`NodeError::Query`] if the peer does not answer.
-    pub async fn synchronize(self, peer: Contact<QuicAddress>) -> Result<Synchronized, NodeError> {
+    pub async fn synchronize(self, peer: Contact<NodeAddress>) -> Result<Synchronized, NodeError> {
         let command = Command::Synchronize { contact: peer };
         let (outcome, _) = self.node.inner.engine.ask(command).await?;
         Ok(outcome)

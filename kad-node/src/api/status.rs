@@ -12,7 +12,7 @@ use super::Api;
 use super::types::{
     Contact, Health, HealthState, IgnoredAddress, Membership, Mode, NetworkKind, Status, Storage,
 };
-use crate::{AppNode, DiskSpace, NodeError, NodeStats, QuicAddress, StorageStats};
+use crate::{AppNode, DiskSpace, NodeAddress, NodeError, NodeStats, StorageStats};
 
 /// What the status says about a node that belongs to no network.
 pub const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, run 'kad-node member \
@@ -177,7 +177,7 @@ pub(super) fn mode_of(node: &AppNode) -> Mode {
     }
 }
 
-pub(super) fn addresses(address: &QuicAddress) -> Vec<String> {
+pub(super) fn addresses(address: &NodeAddress) -> Vec<String> {
     let sockets = if address.is_relayed() {
         &[]
     } else {
@@ -187,7 +187,7 @@ pub(super) fn addresses(address: &QuicAddress) -> Vec<String> {
 }
 
 /// A contact with its name as a member.
-pub(super) fn named(node: &AppNode, contact: &crate::Contact<QuicAddress>) -> Contact {
+pub(super) fn named(node: &AppNode, contact: &crate::Contact<NodeAddress>) -> Contact {
     Contact {
         name: node
             .members()
@@ -202,8 +202,8 @@ pub(super) fn named(node: &AppNode, contact: &crate::Contact<QuicAddress>) -> Co
     }
 }
 
-impl From<&crate::Contact<QuicAddress>> for Contact {
-    fn from(contact: &crate::Contact<QuicAddress>) -> Self {
+impl From<&crate::Contact<NodeAddress>> for Contact {
+    fn from(contact: &crate::Contact<NodeAddress>) -> Self {
         Self {
             id: contact.id.to_string(),
             name: None,

@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 use kad_core::{Contact, Keypair, NetworkId, Parameters};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::{Protocol, QuicAddress, QuicConfig, QuicLimits, QuicTransport};
+use kad_net::quic::{NodeAddress, Protocol, QuicConfig, QuicLimits, QuicTransport};
 use kad_net::{Reply, Transport, WireAddress as _};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
@@ -62,7 +62,7 @@ fn main() {
 /// Two transports, the second of which echoes requests.
 struct TransportPair {
     asking: Arc<QuicTransport>,
-    to: Contact<QuicAddress>,
+    to: Contact<NodeAddress>,
 }
 
 impl TransportPair {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use kad_core::{Key, Keypair};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_node::Node;
 use kad_node::files::{GetFileOptions, PutFileOptions};
 use nix::sys::signal::Signal;

@@ -5,7 +5,7 @@ use std::process::Child;
 
 use kad_core::protocol::{Request, Response};
 use kad_core::{Contact, Key};
-use kad_net::quic::{QuicAddress, QuicTransport};
+use kad_net::quic::{NodeAddress, QuicTransport};
 use kad_net::{Reply as _, Transport as _};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -154,7 +154,7 @@ async fn answer_with_dead_nodes(
             peer_record: false,
         }
     };
-    let made_up = |n: u64| Contact::new(key(n).node_id(), QuicAddress::from(silent));
+    let made_up = |n: u64| Contact::new(key(n).node_id(), NodeAddress::from(silent));
     let lies = Response::Nodes {
         closer: (500..520).map(made_up).collect(),
         peer_record: None,

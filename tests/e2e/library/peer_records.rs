@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
-use kad_node::{Mode, ModePolicy, Node, NodeAddresses};
+use kad_node::{Mode, ModePolicy, Node, NodeLocation};
 
 /// Long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,8 +28,8 @@ async fn node(choice: ModePolicy, first: Option<&Node>) -> Node {
 async fn wait_until_found(
     node: &Node,
     other: &Node,
-    wanted: impl Fn(&NodeAddresses) -> bool,
-) -> NodeAddresses {
+    wanted: impl Fn(&NodeLocation) -> bool,
+) -> NodeLocation {
     let polling = async {
         loop {
             let found = node.find_node(other.id()).await.unwrap();

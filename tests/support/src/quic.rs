@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, NetworkId, Parameters};
-use kad_net::quic::{QuicAddress, QuicConfig, QuicError, QuicTransport};
+use kad_net::quic::{NodeAddress, QuicConfig, QuicError, QuicTransport};
 use kad_net::{Answer, Reply, Transport};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -62,7 +62,7 @@ pub fn serve_echo(node: &Arc<QuicTransport>) {
 /// Sends a request, and panics if it hangs.
 pub async fn ask(
     from: &QuicTransport,
-    to: &Contact<QuicAddress>,
+    to: &Contact<NodeAddress>,
     frame: &[u8],
 ) -> Result<Answer, QuicError> {
     soon(from.request(to, Bytes::copy_from_slice(frame))).await

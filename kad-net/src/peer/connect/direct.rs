@@ -13,7 +13,7 @@ use crate::nat::candidates::{Candidate, CandidateKind, PeerPair, is_local};
 use crate::peer::PeerNetwork;
 use crate::peer::session::PeerSession;
 use crate::peer::session::path::{PathInfo, PathKind};
-use crate::quic::address::{QuicAddress, canonical, is_virtual};
+use crate::quic::address::{NodeAddress, canonical, is_virtual};
 use crate::quic::dial::{handshake, race, within_limits};
 use crate::quic::error::QuicError;
 use crate::wire::Scope;
@@ -39,7 +39,7 @@ struct Target {
 pub(crate) async fn dial(
     network: &Arc<PeerNetwork>,
     session: &Arc<PeerSession>,
-    peer_record: &PeerRecord<QuicAddress>,
+    peer_record: &PeerRecord<NodeAddress>,
     hints: &AddressHints,
 ) -> Result<(), DialError> {
     let targets = targets(network, session.peer, peer_record, hints);
@@ -121,7 +121,7 @@ pub(crate) async fn open_path(
 fn targets(
     network: &PeerNetwork,
     peer: NodeId,
-    peer_record: &PeerRecord<QuicAddress>,
+    peer_record: &PeerRecord<NodeAddress>,
     hints: &AddressHints,
 ) -> Vec<Target> {
     let mut targets = Vec::new();
@@ -152,7 +152,7 @@ fn targets(
 /// ports and, of a node in server mode, observed ones. Private addresses in the record count only
 /// if third parties see both nodes behind one NAT.
 fn select_targets(
-    peer_record: &PeerRecord<QuicAddress>,
+    peer_record: &PeerRecord<NodeAddress>,
     hints: &AddressHints,
     scope: Scope,
     own: &[Candidate],
@@ -246,7 +246,7 @@ mod tests {
     }
 
     fn selected(
-        peer_record: &PeerRecord<QuicAddress>,
+        peer_record: &PeerRecord<NodeAddress>,
         hints: &AddressHints,
         own: &[Candidate],
     ) -> Vec<(PathKind, String)> {

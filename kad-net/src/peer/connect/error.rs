@@ -7,7 +7,7 @@ use kad_core::Contact;
 use crate::admission::AdmissionError;
 use crate::peer::reachability::circuits::RelayError;
 use crate::peer::session::connection::error::ConnectError;
-use crate::quic::address::QuicAddress;
+use crate::quic::address::NodeAddress;
 use crate::quic::error::QuicError;
 use crate::wire::nat::NatRefusal;
 
@@ -24,7 +24,7 @@ pub(crate) enum DialError {
     OtherNode { address: SocketAddr },
     #[error("through the relay {:?} at {}: {error}", relay.id, relay.address)]
     Relay {
-        relay: Contact<QuicAddress>,
+        relay: Contact<NodeAddress>,
         error: RelayError,
     },
     #[error("its relays have only IPv4 and this machine only IPv6, or the other way round")]

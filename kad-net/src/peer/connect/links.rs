@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::peer::PeerNetwork;
 use crate::peer::session::{PeerSession, SessionGuard};
-use crate::quic::address::{QuicAddress, is_virtual};
+use crate::quic::address::{NodeAddress, is_virtual};
 use crate::quic::dial;
 use crate::quic::error::{QuicError, code};
 use crate::quic::pool::{ConnectionGuard, PooledConnection};
@@ -55,7 +55,7 @@ const HEAD_START: Duration = Duration::from_secs(1);
 pub(crate) struct Links {
     all: Mutex<HashMap<NodeId, Arc<Link>>>,
     /// The peer of each new DHT connection.
-    pub(crate) connected: broadcast::Sender<Contact<QuicAddress>>,
+    pub(crate) connected: broadcast::Sender<Contact<NodeAddress>>,
     limit_warning: Once,
 }
 
@@ -222,7 +222,7 @@ async fn run(network: Arc<PeerNetwork>, link: Arc<Link>, delay: Duration) {
 /// failed.
 pub(crate) async fn get_or_dial(
     network: &Arc<PeerNetwork>,
-    to: &Contact<QuicAddress>,
+    to: &Contact<NodeAddress>,
     progress: &(dyn Fn(bool) + Sync),
 ) -> Result<(ConnectionGuard, bool), QuicError> {
     let Some(link) = get_or_open(network, to.id, to.address.sockets(), Duration::ZERO) else {

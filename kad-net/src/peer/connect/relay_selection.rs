@@ -11,7 +11,7 @@ use kad_core::Contact;
 
 use crate::nat::candidates::Candidate;
 use crate::nat::prefix::Family;
-use crate::quic::address::QuicAddress;
+use crate::quic::address::NodeAddress;
 use crate::transport::WireAddress as _;
 use crate::wire::peer_record::PeerRecord;
 
@@ -19,9 +19,9 @@ use crate::wire::peer_record::PeerRecord;
 /// punch, and the families alternate, as one of them may be broken. Relays without a route from
 /// this machine are left out.
 pub(crate) fn usable_relays(
-    peer_record: &PeerRecord<QuicAddress>,
+    peer_record: &PeerRecord<NodeAddress>,
     has_route: impl Fn(IpAddr) -> bool,
-) -> Vec<Contact<QuicAddress>> {
+) -> Vec<Contact<NodeAddress>> {
     let candidates = &peer_record.candidates;
     let is_v6 = |candidate: &Candidate| Family::of(candidate.address.ip()) == Family::V6;
     // An IPv6 address may be without a route, but IPv4 addresses usually have one.
@@ -36,7 +36,7 @@ pub(crate) fn usable_relays(
         let contact_in = |family| {
             let mut sockets = relay.address.sockets().to_vec();
             sockets.retain(|socket| Family::of(socket.ip()) == family && has_route(socket.ip()));
-            Some((family, Contact::new(relay.id, QuicAddress::new(&sockets)?)))
+            Some((family, Contact::new(relay.id, NodeAddress::new(&sockets)?)))
         };
         match contact_in(peer_family).or_else(|| contact_in(peer_family.other())) {
             Some((Family::V6, contact)) => v6.push(contact),
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
     use crate::nat::candidates::CandidateKind;
 
-    fn peer_record(candidates: &[&str], relays: &[&str]) -> PeerRecord<QuicAddress> {
+    fn peer_record(candidates: &[&str], relays: &[&str]) -> PeerRecord<NodeAddress> {
         let observed = |address: &&str| Candidate {
             address: address.parse().unwrap(),
             kind: CandidateKind::Observed,
@@ -72,7 +72,7 @@ mod tests {
     }
 
     fn selected(
-        peer_record: &PeerRecord<QuicAddress>,
+        peer_record: &PeerRecord<NodeAddress>,
         has_route: impl Fn(IpAddr) -> bool,
     ) -> Vec<String> {
         let usable_relays = usable_relays(peer_record, has_route);

@@ -17,7 +17,7 @@ use crate::peer::session::PeerSession;
 use crate::peer::session::accept::{NatStream, reset};
 use crate::peer::session::path::{PathInfo, PathKind};
 use crate::peer::sideband::Side;
-use crate::quic::address::QuicAddress;
+use crate::quic::address::NodeAddress;
 use crate::quic::error::{QuicError, code};
 use crate::transport::WireAddress as _;
 
@@ -25,7 +25,7 @@ use crate::transport::WireAddress as _;
 pub(crate) async fn open(
     network: &Arc<PeerNetwork>,
     session: &Arc<PeerSession>,
-    relay: &Contact<QuicAddress>,
+    relay: &Contact<NodeAddress>,
 ) -> Result<(), DialError> {
     let failed = |error| DialError::Relay {
         relay: relay.clone(),
@@ -97,7 +97,7 @@ pub(crate) fn path_info(circuit: &Arc<Circuit>, dialled: bool) -> PathInfo {
 
 /// Whether a relay is connected already or may be dialled. Its address in a peer record may be that
 /// of a third party.
-pub(crate) fn may_dial(network: &PeerNetwork, relay: &Contact<QuicAddress>) -> bool {
+pub(crate) fn may_dial(network: &PeerNetwork, relay: &Contact<NodeAddress>) -> bool {
     let mut hosts = relay.address.sockets().iter().map(|socket| socket.ip());
     if let Some(pooled) = network.transport.pool.get(&relay.id)
         && hosts

@@ -15,7 +15,7 @@ use super::{AddressHints, direct, relay_selection, relayed};
 use crate::peer::PeerNetwork;
 use crate::peer::session::connection::error::ConnectError;
 use crate::peer::session::{PeerSession, SessionGuard};
-use crate::quic::address::QuicAddress;
+use crate::quic::address::NodeAddress;
 use crate::quic::tasks::TaskToken;
 use crate::wire::peer_record::PeerRecord;
 
@@ -44,14 +44,14 @@ pub(crate) struct Search {
 /// The latest information about the peer.
 #[derive(Clone, Default)]
 struct SearchInput {
-    peer_record: PeerRecord<QuicAddress>,
+    peer_record: PeerRecord<NodeAddress>,
     hints: AddressHints,
     /// Calls of [`start`] so far; each may have brought a newer record.
     generation: u64,
 }
 
 impl SearchInput {
-    fn update(&mut self, peer_record: &PeerRecord<QuicAddress>, hints: &AddressHints) {
+    fn update(&mut self, peer_record: &PeerRecord<NodeAddress>, hints: &AddressHints) {
         self.peer_record = peer_record.clone();
         self.hints = hints.clone();
     }
@@ -91,7 +91,7 @@ impl PendingSearch {
 pub(crate) fn start(
     network: &Arc<PeerNetwork>,
     peer: NodeId,
-    peer_record: &PeerRecord<QuicAddress>,
+    peer_record: &PeerRecord<NodeAddress>,
     hints: &AddressHints,
 ) -> Result<PendingSearch, ConnectError> {
     let guard = network.sessions.get_or_open(peer)?;
@@ -121,7 +121,7 @@ pub(crate) fn start(
 pub(crate) fn update(
     network: &PeerNetwork,
     peer: NodeId,
-    peer_record: &PeerRecord<QuicAddress>,
+    peer_record: &PeerRecord<NodeAddress>,
     hints: &AddressHints,
 ) {
     if let Some(search) = network.connector.searches.lock().get(&peer) {
@@ -252,7 +252,7 @@ enum Found {
 async fn try_relay(
     network: &Arc<PeerNetwork>,
     session: &Arc<PeerSession>,
-    relay: &Contact<QuicAddress>,
+    relay: &Contact<NodeAddress>,
     is_first: bool,
 ) -> Result<(), DialError> {
     let mut pause = (!is_first).then_some(SECOND_RELAY_DELAY);
@@ -272,7 +272,7 @@ async fn try_relay(
     }
 }
 
-fn describe_failure(peer_record: &PeerRecord<QuicAddress>, errors: &[DialError]) -> String {
+fn describe_failure(peer_record: &PeerRecord<NodeAddress>, errors: &[DialError]) -> String {
     if peer_record.is_unreachable()
         && errors
             .iter()

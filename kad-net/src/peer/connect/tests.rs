@@ -102,7 +102,7 @@ impl Topology {
         }
     }
 
-    fn peer_record(&self) -> PeerRecord<QuicAddress> {
+    fn peer_record(&self) -> PeerRecord<NodeAddress> {
         self.other
             .reachability()
             .network_report()
@@ -111,7 +111,7 @@ impl Topology {
     }
 
     /// The peer record of a node that cannot be dialled: it lists only relays.
-    fn peer_record_behind_nat(&self) -> PeerRecord<QuicAddress> {
+    fn peer_record_behind_nat(&self) -> PeerRecord<NodeAddress> {
         PeerRecord {
             candidates: Vec::new(),
             ..self.peer_record()
@@ -132,7 +132,7 @@ impl Topology {
         connection
     }
 
-    async fn connect_by(&self, peer_record: &PeerRecord<QuicAddress>) -> Connection {
+    async fn connect_by(&self, peer_record: &PeerRecord<NodeAddress>) -> Connection {
         let connecting = self
             .one
             .connect(self.other.local().id, peer_record, protocol());
@@ -415,7 +415,7 @@ async fn two_peers_can_connect_to_each_other_simultaneously() {
 async fn failure(
     node: &QuicTransport,
     to: NodeId,
-    peer_record: &PeerRecord<QuicAddress>,
+    peer_record: &PeerRecord<NodeAddress>,
 ) -> String {
     match soon(node.connect(to, peer_record, protocol())).await {
         Err(error @ ConnectError::Unreachable { .. }) => error.to_string(),

@@ -20,7 +20,7 @@ use crate::peer::PeerNetwork;
 use crate::peer::session::admission::Admission;
 use crate::peer::sideband::Side;
 use crate::peer::sideband::routes::Route;
-use crate::quic::address::QuicAddress;
+use crate::quic::address::NodeAddress;
 use crate::quic::dial;
 use crate::quic::error::QuicError;
 use crate::quic::pool::ConnectionGuard;
@@ -154,7 +154,7 @@ impl Circuit {
     /// If the future is dropped, the circuit is closed once the relay has answered.
     pub(crate) async fn open(
         network: &Arc<PeerNetwork>,
-        relay: &Contact<QuicAddress>,
+        relay: &Contact<NodeAddress>,
         peer: NodeId,
     ) -> Result<Arc<Self>, RelayError> {
         let alive = network.transport.tasks.token();

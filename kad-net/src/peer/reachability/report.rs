@@ -7,7 +7,7 @@ use kad_core::Contact;
 use crate::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
 use crate::nat::observation::{Family, NatMapping};
 use crate::nat::reachability::{Mode, ProbeProgress};
-use crate::quic::address::QuicAddress;
+use crate::quic::address::NodeAddress;
 use crate::wire::Scope;
 use crate::wire::peer_record::PeerRecord;
 
@@ -39,7 +39,7 @@ pub struct NetworkReport {
     pub lan: Vec<SocketAddr>,
     /// The relays with a reservation, fastest first; at most
     /// [`MAX_RESERVED`](crate::nat::reservations::MAX_RESERVED).
-    pub relays: Vec<Contact<QuicAddress>>,
+    pub relays: Vec<Contact<NodeAddress>>,
 }
 
 impl NetworkReport {
@@ -98,7 +98,7 @@ impl NetworkReport {
 
     /// The peer record of the node.
     #[must_use]
-    pub fn peer_record(&self) -> PeerRecord<QuicAddress> {
+    pub fn peer_record(&self) -> PeerRecord<NodeAddress> {
         PeerRecord {
             candidates: self.candidates(),
             // IPv4 counts, as IPv6 rarely has a NAT.

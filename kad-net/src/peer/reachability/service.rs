@@ -30,7 +30,7 @@ use crate::nat::relay::Relay;
 use crate::peer::PeerNetwork;
 use crate::peer::sideband::{AcceptedConnection, ReceivedProbe};
 
-use crate::quic::address::{QuicAddress, is_virtual};
+use crate::quic::address::{NodeAddress, is_virtual};
 use crate::quic::dial;
 use crate::quic::dual_stack::{has_default_route, has_route};
 use crate::quic::pool::{ConnectionGuard, PooledConnection};
@@ -503,7 +503,7 @@ impl Service {
             .store(agent.needs_servers(), Ordering::Relaxed);
         let relay = |(relay, address, other_address): (NodeId, SocketAddr, Option<SocketAddr>)| {
             let both =
-                other_address.and_then(|other_address| QuicAddress::new(&[address, other_address]));
+                other_address.and_then(|other_address| NodeAddress::new(&[address, other_address]));
             Contact::new(relay, both.unwrap_or_else(|| address.into()))
         };
         let network_report = NetworkReport {

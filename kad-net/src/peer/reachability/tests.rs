@@ -26,7 +26,7 @@ use crate::nat::reachability::{ModePolicy, ReachabilityConfig};
 use crate::nat::relay::RelayConfig;
 use crate::peer::PeerExtension;
 use crate::peer::sideband::Sideband;
-use crate::quic::address::QuicAddress;
+use crate::quic::address::NodeAddress;
 use crate::quic::clock::Clock;
 use crate::quic::config::QuicLimits;
 use crate::quic::counters::SocketCounters;
@@ -126,14 +126,14 @@ pub(crate) fn enable_filtering(node: &QuicTransport) {
         .store(true, Relaxed);
 }
 
-async fn connect(from: &QuicTransport, to: &Contact<QuicAddress>) -> ConnectionGuard {
+async fn connect(from: &QuicTransport, to: &Contact<NodeAddress>) -> ConnectionGuard {
     let dialled = soon(dial::get_or_dial(&from.state, to)).await;
     dialled.map(|(pooled, _)| pooled).unwrap()
 }
 
 async fn request_once(
     from: &QuicTransport,
-    to: &Contact<QuicAddress>,
+    to: &Contact<NodeAddress>,
     request: &NatRequest,
 ) -> Result<NatResponse, NoAnswer> {
     let pooled = connect(from, to).await;
@@ -146,7 +146,7 @@ pub(crate) fn socket_of(node: &QuicTransport) -> SocketAddr {
 
 /// A peer that gives scripted responses and initiates nothing.
 struct Scripted {
-    contact: Contact<QuicAddress>,
+    contact: Contact<NodeAddress>,
     sideband: Arc<Sideband>,
     endpoint: quinn::Endpoint,
     _tasks: TaskTracker,
@@ -166,7 +166,7 @@ impl Scripted {
         let socket = socket::Socket::open(host(n)).unwrap();
         let socket = DemuxSocket::wrap(socket, counters, extension, tasks.token().unwrap());
         let endpoint = setup.endpoint(socket).unwrap();
-        let address = QuicAddress::from(endpoint.local_addr().unwrap());
+        let address = NodeAddress::from(endpoint.local_addr().unwrap());
         let accepting = endpoint.clone();
         let speaking = sideband.clone();
         tokio::spawn(async move {

@@ -15,7 +15,7 @@ use super::listener::Listener;
 use super::path::PathKind;
 use super::*;
 use crate::peer::session::connection::stream::Stream;
-use crate::quic::address::QuicAddress;
+use crate::quic::address::NodeAddress;
 use crate::quic::config::QuicLimits;
 use crate::quic::{QuicConfig, QuicTransport, dial};
 use crate::{Transport, WireAddress};
@@ -104,7 +104,7 @@ async fn connect(session: &Arc<PeerSession>) -> Result<Connection, ConnectError>
 async fn add_path(
     from: &QuicTransport,
     session: &Arc<PeerSession>,
-    contact: &Contact<QuicAddress>,
+    contact: &Contact<NodeAddress>,
     kind: PathKind,
 ) -> Arc<Path> {
     let config = &from.peers.path_config;

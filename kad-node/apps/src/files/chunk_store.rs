@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::record::{Content, ReplicaClass, Slot, immutable_key};
 use kad_core::{ErrorChain, Key, Kind, QueryError, Record, UnixTime};
-use kad_dht::{Contact, CopyCount, QueryStats, QuicAddress};
+use kad_dht::{Contact, CopyCount, NodeAddress, QueryStats};
 use tracing::Instrument as _;
 
 use super::CHUNK_ATTEMPTS;
@@ -20,7 +20,7 @@ pub(super) struct StoredChunk {
     pub(super) key: Key,
     pub(super) copies: CopyCount,
     /// The peers that have acknowledged it.
-    pub(super) holders: Vec<Contact<QuicAddress>>,
+    pub(super) holders: Vec<Contact<NodeAddress>>,
     pub(super) expires: UnixTime,
     pub(super) stats: QueryStats,
 }

@@ -10,12 +10,11 @@ use kad_net::wire::Scope;
 use super::entries::{Entries, certificate_entry};
 use super::join_file::JoinFile;
 use super::membership::{MAX_MEMBERS, MemberName, Membership, Revocation};
-use super::pin_list::PinList;
 use super::reference::{NameOrId, ResolveError};
 use super::{Members, upkeep};
 use crate::members::shared_set::entry::revocation_entry;
 use kad_dht::identity::{self, KeyFileError};
-use kad_dht::{ApplicationProblem, NodeError, Peer, QuicAddress};
+use kad_dht::{ApplicationProblem, NodeAddress, NodeError, Peer};
 
 /// The addresses in a join file. The first member that answers supplies the other members.
 const MAX_BOOTSTRAP: usize = 16;
@@ -401,6 +400,6 @@ impl Members<'_> {
 }
 
 /// Whether an address only says that its node is reached through a relay.
-fn is_relayed(address: &QuicAddress) -> bool {
-    QuicAddress::new(address.sockets()).is_some_and(|address| address.is_relayed())
+fn is_relayed(address: &NodeAddress) -> bool {
+    NodeAddress::new(address.sockets()).is_some_and(|address| address.is_relayed())
 }

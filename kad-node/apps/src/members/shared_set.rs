@@ -18,7 +18,7 @@ use futures::future::join_all;
 use kad_core::outcome::Synchronized;
 use kad_core::record::ReplicaClass;
 use kad_core::{Contact, QueryError, Record};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -181,7 +181,7 @@ impl SharedSet<'_> {
     /// Whether another member has the same entries as this node, or gets them within
     /// [`AGREEMENT_TIMEOUT`].
     pub(crate) async fn is_replicated(self) -> Result<bool, NodeError> {
-        let agree = |contact: Contact<QuicAddress>| {
+        let agree = |contact: Contact<NodeAddress>| {
             Box::pin(async move {
                 while !self.compare(contact.clone()).await?.was_same {
                     sleep(AGREEMENT_INTERVAL).await;
@@ -197,7 +197,7 @@ impl SharedSet<'_> {
         Ok(matches!(timeout(AGREEMENT_TIMEOUT, first).await, Ok(Ok(_))))
     }
 
-    async fn compare(self, contact: Contact<QuicAddress>) -> Result<Synchronized, NodeError> {
+    async fn compare(self, contact: Contact<NodeAddress>) -> Result<Synchronized, NodeError> {
         let outcome = self.node.internals().synchronize(contact).await?;
         self.set_current(true);
         Ok(outcome)
@@ -208,7 +208,7 @@ impl SharedSet<'_> {
     }
 
     /// Up to k contacts whose last request did not fail, the closest first.
-    async fn answering(self) -> Result<Vec<Contact<QuicAddress>>, NodeError> {
+    async fn answering(self) -> Result<Vec<Contact<NodeAddress>>, NodeError> {
         let mut peers = self.node.peers().await?;
         peers.retain(|peer| peer.failures == 0);
         peers.sort_unstable_by_key(|peer| peer.contact.id.distance(self.node.id().to_key()));

@@ -10,7 +10,7 @@ use super::authority::MemberError;
 use super::membership::Certificate;
 use super::reference::NameOrId;
 use kad_dht::{Contact, NodeError, PathReport};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 
 /// A member that is not found, or does not answer, within this time is offline.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -104,7 +104,7 @@ impl Members<'_> {
     /// Fills in what the member answers.
     async fn measure(
         &self,
-        contact: Option<Contact<QuicAddress>>,
+        contact: Option<Contact<NodeAddress>>,
         status: &mut MemberStatus,
     ) -> Option<()> {
         let node = self.node;

@@ -11,7 +11,7 @@ use kad_core::replication::StoringNode;
 use kad_core::routing::table::ClosestScratch;
 use kad_core::{Contact, ErrorChain, Event, Input, Kademlia, NetworkId};
 use kad_net::Transport;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::wire::Codec;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::watch;
@@ -44,7 +44,7 @@ const MAX_NOTIFIED: usize = 64;
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The contacts by their ids, and the storing nodes.
-type Lists = (Vec<Contact<QuicAddress>>, Vec<StoringNode<QuicAddress>>);
+type Lists = (Vec<Contact<NodeAddress>>, Vec<StoringNode<NodeAddress>>);
 
 /// The task that saves the contacts regularly, and stops the node once a task has failed or the
 /// driver has ended, also because the last handle was dropped.
@@ -66,8 +66,8 @@ impl Supervisor {
     /// Starts the task, and returns a function that waits for its end.
     pub(super) fn start(
         self,
-        driver: JoinHandle<Kademlia<QuicAddress>>,
-        events: broadcast::Receiver<Event<QuicAddress>>,
+        driver: JoinHandle<Kademlia<NodeAddress>>,
+        events: broadcast::Receiver<Event<NodeAddress>>,
         local_network: LocalNetwork,
     ) -> ShutdownFn {
         let task = tokio::spawn(async move {
@@ -88,9 +88,9 @@ impl Supervisor {
     /// Runs until the driver has ended. Returns the state machine unless the driver has panicked.
     async fn supervise(
         &self,
-        mut driver: JoinHandle<Kademlia<QuicAddress>>,
-        events: broadcast::Receiver<Event<QuicAddress>>,
-    ) -> (Option<Kademlia<QuicAddress>>, Option<NodeFailure>) {
+        mut driver: JoinHandle<Kademlia<NodeAddress>>,
+        events: broadcast::Receiver<Event<NodeAddress>>,
+    ) -> (Option<Kademlia<NodeAddress>>, Option<NodeFailure>) {
         let mut failure = None;
         let ended = tokio::select! {
             biased;
@@ -135,7 +135,7 @@ impl Supervisor {
     /// Saves both lists at intervals, and at each change of the storing nodes.
     async fn save_changes(
         &self,
-        mut events: broadcast::Receiver<Event<QuicAddress>>,
+        mut events: broadcast::Receiver<Event<NodeAddress>>,
     ) -> Infallible {
         // `None` while the node waits for its first contact.
         let mut next_save = None;
@@ -165,7 +165,7 @@ impl Supervisor {
     /// transport.
     async fn close(
         &self,
-        machine: Option<Kademlia<QuicAddress>>,
+        machine: Option<Kademlia<NodeAddress>>,
         local_network: LocalNetwork,
     ) -> ShutdownReport {
         let mut farewell = Request::Ping;
@@ -200,7 +200,7 @@ impl Supervisor {
     /// Saves the lists of the running machine, unless they equal `saved`. Returns whether the node
     /// has contacts.
     async fn save_if_changed(&self, saved: &mut Option<Lists>) -> bool {
-        let inspect = |machine: &Kademlia<QuicAddress>| {
+        let inspect = |machine: &Kademlia<NodeAddress>| {
             (contacts_of(machine), machine.storing_nodes().to_vec())
         };
         let Some((contacts, storing_nodes)) = self.engine.inspect(inspect).await else {
@@ -223,8 +223,8 @@ impl Supervisor {
     /// Saves both lists. Without contacts, the saved contacts stay.
     async fn save(
         &self,
-        contacts: Vec<Contact<QuicAddress>>,
-        storing_nodes: Vec<StoringNode<QuicAddress>>,
+        contacts: Vec<Contact<NodeAddress>>,
+        storing_nodes: Vec<StoringNode<NodeAddress>>,
     ) {
         let saved = self.saved.clone();
         let storage = self.storage.clone();
@@ -245,7 +245,7 @@ impl Supervisor {
     /// Sends a request in client mode to contacts, which makes them remove this node from their
     /// routing tables. The transport authenticates the sender, so no node can do this for another
     /// one.
-    async fn notify(&self, contacts: Vec<Contact<QuicAddress>>, request: &Request) {
+    async fn notify(&self, contacts: Vec<Contact<NodeAddress>>, request: &Request) {
         let Ok(frame) = self
             .codec
             .encode_request(self.environment.now(), true, request)
@@ -265,7 +265,7 @@ impl Supervisor {
 }
 
 /// The contacts that refer other nodes to this one; none for a client.
-fn to_notify(machine: &Kademlia<QuicAddress>) -> Vec<Contact<QuicAddress>> {
+fn to_notify(machine: &Kademlia<NodeAddress>) -> Vec<Contact<NodeAddress>> {
     if machine.is_client() {
         return Vec::new();
     }

@@ -14,7 +14,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::driver::MAX_SEEDS;
 use kad_core::{Command, Contact, QueryError, outcome};
 use kad_net::Transport;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -164,7 +164,7 @@ impl Joiner {
     }
 
     /// The relays at which this node has a reservation.
-    fn relays(&self) -> Vec<Contact<QuicAddress>> {
+    fn relays(&self) -> Vec<Contact<NodeAddress>> {
         match &self.reachability {
             Some(reachability) => reachability.borrow().peer_record.relays.clone(),
             None => Vec::new(),
@@ -174,7 +174,7 @@ impl Joiner {
     /// Waits for a reservation at another relay, which shows that an outage is over; false if there
     /// will be none. Without it, a node is unreachable for up to [`MAX_RETRY_DELAY`] after an
     /// outage, as it publishes its new relays only once it has joined.
-    async fn wait_for_new_relay(&self, old: &[Contact<QuicAddress>]) -> bool {
+    async fn wait_for_new_relay(&self, old: &[Contact<NodeAddress>]) -> bool {
         let Some(reachability) = &self.reachability else {
             return false;
         };
@@ -306,7 +306,7 @@ impl Joiner {
     /// Runs the bootstrap query, and repeats it for `retry_duration` while its requests time out.
     async fn bootstrap(
         &self,
-        seeds: &[Contact<QuicAddress>],
+        seeds: &[Contact<NodeAddress>],
         retry_duration: Duration,
     ) -> Result<(), NodeError> {
         let started = Instant::now();
@@ -332,7 +332,7 @@ impl Joiner {
         parallel: usize,
         has_contacts: bool,
         errors: &mut Vec<PeerError>,
-    ) -> (Vec<Contact<QuicAddress>>, usize) {
+    ) -> (Vec<Contact<NodeAddress>>, usize) {
         let identify = |peer| identify(&*self.transport, peer);
         let mut untried = peers.iter();
         let mut dials: FuturesUnordered<_> =

@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::{Command, Contact, NodeId, outcome};
 use kad_net::WireAddress as _;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, sleep_until};
 
@@ -25,7 +25,7 @@ const MAX_QUERIES: usize = 16;
 /// Pings each member that has connected and then looks for further members, until the transport is
 /// dropped.
 pub(crate) async fn add_connected_members(
-    mut connected: broadcast::Receiver<Contact<QuicAddress>>,
+    mut connected: broadcast::Receiver<Contact<NodeAddress>>,
     engine: WeakDriverHandle,
     local: NodeId,
 ) {
@@ -39,13 +39,13 @@ pub(crate) async fn add_connected_members(
                     return;
                 }
                 lookup_at.get_or_insert_with(|| Instant::now() + LOOKUP_DELAY);
-                if let Ok(member) = received && let Some(address) = QuicAddress::new(member.address.sockets()) {
+                if let Ok(member) = received && let Some(address) = NodeAddress::new(member.address.sockets()) {
                     queries.push(engine.ping(Contact::new(member.id, address)).map(drop).boxed());
                 }
             }
             () = sleep_until(lookup_at.unwrap_or_else(Instant::now)), if lookup_at.is_some() => {
                 lookup_at = None;
-                let lookup = engine.ask::<outcome::Closest<QuicAddress>>(Command::FindNode { target: local.to_key() });
+                let lookup = engine.ask::<outcome::Closest<NodeAddress>>(Command::FindNode { target: local.to_key() });
                 queries.push(lookup.map(drop).boxed());
             }
         }

@@ -9,7 +9,7 @@ use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::reachability::ProbeProgress;
 pub use kad_net::nat::reachability::{Mode, ModePolicy};
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::{NetworkReport, QuicAddress};
+use kad_net::quic::{NetworkReport, NodeAddress};
 use tokio::sync::watch;
 
 use crate::engine::driver::DriverCommand;
@@ -23,7 +23,7 @@ pub(crate) struct Reachability {
     /// The progress of the detection.
     pub(crate) probe_progress: ProbeProgress,
     /// The addresses for the node's peer record.
-    pub(crate) peer_record: PeerRecord<QuicAddress>,
+    pub(crate) peer_record: PeerRecord<NodeAddress>,
 }
 
 impl Reachability {

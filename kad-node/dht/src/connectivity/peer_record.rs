@@ -21,7 +21,7 @@ use kad_core::record::next_seq;
 use kad_core::{Command, ErrorChain, Keypair, MutableVersion, Record, Rules, Verdict, outcome};
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::wire::EncodeError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -169,7 +169,7 @@ impl PeerRecordPublisher {
     /// Publishes a version that is newer than all known ones, and returns its sequence number.
     async fn publish(
         &self,
-        peer_record: &PeerRecord<QuicAddress>,
+        peer_record: &PeerRecord<NodeAddress>,
         last_seq: u64,
     ) -> Result<u64, PublishError> {
         let mut seq = next_seq(last_seq, self.environment.wall_clock());
@@ -194,7 +194,7 @@ impl PeerRecordPublisher {
 
     async fn store(
         &self,
-        peer_record: &PeerRecord<QuicAddress>,
+        peer_record: &PeerRecord<NodeAddress>,
         seq: u64,
     ) -> Result<(), PublishError> {
         let value = peer_record.encode()?;
@@ -239,7 +239,7 @@ impl PeerRecordPublisher {
 }
 
 /// The record to publish, if any.
-fn to_publish(reachability: &Reachability) -> Option<PeerRecord<QuicAddress>> {
+fn to_publish(reachability: &Reachability) -> Option<PeerRecord<NodeAddress>> {
     let peer_record = &reachability.peer_record;
     let is_proven = |kind| matches!(kind, CandidateKind::Verified | CandidateKind::Mapped);
     let mut kinds = peer_record

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use kad_core::replication::StoringNode;
 use kad_core::{Contact, NetworkId, UnixTime};
 use kad_net::WireAddress as _;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::Storage;
@@ -41,7 +41,7 @@ pub(crate) fn save(
     state: &SavedState,
     storage: &Storage,
     network: &NetworkId,
-    contacts: &[Contact<QuicAddress>],
+    contacts: &[Contact<NodeAddress>],
 ) {
     write(
         state,
@@ -57,7 +57,7 @@ pub(crate) fn save_storing_nodes(
     state: &SavedState,
     storage: &Storage,
     network: &NetworkId,
-    nodes: &[StoringNode<QuicAddress>],
+    nodes: &[StoringNode<NodeAddress>],
 ) {
     let nodes = nodes
         .iter()
@@ -70,9 +70,9 @@ fn write<'a>(
     storage: &Storage,
     document: Document,
     network: &NetworkId,
-    contacts: impl Iterator<Item = (&'a Contact<QuicAddress>, Option<UnixTime>)>,
+    contacts: impl Iterator<Item = (&'a Contact<NodeAddress>, Option<UnixTime>)>,
 ) {
-    let saved = |(contact, last_seen): (&Contact<QuicAddress>, Option<UnixTime>)| SavedContact {
+    let saved = |(contact, last_seen): (&Contact<NodeAddress>, Option<UnixTime>)| SavedContact {
         id: contact.id.to_string(),
         addresses: contact.address.sockets().to_vec(),
         last_seen: last_seen.map(UnixTime::as_secs),
@@ -88,7 +88,7 @@ fn write<'a>(
 
 /// Reads the contacts. An unreadable file is ignored with a warning: the node then needs a
 /// bootstrap node.
-pub(crate) fn load(state: &SavedState, network: &NetworkId) -> Vec<Contact<QuicAddress>> {
+pub(crate) fn load(state: &SavedState, network: &NetworkId) -> Vec<Contact<NodeAddress>> {
     let saved = load_document(state, Document::Contacts, network).into_iter();
     saved.map(|node| node.contact).collect()
 }
@@ -98,7 +98,7 @@ pub(crate) fn load(state: &SavedState, network: &NetworkId) -> Vec<Contact<QuicA
 pub(crate) fn load_storing_nodes(
     state: &SavedState,
     network: &NetworkId,
-) -> Vec<StoringNode<QuicAddress>> {
+) -> Vec<StoringNode<NodeAddress>> {
     load_document(state, Document::StoringNodes, network)
 }
 
@@ -106,7 +106,7 @@ fn load_document(
     state: &SavedState,
     document: Document,
     network: &NetworkId,
-) -> Vec<StoringNode<QuicAddress>> {
+) -> Vec<StoringNode<NodeAddress>> {
     read(state, document, network).unwrap_or_else(|error| {
         tracing::warn!(file = document.name(), %error, "the saved contacts cannot be used");
         Vec::new()
@@ -117,7 +117,7 @@ fn read(
     state: &SavedState,
     document: Document,
     network: &NetworkId,
-) -> io::Result<Vec<StoringNode<QuicAddress>>> {
+) -> io::Result<Vec<StoringNode<NodeAddress>>> {
     let Some(snapshot) = state.read::<Snapshot>(document)? else {
         return Ok(Vec::new());
     };
@@ -131,7 +131,7 @@ fn read(
     let saved = snapshot.contacts.iter().take(MAX_CONTACTS);
     let parse = |saved: &SavedContact| {
         Some(StoringNode {
-            contact: Contact::new(saved.id.parse().ok()?, QuicAddress::new(&saved.addresses)?),
+            contact: Contact::new(saved.id.parse().ok()?, NodeAddress::new(&saved.addresses)?),
             last_seen: UnixTime::from_secs(saved.last_seen.unwrap_or_default()),
         })
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kad_core::routing::AddressGroups;
 use kad_net::WireAddress as _;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 
 use super::bucket_counts::BucketCount;
 use super::crawler::{Crawler, KnownNode, State};
@@ -197,7 +197,7 @@ fn prefix(ip: IpAddr, v4: u32, v6: u32) -> String {
     }
 }
 
-impl Crawler<QuicAddress> {
+impl Crawler<NodeAddress> {
     /// The result so far. `is_server` is the mode of the crawling node.
     pub(super) fn report(&self, is_server: bool, stopped: bool, elapsed: Duration) -> CrawlReport {
         let count = |state| {

@@ -379,7 +379,7 @@ fn invented_nodes_cost_a_limited_number_of_requests() {
 fn a_known_node_with_one_socket_takes_at_most_80_bytes() {
     let entry = size_of::<(
         NodeId,
-        super::crawler::KnownNode<kad_net::quic::QuicAddress>,
+        super::crawler::KnownNode<kad_net::quic::NodeAddress>,
     )>();
     assert!(entry <= 80, "{entry} bytes");
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kad_core::Contact;
 use kad_net::WireAddress as _;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::wire::Scope;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -55,7 +55,7 @@ impl AddressFilter {
 
     /// Records a message from a peer at this address, and returns the scope of the addresses in the
     /// message.
-    pub(crate) fn on_message(&self, peer: &QuicAddress) -> Scope {
+    pub(crate) fn on_message(&self, peer: &NodeAddress) -> Scope {
         let mut sockets = peer.sockets().iter();
         if !sockets.any(|socket| Scope::Global.admits_host(socket.ip())) {
             return self.fixed.unwrap_or(Scope::Any);
@@ -80,8 +80,8 @@ impl AddressFilter {
     /// address.
     pub(crate) fn filter(
         &self,
-        peer: &QuicAddress,
-        contacts: Option<&mut Vec<Contact<QuicAddress>>>,
+        peer: &NodeAddress,
+        contacts: Option<&mut Vec<Contact<NodeAddress>>>,
     ) {
         let (Scope::Global, Some(contacts)) = (self.on_message(peer), contacts) else {
             return;
@@ -93,7 +93,7 @@ impl AddressFilter {
                 return true;
             }
             let usable: Vec<_> = sockets.iter().copied().filter(is_usable).collect();
-            let Some(address) = QuicAddress::new(&usable) else {
+            let Some(address) = NodeAddress::new(&usable) else {
                 self.report(sockets[0], peer);
                 return false;
             };
@@ -103,7 +103,7 @@ impl AddressFilter {
     }
 
     /// Records that an address from `peer` is not used.
-    pub(crate) fn report(&self, address: SocketAddr, peer: &QuicAddress) {
+    pub(crate) fn report(&self, address: SocketAddr, peer: &NodeAddress) {
         let Some(&returned_by) = peer.sockets().first() else {
             return;
         };
@@ -135,7 +135,7 @@ impl AddressFilter {
 #[cfg(test)]
 mod tests {
     use kad_core::NodeId;
-    use kad_net::quic::QuicAddress;
+    use kad_net::quic::NodeAddress;
 
     use super::*;
 
@@ -149,7 +149,7 @@ mod tests {
 
     fn used(filter: &AddressFilter, peer: &str, returned: &[&str]) -> Vec<String> {
         let contact =
-            |text: &&str| Contact::new(NodeId::default(), text.parse::<QuicAddress>().unwrap());
+            |text: &&str| Contact::new(NodeId::default(), text.parse::<NodeAddress>().unwrap());
         let mut contacts = returned.iter().map(contact).collect();
         filter.filter(&peer.parse().unwrap(), Some(&mut contacts));
         contacts

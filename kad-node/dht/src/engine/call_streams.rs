@@ -9,7 +9,7 @@ use kad_core::Contact;
 use kad_core::limits::Source;
 use kad_core::protocol::{Request, Response};
 use kad_net::MAX_FRAME;
-use kad_net::quic::{Connection, Protocol, QuicAddress, QuicTransport, Stream};
+use kad_net::quic::{Connection, NodeAddress, Protocol, QuicTransport, Stream};
 use kad_net::semaphore::FairSemaphore;
 use kad_net::wire::Codec;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -81,7 +81,7 @@ async fn answer(
         return Err(io::ErrorKind::InvalidData.into());
     };
     let call = handlers.admit(connection.peer(), source_of(&connection), call);
-    let response = Response::<QuicAddress>::Called {
+    let response = Response::<NodeAddress>::Called {
         answer: call.answer().await,
         closer: Vec::new(),
     };

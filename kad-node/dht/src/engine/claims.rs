@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kad_core::NodeId;
 use kad_net::Transport;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
@@ -66,7 +66,7 @@ impl Claims {
         peer: NodeId,
         address: SocketAddr,
     ) -> bool {
-        let (Some(target), Some(claim)) = (QuicAddress::new(&[address]), self.claim(peer, address))
+        let (Some(target), Some(claim)) = (NodeAddress::new(&[address]), self.claim(peer, address))
         else {
             return false;
         };

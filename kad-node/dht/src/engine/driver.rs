@@ -26,9 +26,8 @@ use kad_core::{
     Command, Contact, Event, Input, Kademlia, Keypair, NodeId, Outbox, QueryId, Record, ReplyId,
     RequestId, StoreId, UnixTime, Verdict,
 };
-use kad_net::Transport;
 use kad_net::admission::PeerGuard;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_store::Reader;
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
@@ -58,21 +57,21 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 const CATCH_UP_DELAY: Duration = Duration::from_millis(50);
 
 /// A closure that reads the state machine in the driver's task.
-pub(crate) type Inspector = Box<dyn FnOnce(&Kademlia<QuicAddress>) + Send>;
+pub(crate) type Inspector = Box<dyn FnOnce(&Kademlia<NodeAddress>) + Send>;
 
 /// Commands of a node to its driver.
 pub(crate) enum DriverCommand {
     /// Start a query; the answer is the event that ends it.
     Query {
-        command: Command<QuicAddress>,
+        command: Command<NodeAddress>,
         answer: Answer,
         /// Takes the answers of peers to a [`Command::Query`].
-        peer_answers: Option<mpsc::Sender<(Contact<QuicAddress>, CallAnswer)>>,
+        peer_answers: Option<mpsc::Sender<(Contact<NodeAddress>, CallAnswer)>>,
     },
     /// Cancel the queries whose callers have dropped their futures.
     Cancel,
     /// Pass an input that has no answer, such as a change of mode.
-    Input(Input<QuicAddress>),
+    Input(Input<NodeAddress>),
     /// Read from the state machine.
     Inspect(Inspector),
     /// Pin a record, to be republished at `due`; the answer is the verdict of the store.
@@ -93,26 +92,26 @@ enum Completion {
     /// The local read of a query has failed.
     FailedRead(QueryId, StoreId, NodeError),
     /// Any other result, which the state machine gets unchanged.
-    Input(Input<QuicAddress>),
+    Input(Input<NodeAddress>),
 }
 
 /// A request of a peer that waits for the response of the state machine.
 struct PendingReply {
     reply: DynReply,
     /// The sender and the request of a query, whose handler runs once the contacts are known.
-    call: Option<(Contact<QuicAddress>, Call)>,
+    call: Option<(Contact<NodeAddress>, Call)>,
 }
 
 /// The parts of a driver that the builder provides.
 pub(crate) struct DriverParts {
-    pub(crate) machine: Kademlia<QuicAddress>,
+    pub(crate) machine: Kademlia<NodeAddress>,
     pub(crate) clock: Clock,
     pub(crate) tasks: Tasks,
     pub(crate) rpc: Arc<Rpc>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) reader: Reader,
     pub(crate) commands: mpsc::Receiver<DriverCommand>,
-    pub(crate) events: broadcast::Sender<Event<QuicAddress>>,
+    pub(crate) events: broadcast::Sender<Event<NodeAddress>>,
     pub(crate) table_state: watch::Sender<TableState>,
     pub(crate) recent_contacts: RecentContacts,
     /// The keys that sign renewals of pinned records.
@@ -123,7 +122,7 @@ pub(crate) struct DriverParts {
 /// [`Node`](crate::Node) is dropped.
 pub(crate) struct Driver {
     parts: DriverParts,
-    outbox: Outbox<QuicAddress>,
+    outbox: Outbox<NodeAddress>,
     /// When the next [`Input::Timeout`] is due.
     deadline: Instant,
     completions: mpsc::Sender<Completion>,
@@ -146,7 +145,7 @@ pub(crate) struct Driver {
 
 impl Driver {
     /// Runs until shutdown, and returns the state machine for its contacts.
-    pub(crate) async fn run(parts: DriverParts) -> Kademlia<QuicAddress> {
+    pub(crate) async fn run(parts: DriverParts) -> Kademlia<NodeAddress> {
         let (completions, mut completed) = mpsc::channel(MAX_COMPLETIONS);
         let (inbound, mut incoming) = mpsc::channel(MAX_INBOUND);
         let accepting = parts.rpc.clone().accept(inbound);
@@ -216,7 +215,7 @@ impl Driver {
         driver.stop()
     }
 
-    fn feed(&mut self, input: Input<QuicAddress>) {
+    fn feed(&mut self, input: Input<NodeAddress>) {
         let now = self.parts.clock.now();
         self.parts.machine.handle(now, input, &mut self.outbox);
         self.drain(now, None);
@@ -281,7 +280,7 @@ impl Driver {
 
     fn serve(
         &mut self,
-        from: Contact<QuicAddress>,
+        from: Contact<NodeAddress>,
         client_mode: bool,
         request: Request,
         reply: DynReply,
@@ -306,7 +305,7 @@ impl Driver {
     }
 
     /// Cancels queries and requests in flight.
-    fn stop(mut self) -> Kademlia<QuicAddress> {
+    fn stop(mut self) -> Kademlia<NodeAddress> {
         for request in self.requests.values() {
             request.abort();
         }

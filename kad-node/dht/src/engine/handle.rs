@@ -7,7 +7,7 @@ use kad_core::driver::Outcome;
 use kad_core::outcome::{self, QueryStats};
 use kad_core::protocol::CallAnswer;
 use kad_core::{Command, Contact, Event, Input, Kademlia, QueryError, QueryId};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -32,7 +32,7 @@ pub(crate) struct DriverHandle {
     startup: Option<Startup>,
     pub(crate) observer: Arc<OnceLock<Observer>>,
     /// Takes the answers of peers to the [`Command::Query`] of this handle.
-    peer_answers: Option<mpsc::Sender<(Contact<QuicAddress>, CallAnswer)>>,
+    peer_answers: Option<mpsc::Sender<(Contact<NodeAddress>, CallAnswer)>>,
 }
 
 /// Gets the kind and the cost of each query that has ended.
@@ -87,7 +87,7 @@ impl DriverHandle {
     /// A handle for one [`Command::Query`], whose answers go to `sender`.
     pub(crate) fn with_peer_answers(
         &self,
-        sender: mpsc::Sender<(Contact<QuicAddress>, CallAnswer)>,
+        sender: mpsc::Sender<(Contact<NodeAddress>, CallAnswer)>,
     ) -> Self {
         Self {
             peer_answers: Some(sender),
@@ -96,9 +96,9 @@ impl DriverHandle {
     }
 
     /// Like [`query`](Self::query), without the id.
-    pub(crate) async fn ask<T: Outcome<QuicAddress>>(
+    pub(crate) async fn ask<T: Outcome<NodeAddress>>(
         &self,
-        command: Command<QuicAddress>,
+        command: Command<NodeAddress>,
     ) -> Result<(T, QueryStats), NodeError> {
         let (_, outcome, stats) = self.query(command).await?;
         Ok((outcome, stats))
@@ -106,9 +106,9 @@ impl DriverHandle {
 
     /// Runs a command, and returns its outcome and its id in events. While the node starts, a
     /// command that fails for lack of contacts or in the store is repeated once there is a contact.
-    pub(crate) async fn query<T: Outcome<QuicAddress>>(
+    pub(crate) async fn query<T: Outcome<NodeAddress>>(
         &self,
-        command: Command<QuicAddress>,
+        command: Command<NodeAddress>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let Some(startup) = self.startup.as_ref().filter(|startup| !startup.is_over()) else {
             return self.query_in_turn(command).await;
@@ -124,9 +124,9 @@ impl DriverHandle {
     }
 
     /// Waits while the node runs too many queries. Each of these ends within its own timeout.
-    async fn query_in_turn<T: Outcome<QuicAddress>>(
+    async fn query_in_turn<T: Outcome<NodeAddress>>(
         &self,
-        command: Command<QuicAddress>,
+        command: Command<NodeAddress>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let mut delay = MIN_BUSY_DELAY;
         loop {
@@ -139,9 +139,9 @@ impl DriverHandle {
         }
     }
 
-    async fn query_once<T: Outcome<QuicAddress>>(
+    async fn query_once<T: Outcome<NodeAddress>>(
         &self,
-        command: Command<QuicAddress>,
+        command: Command<NodeAddress>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let (answer, outcome) = oneshot::channel();
         self.send(DriverCommand::Query {
@@ -170,7 +170,7 @@ impl DriverHandle {
 
     pub(crate) async fn bootstrap(
         &self,
-        contacts: Vec<Contact<QuicAddress>>,
+        contacts: Vec<Contact<NodeAddress>>,
     ) -> Result<usize, NodeError> {
         let (outcome::Bootstrapped { contacts }, _) =
             self.ask(Command::Bootstrap { contacts }).await?;
@@ -180,7 +180,7 @@ impl DriverHandle {
     /// Reads from the state machine, on the driver's task.
     pub(crate) async fn inspect<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&Kademlia<QuicAddress>) -> T + Send + 'static,
+        read: impl FnOnce(&Kademlia<NodeAddress>) -> T + Send + 'static,
     ) -> Result<T, NodeError> {
         let (command, result) = inspection(read);
         self.send(command).await?;
@@ -188,12 +188,12 @@ impl DriverHandle {
     }
 
     /// Passes an input to the state machine.
-    pub(crate) async fn feed(&self, input: Input<QuicAddress>) -> Result<(), NodeError> {
+    pub(crate) async fn feed(&self, input: Input<NodeAddress>) -> Result<(), NodeError> {
         self.send(DriverCommand::Input(input)).await
     }
 
     /// Like [`feed`](Self::feed), for destructors: if the channel is full, a task waits for it.
-    pub(crate) fn feed_soon(&self, input: Input<QuicAddress>) {
+    pub(crate) fn feed_soon(&self, input: Input<NodeAddress>) {
         if let Err(TrySendError::Full(command)) =
             self.commands.try_send(DriverCommand::Input(input))
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
@@ -221,17 +221,17 @@ impl DriverHandle {
 
 /// The command that runs `read` on the driver's task, and the receiver of its result.
 fn inspection<T: Send + 'static>(
-    read: impl FnOnce(&Kademlia<QuicAddress>) -> T + Send + 'static,
+    read: impl FnOnce(&Kademlia<NodeAddress>) -> T + Send + 'static,
 ) -> (DriverCommand, oneshot::Receiver<T>) {
     let (answer, result) = oneshot::channel();
     // The caller may have dropped the future.
-    let read = move |machine: &Kademlia<QuicAddress>| drop(answer.send(read(machine)));
+    let read = move |machine: &Kademlia<NodeAddress>| drop(answer.send(read(machine)));
     (DriverCommand::Inspect(Box::new(read)), result)
 }
 
 /// The outcome in the event that ended a query; a driver that has stopped sends none.
-fn outcome_of<T: Outcome<QuicAddress>>(
-    answer: Option<Result<Event<QuicAddress>, NodeError>>,
+fn outcome_of<T: Outcome<NodeAddress>>(
+    answer: Option<Result<Event<NodeAddress>, NodeError>>,
 ) -> Result<(QueryId, T, QueryStats), NodeError> {
     let event = answer.ok_or(NodeError::Stopped)??;
     let finished = event.finished().ok_or(NodeError::Stopped)?;
@@ -259,9 +259,9 @@ impl WeakDriverHandle {
 
     /// Runs a command, and returns its outcome. Dropping the future does not cancel the query at
     /// once: callers stop with the node.
-    pub(crate) async fn ask<T: Outcome<QuicAddress>>(
+    pub(crate) async fn ask<T: Outcome<NodeAddress>>(
         &self,
-        command: Command<QuicAddress>,
+        command: Command<NodeAddress>,
     ) -> Result<T, NodeError> {
         let (answer, outcome) = oneshot::channel();
         self.send(DriverCommand::Query {
@@ -275,26 +275,26 @@ impl WeakDriverHandle {
 
     pub(crate) async fn bootstrap(
         &self,
-        contacts: Vec<Contact<QuicAddress>>,
+        contacts: Vec<Contact<NodeAddress>>,
     ) -> Result<(), NodeError> {
         let outcome::Bootstrapped { .. } = self.ask(Command::Bootstrap { contacts }).await?;
         Ok(())
     }
 
     /// Whether a peer answers a PING. It then becomes a contact, if the routing table has space.
-    pub(crate) async fn ping(&self, contact: Contact<QuicAddress>) -> bool {
-        let pong: Result<outcome::Pong<QuicAddress>, _> = self.ask(Command::Ping { contact }).await;
+    pub(crate) async fn ping(&self, contact: Contact<NodeAddress>) -> bool {
+        let pong: Result<outcome::Pong<NodeAddress>, _> = self.ask(Command::Ping { contact }).await;
         pong.is_ok()
     }
 
     /// The contacts of the routing table; `None` if the node has stopped.
-    pub(crate) async fn contacts(&self) -> Option<Vec<Contact<QuicAddress>>> {
+    pub(crate) async fn contacts(&self) -> Option<Vec<Contact<NodeAddress>>> {
         self.inspect(contacts_of).await
     }
 
     /// The estimated number of nodes, this one included; `None` if the node has stopped.
     pub(crate) async fn network_size(&self) -> Option<u64> {
-        let estimate = |machine: &Kademlia<QuicAddress>| {
+        let estimate = |machine: &Kademlia<NodeAddress>| {
             let known = machine.table().len() as u64 + 1;
             machine
                 .network_size()
@@ -306,7 +306,7 @@ impl WeakDriverHandle {
     /// Reads from the state machine; `None` if the node has stopped.
     pub(crate) async fn inspect<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&Kademlia<QuicAddress>) -> T + Send + 'static,
+        read: impl FnOnce(&Kademlia<NodeAddress>) -> T + Send + 'static,
     ) -> Option<T> {
         let (command, result) = inspection(read);
         self.send(command).await.ok()?;
@@ -315,7 +315,7 @@ impl WeakDriverHandle {
 }
 
 /// The contacts in the routing table of a state machine.
-pub(crate) fn contacts_of(machine: &Kademlia<QuicAddress>) -> Vec<Contact<QuicAddress>> {
+pub(crate) fn contacts_of(machine: &Kademlia<NodeAddress>) -> Vec<Contact<NodeAddress>> {
     let entries = machine.table().contacts();
     entries.map(|entry| entry.contact.clone()).collect()
 }

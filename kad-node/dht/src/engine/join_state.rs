@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kad_core::Contact;
 use kad_core::driver::MAX_SEEDS;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -46,15 +46,15 @@ pub(crate) async fn wait_until<T>(
 
 /// The saved contacts of the last run and those added since, for joining again. Clones share them.
 #[derive(Clone)]
-pub(crate) struct RecentContacts(Arc<Mutex<VecDeque<Contact<QuicAddress>>>>);
+pub(crate) struct RecentContacts(Arc<Mutex<VecDeque<Contact<NodeAddress>>>>);
 
 impl RecentContacts {
-    pub(crate) fn new(saved: Vec<Contact<QuicAddress>>) -> Self {
+    pub(crate) fn new(saved: Vec<Contact<NodeAddress>>) -> Self {
         Self(Arc::new(Mutex::new(saved.into())))
     }
 
     /// Adds a contact, and drops all but the latest [`MAX_SEEDS`].
-    pub(crate) fn push(&self, contact: Contact<QuicAddress>) {
+    pub(crate) fn push(&self, contact: Contact<NodeAddress>) {
         let mut contacts = self.0.lock();
         contacts.retain(|known| known.id != contact.id);
         contacts.push_back(contact);
@@ -63,7 +63,7 @@ impl RecentContacts {
         }
     }
 
-    pub(crate) fn latest_first(&self) -> Vec<Contact<QuicAddress>> {
+    pub(crate) fn latest_first(&self) -> Vec<Contact<NodeAddress>> {
         let contacts = self.0.lock();
         contacts.iter().rev().cloned().collect()
     }

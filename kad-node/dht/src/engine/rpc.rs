@@ -14,7 +14,7 @@ use kad_core::limits::Source;
 use kad_core::protocol::{Call, Failure, Request, Response};
 use kad_core::{Access, Contact, ErrorChain, Record};
 use kad_net::admission::Gate;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::wire::watch::Watch;
 use kad_net::wire::{Codec, IncomingRequest};
 use kad_net::{Inbound, Reply as _, Transport, TransportError as _, WireAddress as _};
@@ -44,12 +44,12 @@ pub(crate) struct Rpc {
     /// Counts the bytes of comparisons and of the resulting fetches.
     pub(crate) repair_bytes: Arc<AtomicU64>,
     /// Takes the WATCH requests, which the state machine does not see.
-    pub(crate) watchers: mpsc::Sender<Inbound<QuicAddress, DynReply>>,
+    pub(crate) watchers: mpsc::Sender<Inbound<NodeAddress, DynReply>>,
 }
 
 /// A decoded request of a peer.
 pub(super) struct Incoming {
-    pub(super) from: Contact<QuicAddress>,
+    pub(super) from: Contact<NodeAddress>,
     pub(super) client_mode: bool,
     pub(super) request: Request,
     pub(super) reply: DynReply,
@@ -57,7 +57,7 @@ pub(super) struct Incoming {
 
 impl Incoming {
     fn set_address(&mut self, socket: SocketAddr) {
-        if let Some(address) = QuicAddress::new(&[socket]) {
+        if let Some(address) = NodeAddress::new(&[socket]) {
             self.from.address = address;
         }
     }
@@ -65,17 +65,17 @@ impl Incoming {
 
 /// A decoded response of a peer.
 pub(super) struct VerifiedResponse {
-    pub(super) response: Response<QuicAddress>,
+    pub(super) response: Response<NodeAddress>,
     pub(super) rtt: Option<Duration>,
     /// The verified address of the peer, if it differs from the one that was asked.
-    pub(super) confirmed_address: Option<QuicAddress>,
+    pub(super) confirmed_address: Option<NodeAddress>,
 }
 
 impl Rpc {
     /// Sends a request, and decodes and verifies the response.
     pub(super) async fn request(
         &self,
-        to: &Contact<QuicAddress>,
+        to: &Contact<NodeAddress>,
         client_mode: bool,
         request: &Request,
         progress: &(dyn Fn(bool) + Sync),
@@ -179,7 +179,7 @@ impl Rpc {
     /// the records are verified, and not while the validator decides.
     async fn decode(
         self: &Arc<Self>,
-        inbound: Inbound<QuicAddress, DynReply>,
+        inbound: Inbound<NodeAddress, DynReply>,
         permit: Option<SemaphorePermit<'_>>,
         driver: &mpsc::Sender<Incoming>,
     ) {
@@ -211,7 +211,7 @@ impl Rpc {
             }
             Err(error) => {
                 tracing::debug!(peer = %from.id, %error, "a request could not be decoded");
-                let rejection: Response<QuicAddress> = Response::Rejected(error.rejection());
+                let rejection: Response<NodeAddress> = Response::Rejected(error.rejection());
                 if let Ok(frame) = self
                     .codec
                     .encode_response(self.environment.now(), &rejection)
@@ -227,9 +227,9 @@ impl Rpc {
     /// Runs the handler of a call in a task of its own, and sends its answer with these contacts.
     pub(super) fn answer_call(
         &self,
-        from: &Contact<QuicAddress>,
+        from: &Contact<NodeAddress>,
         call: Call,
-        closer: Vec<Contact<QuicAddress>>,
+        closer: Vec<Contact<NodeAddress>>,
         mut reply: DynReply,
     ) {
         let call = self.handlers.admit(from.id, Source::of(from), call);

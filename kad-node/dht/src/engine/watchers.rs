@@ -10,7 +10,7 @@ use kad_core::protocol::{MAX_RECORDS, Rejection, Response};
 use kad_core::record::{MAX_MUTABLE_VALUE, ReplicaClass, Slot};
 use kad_core::{Kademlia, NodeId};
 use kad_net::admission::Gate;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::wire::Codec;
 use kad_net::wire::watch::{Changes, Filter, MAX_WAIT, Watch};
 use kad_net::{Inbound, Reply};
@@ -149,7 +149,7 @@ pub(crate) struct Watchers {
 
 impl Watchers {
     /// Serves requests until the returned sender is dropped.
-    pub(crate) fn start<R: Reply>(self, tasks: &Tasks) -> mpsc::Sender<Inbound<QuicAddress, R>> {
+    pub(crate) fn start<R: Reply>(self, tasks: &Tasks) -> mpsc::Sender<Inbound<NodeAddress, R>> {
         let (sender, requests) = mpsc::channel(MAX_QUEUED);
         tasks.spawn("watchers", Arc::new(self).run(requests));
         sender
@@ -157,7 +157,7 @@ impl Watchers {
 
     /// A peer has one waiting request, and an address group has its share of all. A dropped reply
     /// answers *busy*.
-    async fn run(self: Arc<Self>, mut requests: mpsc::Receiver<Inbound<QuicAddress, impl Reply>>) {
+    async fn run(self: Arc<Self>, mut requests: mpsc::Receiver<Inbound<NodeAddress, impl Reply>>) {
         let mut tasks = JoinSet::new();
         let mut waiting = HashMap::<NodeId, (Source, AbortHandle)>::new();
         let limit = self.connections.div_ceil(4);
@@ -191,7 +191,7 @@ impl Watchers {
                     Ok(changes) => changes.encode(),
                     Err(reason) => watchers.codec.encode_response(
                         watchers.feed.environment.now(),
-                        &Response::<QuicAddress>::Rejected(reason),
+                        &Response::<NodeAddress>::Rejected(reason),
                     ),
                 };
                 match answer {
@@ -240,7 +240,7 @@ impl Watchers {
 }
 
 /// The value of [`Changes::depth`].
-fn depth(machine: &Kademlia<QuicAddress>, k: usize) -> u8 {
+fn depth(machine: &Kademlia<NodeAddress>, k: usize) -> u8 {
     let own = machine.local_id().to_key();
     let mut distances: Vec<_> = machine
         .table()

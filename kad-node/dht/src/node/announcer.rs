@@ -7,7 +7,7 @@ use kad_core::record::{MAX_CLOCK_SKEW, MAX_PROVIDER_PAYLOAD, Slot, next_seq};
 use kad_core::{
     Announcement, ErrorChain, Event, Key, Keypair, Kind, NodeId, Record, RecordError, UnixTime,
 };
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::wire::Scope;
 use kad_net::wire::announcement::{split_address, with_address, without_address};
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
@@ -177,7 +177,7 @@ impl<'a> Announcer<'a> {
 }
 
 /// The payload of an announcement, with the address in front if that fits.
-fn signed_payload(address: Option<&QuicAddress>, payload: &[u8]) -> Bytes {
+fn signed_payload(address: Option<&NodeAddress>, payload: &[u8]) -> Bytes {
     match address.and_then(|address| with_address(address, payload).ok()) {
         Some(announced) if announced.len() <= MAX_PROVIDER_PAYLOAD => announced.into(),
         _ => without_address(payload).into(),
@@ -186,7 +186,7 @@ fn signed_payload(address: Option<&QuicAddress>, payload: &[u8]) -> Bytes {
 
 impl Node {
     /// The address for the announcements of this node; a client has none.
-    async fn announced_address(&self) -> Option<QuicAddress> {
+    async fn announced_address(&self) -> Option<NodeAddress> {
         if self.is_client() {
             return None;
         }
@@ -270,7 +270,7 @@ impl Node {
     async fn update_announcement(
         &self,
         slot: Slot,
-        address: Option<&QuicAddress>,
+        address: Option<&NodeAddress>,
     ) -> Result<(), NodeError> {
         // Writes of single announcements wait meanwhile.
         let _guard = self.inner.record_locks.lock(slot).await;
@@ -281,7 +281,7 @@ impl Node {
             return Ok(());
         };
         let old = stored.raw.as_bytes().slice_ref(stored.raw.value());
-        let payload = signed_payload(address, &split_address::<QuicAddress>(&old, Scope::Any).1);
+        let payload = signed_payload(address, &split_address::<NodeAddress>(&old, Scope::Any).1);
         if payload == old {
             return Ok(());
         }

@@ -9,7 +9,7 @@ use kad_core::limits::Source;
 use kad_core::protocol::{Call, CallAnswer, Failure, MAX_CALL_BYTES, Request, Response};
 use kad_core::{Contact, NodeId};
 use kad_net::Transport as _;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::quic::{self, Protocol, QuicError};
 use tokio::time::timeout;
 
@@ -155,7 +155,7 @@ impl Node {
         let answer = self
             .exchange_call(peer, frame.map_err(CallError::transport)?)
             .await?;
-        match codec.decode_response::<QuicAddress>(self.now(), answer, &request) {
+        match codec.decode_response::<NodeAddress>(self.now(), answer, &request) {
             Ok(Response::Called { answer, .. }) => Ok(answer),
             // Another implementation may reject all calls.
             Ok(_) => Ok(CallAnswer::NoHandler),

@@ -14,7 +14,7 @@ use kad_core::{Access, Command, Contact, Event, NodeId, QueryError, outcome};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
-    self, AddressHints, Admission, Connection, Listener, PathReport, Protocol, QuicAddress,
+    self, AddressHints, Admission, Connection, Listener, NodeAddress, PathReport, Protocol,
     QuicTransport,
 };
 use kad_net::{Transport as _, WireAddress};
@@ -79,7 +79,7 @@ pub enum ConnectError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Destination {
     pub(super) id: NodeId,
-    pub(super) address: Option<QuicAddress>,
+    pub(super) address: Option<NodeAddress>,
 }
 
 impl From<NodeId> for Destination {
@@ -88,8 +88,8 @@ impl From<NodeId> for Destination {
     }
 }
 
-impl From<Contact<QuicAddress>> for Destination {
-    fn from(contact: Contact<QuicAddress>) -> Self {
+impl From<Contact<NodeAddress>> for Destination {
+    fn from(contact: Contact<NodeAddress>) -> Self {
         Self {
             id: contact.id,
             address: Some(contact.address),
@@ -97,8 +97,8 @@ impl From<Contact<QuicAddress>> for Destination {
     }
 }
 
-impl From<&Contact<QuicAddress>> for Destination {
-    fn from(contact: &Contact<QuicAddress>) -> Self {
+impl From<&Contact<NodeAddress>> for Destination {
+    fn from(contact: &Contact<NodeAddress>) -> Self {
         contact.clone().into()
     }
 }
@@ -151,7 +151,7 @@ impl PeerConnector {
     /// Dials the mDNS addresses of a peer. If it answers, the transport tries that address first,
     /// as firewalls evidently let the connection pass.
     async fn dial_neighbour(&self, id: &NodeId) {
-        if let Some(local) = QuicAddress::new(&(self.mdns_addresses)(id)) {
+        if let Some(local) = NodeAddress::new(&(self.mdns_addresses)(id)) {
             // A failure does not matter: the peer is also looked up.
             let _ = timeout(LOCAL_DIAL_TIMEOUT, self.transport.identify(&local)).await;
         }
@@ -166,13 +166,13 @@ struct PeerRecordCache(BTreeMap<NodeId, (Instant, KnownAddresses)>);
 /// know the peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct KnownAddresses {
-    peer_record: PeerRecord<QuicAddress>,
+    peer_record: PeerRecord<NodeAddress>,
     hosts: Vec<IpAddr>,
 }
 
 impl KnownAddresses {
     /// For a peer that has just answered, before its record is read.
-    fn at(contact: Contact<QuicAddress>) -> Self {
+    fn at(contact: Contact<NodeAddress>) -> Self {
         Self {
             hosts: hosts(Some(&contact)),
             peer_record: with_known_addresses(PeerRecord::default(), Some(contact), &[]),
@@ -181,7 +181,7 @@ impl KnownAddresses {
 }
 
 /// The IP addresses of a contact.
-fn hosts(contact: Option<&Contact<QuicAddress>>) -> Vec<IpAddr> {
+fn hosts(contact: Option<&Contact<NodeAddress>>) -> Vec<IpAddr> {
     let sockets = contact
         .into_iter()
         .flat_map(|contact| contact.address.sockets());
@@ -222,14 +222,14 @@ impl Node {
     pub(super) async fn known_contact(
         &self,
         id: NodeId,
-    ) -> Result<Option<Contact<QuicAddress>>, NodeError> {
+    ) -> Result<Option<Contact<NodeAddress>>, NodeError> {
         let in_table = self.inner.engine.inspect(move |machine| {
             let known = machine.table().get(id).filter(|entry| entry.failures == 0);
             known.map(|entry| entry.contact.clone())
         });
         let connected = || {
             let path = self.path_to(id).filter(|path| path.relay.is_none())?;
-            Some(Contact::new(id, QuicAddress::new(&[path.remote?])?))
+            Some(Contact::new(id, NodeAddress::new(&[path.remote?])?))
         };
         Ok(in_table.await?.or_else(connected))
     }
@@ -357,7 +357,7 @@ impl Node {
     /// # Errors
     /// [`ConnectError::NotFound`] if no record of this peer is found, [`ConnectError::Stopped`] if
     /// its record says that it has stopped.
-    pub async fn peer_record(&self, peer: NodeId) -> Result<PeerRecord<QuicAddress>, ConnectError> {
+    pub async fn peer_record(&self, peer: NodeId) -> Result<PeerRecord<NodeAddress>, ConnectError> {
         Ok(self.resolve(peer).await?.peer_record)
     }
 
@@ -402,8 +402,8 @@ impl Node {
     async fn ping_first_address(
         &self,
         id: NodeId,
-        address: Option<QuicAddress>,
-    ) -> Result<Option<Contact<QuicAddress>>, quic::ConnectError> {
+        address: Option<NodeAddress>,
+    ) -> Result<Option<Contact<NodeAddress>>, quic::ConnectError> {
         let contact = match address {
             Some(address) => Some(Contact::new(id, address)),
             None => self.first_contact(id).await,
@@ -426,7 +426,7 @@ impl Node {
     }
 
     /// Waits until the peer is known, or enters the routing table.
-    async fn first_contact(&self, id: NodeId) -> Option<Contact<QuicAddress>> {
+    async fn first_contact(&self, id: NodeId) -> Option<Contact<NodeAddress>> {
         let mut events = self.events();
         if let Some(known) = self.known_contact(id).await.ok()? {
             return Some(known);
@@ -527,10 +527,10 @@ async fn monitor(node: Weak<Inner>, peer: NodeId, mut path: watch::Receiver<Path
 
 /// Adds the address at which the peer has answered and its mDNS addresses to its peer record.
 fn with_known_addresses(
-    mut peer_record: PeerRecord<QuicAddress>,
-    contact: Option<Contact<QuicAddress>>,
+    mut peer_record: PeerRecord<NodeAddress>,
+    contact: Option<Contact<NodeAddress>>,
     local: &[SocketAddr],
-) -> PeerRecord<QuicAddress> {
+) -> PeerRecord<NodeAddress> {
     let answered = contact
         .iter()
         .flat_map(|contact| contact.address.sockets())
@@ -603,7 +603,7 @@ mod tests {
 
     #[test]
     fn a_peer_record_is_completed_with_verified_and_mdns_addresses() {
-        let contact: QuicAddress = "8.8.8.8:4001".parse().unwrap();
+        let contact: NodeAddress = "8.8.8.8:4001".parse().unwrap();
         let local: SocketAddr = "192.168.1.7:4001".parse().unwrap();
         let published = PeerRecord {
             candidates: vec![Candidate {

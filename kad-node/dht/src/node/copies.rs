@@ -3,7 +3,7 @@
 use std::fmt;
 
 use kad_core::{NetworkKind, RecordError, Verdict, outcome};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 
 use crate::NodeError;
 
@@ -38,7 +38,7 @@ pub struct CopyCount {
 
 impl CopyCount {
     pub(super) fn new(
-        outcome: &outcome::Stored<QuicAddress>,
+        outcome: &outcome::Stored<NodeAddress>,
         kind: NetworkKind,
         configured: usize,
     ) -> Self {

@@ -1,7 +1,7 @@
 //! The address at which other nodes reach this one.
 
 use kad_net::WireAddress as _;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,9 +21,9 @@ impl Node {
     /// The address that the user has given. Otherwise the addresses that most of the asked contacts
     /// see, and the listening addresses except loopback and wildcard ones. `None` if there are
     /// none.
-    pub(super) async fn external_address(&self) -> Option<QuicAddress> {
+    pub(super) async fn external_address(&self) -> Option<NodeAddress> {
         if let Some(given) = self.inner.external_address {
-            return QuicAddress::new(&[given]);
+            return NodeAddress::new(&[given]);
         }
         let contacts = self.contacts().await.unwrap_or_default();
         // Choose them from the whole table, so that no single part of the id space decides.
@@ -32,7 +32,7 @@ impl Node {
         let pongs =
             join_all(asked.map(|(_, contact)| timeout(PING_TIMEOUT, self.ping(contact)))).await;
         let count = pongs.len();
-        let answers: Vec<QuicAddress> = pongs
+        let answers: Vec<NodeAddress> = pongs
             .into_iter()
             .flatten()
             .flatten()
@@ -47,15 +47,15 @@ impl Node {
                 sockets.push(*socket);
             }
         }
-        sockets.truncate(QuicAddress::MAX_SOCKETS);
-        QuicAddress::new(&sockets)
+        sockets.truncate(NodeAddress::MAX_SOCKETS);
+        NodeAddress::new(&sockets)
     }
 }
 
 /// The addresses that a majority of the answers contains. At least two must agree if several
 /// contacts were asked: otherwise a single malicious node would decide when the others do not
 /// answer.
-fn majority_addresses(answers: &[QuicAddress], asked: usize) -> Vec<SocketAddr> {
+fn majority_addresses(answers: &[NodeAddress], asked: usize) -> Vec<SocketAddr> {
     let quorum = 2.min(asked);
     let mut votes: BTreeMap<SocketAddr, usize> = BTreeMap::new();
     for socket in answers.iter().flat_map(|address| address.sockets()) {
@@ -76,7 +76,7 @@ mod tests {
     }
 
     fn majority(answers: &[SocketAddr], asked: usize) -> Vec<SocketAddr> {
-        let answers = Vec::from_iter(answers.iter().copied().map(QuicAddress::from));
+        let answers = Vec::from_iter(answers.iter().copied().map(NodeAddress::from));
         majority_addresses(&answers, asked)
     }
 
@@ -97,7 +97,7 @@ mod tests {
     fn an_address_is_accepted_if_most_responses_contain_it() {
         let several = |addresses: &[u8]| {
             let addresses: Vec<SocketAddr> = addresses.iter().map(|&n| address(n)).collect();
-            kad_net::quic::QuicAddress::new(&addresses).unwrap()
+            kad_net::quic::NodeAddress::new(&addresses).unwrap()
         };
         let answers = [several(&[1, 2]), several(&[1, 3]), several(&[1, 3])];
         assert_eq!(majority_addresses(&answers, 3), [address(1), address(3)]);

@@ -10,7 +10,7 @@ use kad_core::outcome::{Copies, Repaired};
 use kad_core::record::MAX_RECORD;
 use kad_core::replication::StoringNode;
 use kad_core::{Command, ErrorChain, Event, Input, NetworkKind, QueryError};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_store::StoreError;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
@@ -70,7 +70,7 @@ pub enum Problem {
     /// The validator has postponed records that this node should hold.
     Postponed,
     /// One of the operator's machines does not answer, and no other one can replace it.
-    Unreachable(StoringNode<QuicAddress>),
+    Unreachable(StoringNode<NodeAddress>),
     /// Peers count this number of further machines that do not answer. This node has never met them.
     Unmet(u64),
     /// The node has no records and no peers. It may be a first node that was set up again, and that

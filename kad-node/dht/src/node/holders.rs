@@ -7,7 +7,7 @@ use futures::future::{BoxFuture, join_all};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use kad_core::replication::summary::Prefix;
 use kad_core::{Contact, Key, Kind, NodeId, QueryError};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use parking_lot::Mutex;
 
 use super::{CallError, Node};
@@ -54,7 +54,7 @@ pub struct HolderCounter<'a> {
     wanted: usize,
     ignored: Option<NodeId>,
     /// All peers, once a lookup has shown that there are fewer than k.
-    all_peers: Mutex<Option<Vec<Contact<QuicAddress>>>>,
+    all_peers: Mutex<Option<Vec<Contact<NodeAddress>>>>,
 }
 
 /// The count of one key while nodes are asked.
@@ -120,7 +120,7 @@ impl<'a> HolderCounter<'a> {
         Ok(counts)
     }
 
-    async fn peers_near(&self, key: Key) -> Result<Vec<Contact<QuicAddress>>, NodeError> {
+    async fn peers_near(&self, key: Key) -> Result<Vec<Contact<NodeAddress>>, NodeError> {
         if let Some(peers) = self.all_peers.lock().clone() {
             return Ok(peers);
         }
@@ -139,7 +139,7 @@ impl<'a> HolderCounter<'a> {
     /// Asks the nodes that should hold each key, and then the remaining nodes if copies are missing.
     async fn count_at(
         &self,
-        mut nodes: Vec<Contact<QuicAddress>>,
+        mut nodes: Vec<Contact<NodeAddress>>,
         keys: &[Key],
     ) -> Result<Vec<HolderCount>, NodeError> {
         nodes.push(self.node.local().clone());
@@ -179,7 +179,7 @@ impl<'a> HolderCounter<'a> {
     /// Asks all nodes at once, each for the keys that `is_for` selects by the node's position.
     async fn ask_all(
         &self,
-        nodes: &[Contact<QuicAddress>],
+        nodes: &[Contact<NodeAddress>],
         tallies: &mut [Tally],
         is_for: impl Fn(&Tally, usize) -> bool,
     ) {
@@ -207,7 +207,7 @@ impl<'a> HolderCounter<'a> {
         }
     }
 
-    async fn ask(&self, node: &Contact<QuicAddress>, keys: &[Key]) -> Result<Holdings, CallError> {
+    async fn ask(&self, node: &Contact<NodeAddress>, keys: &[Key]) -> Result<Holdings, CallError> {
         let protocol = holdings::protocol();
         let mut all = Holdings {
             accepts_records: false,

@@ -12,7 +12,7 @@ use kad_core::record::ReplicaClass;
 use kad_core::replication::StoringNode;
 use kad_core::replication::summary::EXPIRING_LIFETIME;
 use kad_core::{Command, Contact, Input, Key, Kind, NodeId, QueryError, UnixTime};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::holders::{HolderCount, HolderCounter};
@@ -326,7 +326,7 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
-    pub async fn storing_nodes(&self) -> Result<Vec<StoringNode<QuicAddress>>, NodeError> {
+    pub async fn storing_nodes(&self) -> Result<Vec<StoringNode<NodeAddress>>, NodeError> {
         self.inner
             .engine
             .inspect(|machine| machine.storing_nodes().to_vec())
@@ -339,7 +339,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Query`]: with [`QueryError::Refused`] if the node stores nothing for others or its store fails,
     /// with `Unanswered` if it does not answer.
-    pub async fn space(&self, contact: Contact<QuicAddress>) -> Result<Space, NodeError> {
+    pub async fn space(&self, contact: Contact<NodeAddress>) -> Result<Space, NodeError> {
         Ok(self
             .inner
             .engine

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kad_core::outcome::{self, QueryStats};
 use kad_core::{Command, Contact, NodeId, UnixTime};
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 
 use super::Node;
 use crate::NodeError;
@@ -12,15 +12,15 @@ use crate::NodeError;
 /// The addresses of a node, as reported by others. Only a handshake verifies them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct NodeAddresses {
+pub struct NodeLocation {
     /// The node itself, if it answered during the lookup: it is in server mode and can be dialled
     /// there.
-    pub contact: Option<Contact<QuicAddress>>,
+    pub contact: Option<Contact<NodeAddress>>,
     /// Its [metadata](crate::Builder::metadata), if it has introduced itself to this node.
     pub metadata: Option<Bytes>,
     /// The newest peer record that the nodes closest to its id hold. If it [has no
     /// addresses](PeerRecord::is_unreachable), the node has announced that it stops.
-    pub peer_record: Option<PeerRecord<QuicAddress>>,
+    pub peer_record: Option<PeerRecord<NodeAddress>>,
     /// When the peer record expires.
     pub expires: Option<UnixTime>,
     /// Requests and time that the lookup took.
@@ -33,7 +33,7 @@ impl Node {
     ///
     /// # Errors
     /// As for [`closest`](Self::closest).
-    pub async fn find_node(&self, id: NodeId) -> Result<Option<NodeAddresses>, NodeError> {
+    pub async fn find_node(&self, id: NodeId) -> Result<Option<NodeLocation>, NodeError> {
         let (
             outcome::Located {
                 closest,
@@ -47,7 +47,7 @@ impl Node {
             peer_record.and_then(|record| Some((PeerRecord::of(&record, scope)?, record.expiry())));
         let (peer_record, expires) = read.unzip();
         Ok(
-            (contact.is_some() || peer_record.is_some()).then_some(NodeAddresses {
+            (contact.is_some() || peer_record.is_some()).then_some(NodeLocation {
                 contact,
                 metadata: self.metadata_of(id),
                 peer_record,

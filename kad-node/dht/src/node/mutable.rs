@@ -5,7 +5,7 @@ use std::time::Duration;
 use kad_core::outcome::{self, QueryStats};
 use kad_core::record::{Slot, mutable_key, next_seq, next_version, precedence};
 use kad_core::{Keypair, Kind, NodeId, PublicKey, QueryError, Read, Record, UnixTime};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use parking_lot::MutexGuard;
 use tokio::time::Instant;
 
@@ -264,7 +264,7 @@ impl Node {
     async fn newest_of(
         &self,
         slot: Slot,
-        (found, stats): (outcome::Found<QuicAddress>, QueryStats),
+        (found, stats): (outcome::Found<NodeAddress>, QueryStats),
     ) -> Result<NewestVersion, NodeError> {
         let holders = found.holders.len();
         let found = found.records.into_iter().next();

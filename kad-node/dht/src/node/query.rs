@@ -11,7 +11,7 @@ use kad_core::outcome::{self, QueryStats};
 use kad_core::protocol::CallAnswer;
 use kad_core::{Command, Contact, Key, QueryError};
 use kad_net::admission::Gate;
-use kad_net::quic::{Protocol, QuicAddress};
+use kad_net::quic::{NodeAddress, Protocol};
 use tokio::sync::mpsc;
 
 use super::{CallError, Node};
@@ -26,7 +26,7 @@ const MAX_UNREAD: usize = 128;
 #[non_exhaustive]
 pub struct PeerAnswer {
     /// The node, whose id is proven. A [call](Node::call) to it needs no lookup.
-    pub from: Contact<QuicAddress>,
+    pub from: Contact<NodeAddress>,
     /// Its [metadata](crate::Builder::metadata), if it is known.
     pub metadata: Option<Bytes>,
     /// What its handler has returned. Any node may answer, so verify it.
@@ -39,7 +39,7 @@ pub struct PeerAnswer {
 pub struct Answers {
     /// `None` once the lookup has ended.
     lookup: Option<BoxFuture<'static, Result<QueryStats, CallError>>>,
-    answers: mpsc::Receiver<(Contact<QuicAddress>, CallAnswer)>,
+    answers: mpsc::Receiver<(Contact<NodeAddress>, CallAnswer)>,
     gate: Gate,
     /// The error of the lookup, which follows the answers.
     error: Option<CallError>,
@@ -137,7 +137,7 @@ impl Node {
                 protocol,
                 payload,
             };
-            match engine.ask::<outcome::Closest<QuicAddress>>(command).await {
+            match engine.ask::<outcome::Closest<NodeAddress>>(command).await {
                 Ok((_, stats)) => Ok(stats),
                 Err(NodeError::Query(QueryError::Incomplete)) => Err(CallError::Unread),
                 Err(error) => Err(error.into()),

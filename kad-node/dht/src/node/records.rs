@@ -3,7 +3,7 @@
 use kad_core::outcome::{self, Holder, QueryStats};
 use kad_core::record::chosen_key;
 use kad_core::{Command, Contact, Key, Keypair, Kind, Listing, NodeId, QueryError, Read, Record};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::wire::announcement::split_address;
 
 use super::announcer::Announcer;
@@ -125,7 +125,7 @@ impl Node {
         &self,
         key: Key,
         kind: Kind,
-    ) -> Result<Vec<Holder<QuicAddress>>, NodeError> {
+    ) -> Result<Vec<Holder<NodeAddress>>, NodeError> {
         Ok(self.find(key, kind, Read::CountReplicas).await?.0.holders)
     }
 
@@ -134,12 +134,12 @@ impl Node {
         key: Key,
         kind: Kind,
         read: Read,
-    ) -> Result<(outcome::Found<QuicAddress>, QueryStats), NodeError> {
+    ) -> Result<(outcome::Found<NodeAddress>, QueryStats), NodeError> {
         if self.inner.policy.denies_key(key) {
             return Err(Refusal::new("the key is on the deny list").into());
         }
         let command = Command::FindValue { key, kind, read };
-        let (found, stats): (outcome::Found<QuicAddress>, _) =
+        let (found, stats): (outcome::Found<NodeAddress>, _) =
             self.inner.engine.ask(command).await?;
         // Only the validator makes the read of a single record partial.
         if !kind.has_subkeys() && found.records.is_empty() && !found.is_complete && !stats.timed_out
@@ -155,7 +155,7 @@ impl Node {
         key: Key,
         kind: Kind,
         read: Read,
-    ) -> Result<(outcome::Found<QuicAddress>, QueryStats), NodeError> {
+    ) -> Result<(outcome::Found<NodeAddress>, QueryStats), NodeError> {
         match self.find(key, kind, read).await {
             Err(NodeError::Query(QueryError::NoContacts))
                 if self.join_state() == JoinState::Alone =>
@@ -177,7 +177,7 @@ impl Node {
     pub(crate) async fn closest_holders(
         &self,
         key: Key,
-    ) -> Result<Vec<Contact<QuicAddress>>, NodeError> {
+    ) -> Result<Vec<Contact<NodeAddress>>, NodeError> {
         let (outcome::Closest(contacts), _) =
             self.inner.engine.ask(Command::FindHolders { key }).await?;
         Ok(contacts)

@@ -8,7 +8,7 @@ pub use kad_core::outcome::Pong;
 use kad_core::outcome::{self, QueryStats};
 use kad_core::record::Content;
 use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, Record, UnixTime};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 
 use super::CopyCount;
 
@@ -17,7 +17,7 @@ use super::CopyCount;
 #[non_exhaustive]
 pub struct Closest {
     /// At most k contacts, closest first.
-    pub contacts: Vec<Contact<QuicAddress>>,
+    pub contacts: Vec<Contact<NodeAddress>>,
     /// The [metadata](crate::Builder::metadata) of the contacts that have introduced themselves.
     pub metadata: BTreeMap<NodeId, Bytes>,
     /// Requests and time that the query took.
@@ -29,7 +29,7 @@ pub struct Closest {
 #[non_exhaustive]
 pub struct PeerInfo {
     /// Its id and address.
-    pub contact: Contact<QuicAddress>,
+    pub contact: Contact<NodeAddress>,
     /// Its smoothed round-trip time, if one was measured.
     pub rtt: Option<Duration>,
     /// The requests that have failed since its last answer.
@@ -44,14 +44,14 @@ pub struct PeerInfo {
 pub struct PeerContacts {
     /// The contacts that it knows closest to the target, at most
     /// [`MAX_CLOSER`](kad_core::protocol::MAX_CLOSER); closest first, if it follows the protocol.
-    pub contacts: Vec<Contact<QuicAddress>>,
+    pub contacts: Vec<Contact<NodeAddress>>,
     /// The round-trip time, without dialling.
     pub rtt: Duration,
 }
 
 impl PeerContacts {
     /// Converts the outcome of a [`Command::QueryPeer`](kad_core::Command::QueryPeer).
-    pub(crate) fn of(outcome::Contacts { closer, rtt }: outcome::Contacts<QuicAddress>) -> Self {
+    pub(crate) fn of(outcome::Contacts { closer, rtt }: outcome::Contacts<NodeAddress>) -> Self {
         Self {
             contacts: closer,
             rtt,
@@ -94,7 +94,7 @@ pub struct Stored {
     /// The copies that were made and wanted, and why some are missing.
     pub copies: CopyCount,
     /// The nodes that have written the record to disk.
-    pub holders: Vec<Contact<QuicAddress>>,
+    pub holders: Vec<Contact<NodeAddress>>,
     /// Whether this node is one of the closest and holds a replica too.
     pub local: bool,
     /// Number of nodes that refused the record.
@@ -150,7 +150,7 @@ pub struct Provider {
     pub id: NodeId,
     /// The address that the provider has signed. `None` if the announcement has none, or only
     /// addresses outside of this node's scope.
-    pub address: Option<QuicAddress>,
+    pub address: Option<NodeAddress>,
     /// The public key of the provider.
     pub public_key: PublicKey,
     /// The payload that the provider's application added.
@@ -162,7 +162,7 @@ pub struct Provider {
 impl Provider {
     /// The provider as a contact, if it has announced an address. The transport verifies its id.
     #[must_use]
-    pub fn contact(&self) -> Option<Contact<QuicAddress>> {
+    pub fn contact(&self) -> Option<Contact<NodeAddress>> {
         let address = self.address.clone()?;
         Some(Contact::new(self.id, address))
     }

@@ -10,7 +10,7 @@ use kad_core::record::{MAX_RECORD, MIN_PINNED_LIFETIME, ReplicaClass, Slot, is_r
 use kad_core::{
     Command, ErrorChain, Key, Kind, QueryError, QueryId, Record, RecordError, UnixTime, Verdict,
 };
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, oneshot};
 
@@ -304,7 +304,7 @@ impl Node {
         &self,
         record: &Record,
         options: PutOptions,
-        outcome: outcome::Stored<QuicAddress>,
+        outcome: outcome::Stored<NodeAddress>,
         query: QueryId,
         stats: QueryStats,
     ) -> WriteOutcome {
@@ -336,7 +336,7 @@ impl Node {
 
     pub(super) fn count_copies(
         &self,
-        outcome: &outcome::Stored<QuicAddress>,
+        outcome: &outcome::Stored<NodeAddress>,
         replicas: ReplicaClass,
         options: PutOptions,
     ) -> CopyCount {

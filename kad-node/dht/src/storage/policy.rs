@@ -21,7 +21,7 @@ use kad_core::record::Content;
 use kad_core::replication::summary::listed_mark;
 use kad_core::{Key, Kind, NodeId, Record, RecordError, StoreReply};
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::wire::Scope;
 use kad_net::wire::announcement::split_address;
 use parking_lot::{Mutex, RwLock};
@@ -184,9 +184,9 @@ impl Policy {
     /// Removes the records that are not accepted from a response.
     pub(crate) async fn filter_response(
         &self,
-        mut response: Response<QuicAddress>,
+        mut response: Response<NodeAddress>,
         from: NodeId,
-    ) -> Response<QuicAddress> {
+    ) -> Response<NodeAddress> {
         let origin = RecordOrigin::Holder(from);
         match &mut response {
             Response::Values {
@@ -281,7 +281,7 @@ fn to_entry(record: &Record) -> Entry {
     let (name, value) = match record.kind() {
         Kind::Provider => (
             Bytes::new(),
-            split_address::<QuicAddress>(&record.value(), Scope::Any).1,
+            split_address::<NodeAddress>(&record.value(), Scope::Any).1,
         ),
         _ => (record.as_bytes().slice_ref(record.name()), record.value()),
     };
@@ -305,7 +305,7 @@ fn is_peer_record(record: &Record) -> bool {
     let may_be_peer_record = record.kind() == Kind::Mutable
         && record.salt().is_empty()
         && record.as_bytes().len() <= MAX_PEER_RECORD_BYTES;
-    may_be_peer_record && PeerRecord::<QuicAddress>::of(record, Scope::Any).is_some()
+    may_be_peer_record && PeerRecord::<NodeAddress>::of(record, Scope::Any).is_some()
 }
 
 /// Marks of records, oldest first.

@@ -20,7 +20,7 @@ use crate::api::types::{
 };
 use crate::files::Name;
 use crate::members::{NameOrId, ResolveError};
-use crate::{AppNode, NodeAddresses, QuicAddress, topic_key};
+use crate::{AppNode, NodeAddress, NodeLocation, topic_key};
 
 /// The kinds whose holders a lookup lists.
 const KINDS: [Kind; 3] = [Kind::Immutable, Kind::KeyValue, Kind::Provider];
@@ -112,7 +112,7 @@ async fn resolve(node: &AppNode, text: &str) -> Result<(Key, LookupTarget), Prob
 fn describe_request(
     node: &AppNode,
     key: Key,
-    request: &outcome::TracedRequest<QuicAddress>,
+    request: &outcome::TracedRequest<NodeAddress>,
 ) -> TracedRequest {
     use outcome::RequestOutcome::{Abandoned, Answered, Failed};
     let (outcome, contacts) = match request.outcome {
@@ -137,8 +137,8 @@ fn describe_request(
 /// `None` for a node that has shut down, and has published an empty peer record.
 /// `None` if the node neither answers nor has a peer record with addresses.
 fn describe_node(
-    contact: Option<&crate::Contact<QuicAddress>>,
-    found: Option<&NodeAddresses>,
+    contact: Option<&crate::Contact<NodeAddress>>,
+    found: Option<&NodeLocation>,
 ) -> Option<FoundNode> {
     let record = found.and_then(|found| found.peer_record.as_ref());
     if contact.is_none() && record?.is_unreachable() {

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::events::{self, event};
 use super::{Reply, members, millis};
-use crate::QuicAddress;
+use crate::NodeAddress;
 use crate::api::Api;
 use crate::api::extract::{Path, Query};
 use crate::api::server::Connection;
@@ -92,7 +92,7 @@ async fn peers_of(node: &AppNode) -> Result<Peers, NodeError> {
 }
 
 /// Returns once the routing table may have changed.
-async fn wait_for_contact_change(events: &mut broadcast::Receiver<Event<QuicAddress>>) {
+async fn wait_for_contact_change(events: &mut broadcast::Receiver<Event<NodeAddress>>) {
     // An error also ends the wait, because a receiver that lags may have missed a change.
     while let Ok(event) = events.recv().await {
         if matches!(event, Event::ContactAdded(_) | Event::ContactRemoved(_)) {

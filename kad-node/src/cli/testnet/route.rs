@@ -8,7 +8,7 @@ use super::short_id;
 use crate::api::types::Code;
 use crate::cli::failure::Failure;
 use crate::cli::format::{Columns, counted};
-use crate::{Node, QuicAddress, TracedRequest};
+use crate::{Node, NodeAddress, TracedRequest};
 
 /// The leading bits of a distance that are shown. They tell 1,000 nodes apart.
 const SHOWN_BITS: u32 = 16;
@@ -46,7 +46,7 @@ impl Route {
 }
 
 /// A node, the node that has named it, and so on, up to a contact from the routing table.
-fn referrers(requests: &[TracedRequest<QuicAddress>], last: NodeId) -> Vec<NodeId> {
+fn referrers(requests: &[TracedRequest<NodeAddress>], last: NodeId) -> Vec<NodeId> {
     let mut chain = vec![last];
     let mut current = last;
     // A node is asked after the node that has named it.

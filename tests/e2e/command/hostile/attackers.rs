@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kad_core::protocol::{Request, Response};
 use kad_core::{Contact, Key, Keypair, NetworkId, Parameters, Rules, UnixTime};
-use kad_net::quic::{QuicAddress, QuicConfig, QuicTransport};
+use kad_net::quic::{NodeAddress, QuicConfig, QuicTransport};
 use kad_net::wire::{Codec, Scope};
 use kad_net::{Reply as _, Transport as _};
 use kad_node::DEFAULT_NETWORK;
@@ -44,7 +44,7 @@ pub(crate) fn member(number: u64) -> QuicTransport {
     QuicTransport::bind(QuicConfig::new(key(number), network(), vec![LOOPBACK])).unwrap()
 }
 
-pub(crate) fn target(daemon: &Daemon) -> Contact<QuicAddress> {
+pub(crate) fn target(daemon: &Daemon) -> Contact<NodeAddress> {
     Contact::new(daemon.id.parse().unwrap(), daemon.address.parse().unwrap())
 }
 
@@ -68,11 +68,11 @@ pub(crate) fn find_node(number: u64) -> Bytes {
 pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
     let closer = Vec::new();
     let unix = now();
-    let answer: Response<QuicAddress> = match codec().decode_request(unix, asked.clone()) {
+    let answer: Response<NodeAddress> = match codec().decode_request(unix, asked.clone()) {
         Ok(incoming) => match incoming.request {
             Request::Ping => Response::Pong {
                 unix,
-                observed: QuicAddress::from(SocketAddr::from(([127, 0, 0, 1], 1))),
+                observed: NodeAddress::from(SocketAddr::from(([127, 0, 0, 1], 1))),
                 version: None,
             },
             Request::FindNode { .. } => Response::Nodes {
@@ -126,10 +126,10 @@ pub(crate) fn answer_honestly(node: &Arc<QuicTransport>) -> tokio::task::JoinHan
 /// Sends a request, and decodes the answer.
 pub(crate) async fn answer_to(
     from: &QuicTransport,
-    to: &Contact<QuicAddress>,
+    to: &Contact<NodeAddress>,
     sent: Bytes,
     asked: &Request,
-) -> Response<QuicAddress> {
+) -> Response<NodeAddress> {
     let answer = soon(from.request(to, sent)).await.unwrap();
     codec().decode_response(now(), answer.frame, asked).unwrap()
 }
@@ -152,7 +152,7 @@ impl Clients {
     pub(crate) async fn connect(
         &self,
         number: u64,
-        to: &Contact<QuicAddress>,
+        to: &Contact<NodeAddress>,
     ) -> Result<quinn::Connection, quinn::ConnectionError> {
         let mut config = quic::client(Some(&key(number)), &format!("nkad/12/{}", network()));
         config.transport_config(self.transport.clone());

@@ -7,7 +7,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use kad_core::protocol::{Request, Response};
 use kad_core::{Contact, NodeId};
 use kad_net::Transport as _;
-use kad_net::quic::{QuicAddress, QuicError, QuicTransport};
+use kad_net::quic::{NodeAddress, QuicError, QuicTransport};
 use kad_test_support::{soon, wait_until};
 
 use super::Measurement;
@@ -18,7 +18,7 @@ use super::attackers::{
 /// Sends requests at once. Returns how many were answered, and how many were refused as Busy.
 async fn flood(
     attacker: &QuicTransport,
-    to: &Contact<QuicAddress>,
+    to: &Contact<NodeAddress>,
     questions: u64,
 ) -> (usize, usize) {
     let asked = (0..questions).map(|number| attacker.request(to, find_node(number)));
@@ -185,7 +185,7 @@ async fn a_node_withstands_connections_from_2000_identities() {
 }
 
 /// The contacts of the daemon near an id.
-async fn knows(stranger: &QuicTransport, daemon: &Contact<QuicAddress>, id: NodeId) -> bool {
+async fn knows(stranger: &QuicTransport, daemon: &Contact<NodeAddress>, id: NodeId) -> bool {
     let asked = Request::FindNode {
         target: id.to_key(),
         peer_record: false,

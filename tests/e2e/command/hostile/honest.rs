@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use kad_core::Contact;
 use kad_net::Transport as _;
-use kad_net::quic::{QuicAddress, QuicError};
+use kad_net::quic::{NodeAddress, QuicError};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
@@ -74,7 +74,7 @@ impl fmt::Display for Requests {
 const MAX_SAMPLES: usize = 16_384;
 
 impl Honest {
-    pub(crate) fn start(to: Contact<QuicAddress>) -> Self {
+    pub(crate) fn start(to: Contact<NodeAddress>) -> Self {
         let (sender, took) = mpsc::channel(MAX_SAMPLES);
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
@@ -160,7 +160,7 @@ impl Requests {
 
 /// Sends PING and FIND_NODE in turns, and answers requests.
 async fn ask_steadily(
-    to: Contact<QuicAddress>,
+    to: Contact<NodeAddress>,
     stop: &AtomicBool,
     took: mpsc::Sender<Result<Duration, QuicError>>,
 ) {

@@ -9,7 +9,7 @@ use kad_core::protocol::{Found, Request, Response, StoreEntry};
 use kad_core::{
     Contact, MutableVersion, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict,
 };
-use kad_net::quic::{QuicAddress, QuicTransport};
+use kad_net::quic::{NodeAddress, QuicTransport};
 use kad_net::{Reply as _, Transport as _, WireAddress as _};
 use kad_node::{Node, NodeError};
 use kad_test_support::soon;
@@ -40,7 +40,7 @@ fn value(bytes: &[u8]) -> Record {
 /// The owner of the requested record.
 const OWNER: u64 = 31;
 
-fn values(found: Vec<Found>, closer: Vec<Contact<QuicAddress>>) -> Bytes {
+fn values(found: Vec<Found>, closer: Vec<Contact<NodeAddress>>) -> Bytes {
     encoded(&Response::Values {
         is_partial: false,
         found,
@@ -49,7 +49,7 @@ fn values(found: Vec<Found>, closer: Vec<Contact<QuicAddress>>) -> Bytes {
     })
 }
 
-fn encoded(response: &Response<QuicAddress>) -> Bytes {
+fn encoded(response: &Response<NodeAddress>) -> Bytes {
     codec().encode_response(now(), response).unwrap()
 }
 
@@ -143,7 +143,7 @@ fn liar(number: u64, lie: Bytes) -> Arc<QuicTransport> {
     liar
 }
 
-fn entry_point(at: &Contact<QuicAddress>) -> SocketAddr {
+fn entry_point(at: &Contact<NodeAddress>) -> SocketAddr {
     at.address.sockets()[0]
 }
 

@@ -8,7 +8,7 @@ use kad_core::{
     Key, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime,
     Verdict,
 };
-use kad_net::quic::{QuicAddress, QuicTransport};
+use kad_net::quic::{NodeAddress, QuicTransport};
 use kad_net::wire::{Codec, Scope};
 use nix::sys::signal::Signal;
 
@@ -65,7 +65,7 @@ fn damaged(frame: &Bytes, record: &Record, from_the_end: usize) -> Bytes {
 /// The verdicts on a STORE frame.
 async fn verdicts(
     attacker: &QuicTransport,
-    to: &kad_core::Contact<QuicAddress>,
+    to: &kad_core::Contact<NodeAddress>,
     sent: Bytes,
     asked: &Request,
 ) -> Vec<Verdict> {
@@ -317,7 +317,7 @@ async fn older_versions_are_refused() {
 /// The version that the daemon serves of a mutable record.
 async fn held(
     attacker: &QuicTransport,
-    to: &kad_core::Contact<QuicAddress>,
+    to: &kad_core::Contact<NodeAddress>,
     key: Key,
 ) -> Option<u64> {
     let kind = kad_core::Kind::Mutable;

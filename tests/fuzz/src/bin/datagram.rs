@@ -13,7 +13,7 @@ use kad_core::protocol::Failure;
 use kad_core::wire::{Codec, Datagrams};
 use kad_core::{Contact, Input, Instant, Keypair, Now, Output, RequestId};
 use kad_fuzz::frames::{self, NOW, codec, rules};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 
 static LOCAL: LazyLock<Keypair> = LazyLock::new(|| Keypair::from_secret(&[1; 32]));
 static PEER: LazyLock<Keypair> = LazyLock::new(|| Keypair::from_secret(&[2; 32]));
@@ -30,7 +30,7 @@ fn check(input: &[u8]) -> bool {
     };
     let peer = Contact::new(
         PEER.node_id(),
-        "1.2.3.4:4000".parse::<QuicAddress>().unwrap(),
+        "1.2.3.4:4000".parse::<NodeAddress>().unwrap(),
     );
     let receive =
         |node: &mut Datagrams<_>, datagram: &[u8]| node.decode(now, datagram, peer.address.clone());

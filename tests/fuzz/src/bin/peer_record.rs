@@ -10,14 +10,14 @@ use kad_net::WireAddress as _;
 use kad_net::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
 use kad_net::nat::observation::NatMapping;
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::wire::Scope;
 use kad_net::wire::announcement::{split_address, with_address, without_address};
 
 kad_fuzz::target!(seeds, check);
 
 fn seeds() -> Vec<Vec<u8>> {
-    let address: QuicAddress = "1.2.3.4:4000,[2a00::1]:4000".parse().unwrap();
+    let address: NodeAddress = "1.2.3.4:4000,[2a00::1]:4000".parse().unwrap();
     let candidate = |address: &str, kind| Candidate {
         address: address.parse().unwrap(),
         kind,
@@ -43,7 +43,7 @@ fn check(input: &[u8]) -> bool {
 }
 
 fn check_peer_record(value: &[u8], scope: Scope) -> bool {
-    let Ok(record) = PeerRecord::<QuicAddress>::decode(value, scope) else {
+    let Ok(record) = PeerRecord::<NodeAddress>::decode(value, scope) else {
         return false;
     };
     assert!(record.candidates.len() <= MAX_CANDIDATES);
@@ -66,7 +66,7 @@ fn check_peer_record(value: &[u8], scope: Scope) -> bool {
 }
 
 fn check_announcement(signed: &[u8], scope: Scope) -> bool {
-    let split = |bytes: Vec<u8>| split_address::<QuicAddress>(&bytes.into(), scope);
+    let split = |bytes: Vec<u8>| split_address::<NodeAddress>(&bytes.into(), scope);
     // No payload of an application is taken for an address.
     assert_eq!(
         split(without_address(signed)),

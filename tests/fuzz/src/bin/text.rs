@@ -8,7 +8,7 @@ use std::str::FromStr;
 use kad_core::{Key, NodeId, PublicKey};
 use kad_node::files::{ErasureCode, Reference};
 use kad_node::unstable::mdns_fuzzing;
-use kad_node::{DenyList, Peer, QuicAddress};
+use kad_node::{DenyList, NodeAddress, Peer};
 
 kad_fuzz::target!(seeds, check);
 
@@ -33,7 +33,7 @@ fn check(input: &[u8]) -> bool {
             | round_trip::<NodeId>(text)
             | round_trip::<PublicKey>(text)
             | round_trip::<Peer>(text)
-            | round_trip::<QuicAddress>(text)
+            | round_trip::<NodeAddress>(text)
             | round_trip::<ErasureCode>(text)
             | check_reference(text)
             | check_deny_list(text)

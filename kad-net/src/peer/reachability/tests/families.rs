@@ -22,7 +22,7 @@ fn socket(node: &QuicTransport, family: Family) -> SocketAddr {
 }
 
 /// The contact of a node in one family.
-fn contact_in(node: &QuicTransport, family: Family) -> Contact<QuicAddress> {
+fn contact_in(node: &QuicTransport, family: Family) -> Contact<NodeAddress> {
     Contact::new(node.local().id, socket(node, family).into())
 }
 

@@ -56,10 +56,10 @@ impl Router {
         router
     }
 
-    fn contact(&self, server: &QuicTransport) -> Contact<QuicAddress> {
+    fn contact(&self, server: &QuicTransport) -> Contact<NodeAddress> {
         Contact::new(
             server.id,
-            QuicAddress::from(self.inside.local_addr().unwrap()),
+            NodeAddress::from(self.inside.local_addr().unwrap()),
         )
     }
 
@@ -213,7 +213,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
     assert_eq!(pooled_at_relay.address, genuine);
     // The client is reported to be in both IP families, and the relay is about to pass that on.
     relay.peers.connector.enter_global_scope();
-    let claimed = QuicAddress::new(&[genuine, "[2001:db8::9]:4001".parse().unwrap()]).unwrap();
+    let claimed = NodeAddress::new(&[genuine, "[2001:db8::9]:4001".parse().unwrap()]).unwrap();
     let claimed = Contact::new(client.id, claimed);
 
     router.spoof(spoofing);

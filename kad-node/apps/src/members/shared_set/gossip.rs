@@ -13,7 +13,7 @@ use futures::future::select_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::replication::summary::{Fingerprint, Segment};
 use kad_core::{Event, NodeId};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, sleep};
 
@@ -119,7 +119,7 @@ async fn exchange(node: &AppNode) -> Result<Infallible, NodeError> {
 
 /// Waits until a contact is added, or has a new fingerprint that differs from `own`. Cancel-safe.
 async fn next_news(
-    events: &mut broadcast::Receiver<Event<QuicAddress>>,
+    events: &mut broadcast::Receiver<Event<NodeAddress>>,
     partners: &mut BTreeMap<NodeId, Partner>,
     own: Fingerprint,
 ) -> Result<(), NodeError> {

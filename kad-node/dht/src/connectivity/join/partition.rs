@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kad_core::{Command, Contact, ErrorChain, NodeId, outcome};
 use kad_net::Transport;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 
 use crate::engine::handle::WeakDriverHandle;
 use crate::environment::Environment;
@@ -50,7 +50,7 @@ pub(super) async fn check_for_partition(
 pub(crate) async fn merge_partitions(
     engine: &WeakDriverHandle,
     own: NodeId,
-    contact: Contact<QuicAddress>,
+    contact: Contact<NodeAddress>,
 ) {
     let ask = Command::QueryPeer {
         contact: contact.clone(),
@@ -62,7 +62,7 @@ pub(crate) async fn merge_partitions(
         return;
     };
     let is_new =
-        |one: &Contact<QuicAddress>| one.id != own && known.iter().all(|other| other.id != one.id);
+        |one: &Contact<NodeAddress>| one.id != own && known.iter().all(|other| other.id != one.id);
     if closer.iter().any(is_new) {
         tracing::debug!(peer = %contact.id, "joining again: a member knows unknown nodes near to this one");
         // After a failure, a later check tries again.

@@ -27,7 +27,7 @@ use kad_core::protocol::{Request, Response};
 use kad_core::{Contact, NodeId};
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::reachability::ProbeProgress;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::wire::Codec;
 use kad_net::{Transport, WireAddress};
 use tokio::sync::watch;
@@ -81,8 +81,8 @@ impl ReachabilityCheck {
     pub(super) async fn run(
         self,
         transport: &NodeTransport,
-        dialled: &[Contact<QuicAddress>],
-        saved: &[Contact<QuicAddress>],
+        dialled: &[Contact<NodeAddress>],
+        saved: &[Contact<NodeAddress>],
     ) {
         let limit = self.timeout;
         let check = async {
@@ -105,9 +105,9 @@ impl ReachabilityCheck {
     async fn find_peers(
         &self,
         transport: &NodeTransport,
-        dialled: &[Contact<QuicAddress>],
-        saved: &[Contact<QuicAddress>],
-    ) -> (Vec<Contact<QuicAddress>>, Vec<Contact<QuicAddress>>) {
+        dialled: &[Contact<NodeAddress>],
+        saved: &[Contact<NodeAddress>],
+    ) -> (Vec<Contact<NodeAddress>>, Vec<Contact<NodeAddress>>) {
         let mut contacted = dialled.to_vec();
         let mut known = Vec::new();
         for contact in dialled.iter().chain(saved).take(INITIAL_DIALS) {
@@ -129,7 +129,7 @@ impl ReachabilityCheck {
     async fn wait(
         mut self,
         transport: &NodeTransport,
-        mut candidates: impl Iterator<Item = Contact<QuicAddress>>,
+        mut candidates: impl Iterator<Item = Contact<NodeAddress>>,
         mut dialled: usize,
         more: usize,
     ) -> bool {
@@ -194,8 +194,8 @@ impl ReachabilityCheck {
     async fn find_node(
         &self,
         transport: &NodeTransport,
-        contact: &Contact<QuicAddress>,
-    ) -> Option<Vec<Contact<QuicAddress>>> {
+        contact: &Contact<NodeAddress>,
+    ) -> Option<Vec<Contact<NodeAddress>>> {
         let request = Request::FindNode {
             target: transport.local().id.to_key(),
             peer_record: false,
@@ -216,7 +216,7 @@ impl ReachabilityCheck {
 }
 
 /// Contacts a node; returns whether it answered.
-async fn dial(transport: &NodeTransport, contact: Contact<QuicAddress>) -> bool {
+async fn dial(transport: &NodeTransport, contact: Contact<NodeAddress>) -> bool {
     identify_at(transport, &contact.address).await.is_ok()
 }
 
@@ -230,9 +230,9 @@ fn is_proven(reachability: &Reachability) -> bool {
 /// The known contacts that were not contacted, without duplicates.
 fn uncontacted(
     own: NodeId,
-    dialled: &[Contact<QuicAddress>],
-    mut known: Vec<Contact<QuicAddress>>,
-) -> Vec<Contact<QuicAddress>> {
+    dialled: &[Contact<NodeAddress>],
+    mut known: Vec<Contact<NodeAddress>>,
+) -> Vec<Contact<NodeAddress>> {
     let mut seen: BTreeSet<_> = dialled
         .iter()
         .map(|contact| contact.id)
@@ -253,16 +253,16 @@ fn dial_count(dialled: usize, others: usize) -> Option<usize> {
 /// Sorts contacts in new address groups first, and then those with a new IP address. Omits further
 /// contacts with the same IP address.
 fn by_diversity(
-    dialled: &[Contact<QuicAddress>],
-    others: Vec<Contact<QuicAddress>>,
-) -> Vec<Contact<QuicAddress>> {
-    let group = |contact: &Contact<QuicAddress>| Some(contact.address.groups()?.narrow);
-    let host = |contact: &Contact<QuicAddress>| {
+    dialled: &[Contact<NodeAddress>],
+    others: Vec<Contact<NodeAddress>>,
+) -> Vec<Contact<NodeAddress>> {
+    let group = |contact: &Contact<NodeAddress>| Some(contact.address.groups()?.narrow);
+    let host = |contact: &Contact<NodeAddress>| {
         Some(contact.address.sockets().first()?.ip().to_canonical())
     };
     let mut groups: BTreeSet<u64> = dialled.iter().filter_map(group).collect();
     let in_new_group =
-        |contact: &Contact<QuicAddress>| group(contact).is_some_and(|group| groups.insert(group));
+        |contact: &Contact<NodeAddress>| group(contact).is_some_and(|group| groups.insert(group));
     let (mut sorted, mut rest): (Vec<_>, Vec<_>) = others.into_iter().partition(in_new_group);
     let mut hosts: BTreeSet<IpAddr> = dialled.iter().chain(&sorted).filter_map(host).collect();
     rest.retain(|contact| host(contact).is_some_and(|host| hosts.insert(host)));

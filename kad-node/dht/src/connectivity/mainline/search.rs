@@ -22,7 +22,7 @@ use kad_core::{Contact, ErrorChain, Keypair, NodeId, PublicKey};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::nat::observation::Family;
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::{NetworkReport, QuicAddress, QuicTransport};
+use kad_net::quic::{NetworkReport, NodeAddress, QuicTransport};
 use kad_net::wire::Scope;
 use kad_net::{Transport as _, WireAddress};
 use tokio::sync::watch;
@@ -413,7 +413,7 @@ impl Search {
             }
         };
         tracing::debug!(%address, %id, "reached a member through the Mainline DHT");
-        if let Some(contact) = QuicAddress::new(&[address]).map(|address| Contact::new(id, address))
+        if let Some(contact) = NodeAddress::new(&[address]).map(|address| Contact::new(id, address))
         {
             if self.is_isolated() {
                 let _ = self.engine.ping(contact).await;
@@ -442,7 +442,7 @@ impl Search {
             .filter_map(|answer| answer.item)
             .max_by_key(Item::seq);
         let record = newest
-            .and_then(|item| PeerRecord::<QuicAddress>::decode(item.value()?, self.scope).ok());
+            .and_then(|item| PeerRecord::<NodeAddress>::decode(item.value()?, self.scope).ok());
         let mut candidates = record.unwrap_or_default().candidates;
         candidates.retain(|candidate| self.scope.admits(candidate.address));
         let id = Some(NodeId::from_public_key(key));
@@ -499,7 +499,7 @@ impl Search {
                 candidates.push(Candidate { address, kind });
             }
         }
-        let record = PeerRecord::<QuicAddress> {
+        let record = PeerRecord::<NodeAddress> {
             candidates,
             is_server: true,
             ..PeerRecord::default()

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use tokio::sync::watch;
 
 use super::local_peers::LocalPeer;
@@ -25,7 +25,7 @@ pub(crate) struct Dialer {
 
 impl Dial for Dialer {
     async fn dial(&self, peer: LocalPeer) -> bool {
-        let Some(address) = QuicAddress::new(&peer.addresses) else {
+        let Some(address) = NodeAddress::new(&peer.addresses) else {
             return false;
         };
         let contact = match identify_at(&*self.transport, &address).await {

@@ -10,7 +10,7 @@ use kad_net::nat::reachability::ProbeProgress;
 use super::*;
 use crate::connectivity::mode::{Mode, ModePolicy};
 use crate::transport::DynTransport;
-use crate::{Builder, DenyList, MutableOptions, Node, NodeAddresses};
+use crate::{Builder, DenyList, MutableOptions, Node, NodeLocation};
 
 /// Timeout, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -101,7 +101,7 @@ fn publisher(node: &Node, reachability: watch::Receiver<Reachability>) -> PeerRe
 async fn wait_until_found(
     node: &Node,
     id: kad_core::NodeId,
-    wanted: impl Fn(Option<&NodeAddresses>) -> bool,
+    wanted: impl Fn(Option<&NodeLocation>) -> bool,
 ) {
     let polling = async {
         while !wanted(node.find_node(id).await.unwrap().as_ref()) {
@@ -114,8 +114,8 @@ async fn wait_until_found(
 }
 
 fn peer_record_is<'a>(
-    peer_record: &'a PeerRecord<QuicAddress>,
-) -> impl Fn(Option<&NodeAddresses>) -> bool + 'a {
+    peer_record: &'a PeerRecord<NodeAddress>,
+) -> impl Fn(Option<&NodeLocation>) -> bool + 'a {
     move |found| found.is_some_and(|found| found.peer_record.as_ref() == Some(peer_record))
 }
 
@@ -140,7 +140,7 @@ async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
     }
     // A shutdown withdraws the record.
     client.shutdown().await.unwrap();
-    let stopped = |found: Option<&NodeAddresses>| {
+    let stopped = |found: Option<&NodeLocation>| {
         found.is_some_and(|found| {
             found
                 .peer_record

@@ -11,7 +11,7 @@ use kad_core::{
     Contact, Event, Input, Now, Output, QueryId, Record, ReplyId, RequestId, StoreId, StoreOp,
     StoreReply, UnixTime, Verdict,
 };
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::{Reply as _, Transport};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{oneshot, watch};
@@ -46,7 +46,7 @@ impl Driver {
         }
     }
 
-    fn request(&mut self, id: RequestId, to: Contact<QuicAddress>, request: Request) {
+    fn request(&mut self, id: RequestId, to: Contact<NodeAddress>, request: Request) {
         let rpc = self.parts.rpc.clone();
         let completions = self.completions.clone();
         let client_mode = self.parts.machine.is_client();
@@ -73,7 +73,7 @@ impl Driver {
         self.requests.insert(id, task.abort_handle());
     }
 
-    fn respond(&mut self, reply_to: ReplyId, mut response: Response<QuicAddress>) {
+    fn respond(&mut self, reply_to: ReplyId, mut response: Response<NodeAddress>) {
         for contact in response.contacts_mut().into_iter().flatten() {
             self.parts.rpc.transport.add_confirmed_addresses(contact);
         }
@@ -177,7 +177,7 @@ impl Driver {
         }
     }
 
-    fn emit(&mut self, event: Event<QuicAddress>) {
+    fn emit(&mut self, event: Event<NodeAddress>) {
         if let Some(ended) = event.ended() {
             return self.end_query(ended.query, event);
         }
@@ -237,7 +237,7 @@ impl Driver {
 
     /// Pings the node that answers at the address of a former storing node, so that the two nodes
     /// learn of each other.
-    fn greet_successor(&self, old: Contact<QuicAddress>) {
+    fn greet_successor(&self, old: Contact<NodeAddress>) {
         tracing::info!(id = %old.id, address = %old.address, "another node answers in place of a storing node");
         let rpc = self.parts.rpc.clone();
         let client_mode = self.parts.machine.is_client();
@@ -255,7 +255,7 @@ impl Driver {
 
     /// Dials an address that a peer has for this node's id. The transport detects whether another
     /// node uses the same key, and warns at both ends.
-    fn dial_own_id(&mut self, address: QuicAddress) {
+    fn dial_own_id(&mut self, address: NodeAddress) {
         if self
             .own_id_dialled
             .is_some_and(|last| last.elapsed() < OWN_ID_DIAL_INTERVAL)

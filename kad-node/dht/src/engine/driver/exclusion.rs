@@ -1,7 +1,7 @@
 //! Keeps the peers without full access out of the routing table and the storing nodes.
 
 use kad_core::{Access, Contact, Input};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 
 use super::Driver;
 
@@ -20,7 +20,7 @@ impl Driver {
     }
 
     /// A contact has entered the table. It may have waited as a replacement since before its ban.
-    pub(super) fn on_contact_added(&mut self, contact: &Contact<QuicAddress>) {
+    pub(super) fn on_contact_added(&mut self, contact: &Contact<NodeAddress>) {
         let id = contact.id;
         if self.is_excluded(contact) {
             let now = self.parts.clock.now();
@@ -33,7 +33,7 @@ impl Driver {
     }
 
     /// An expelled node keeps its storing nodes, so that its writes fail for lack of copies.
-    fn is_excluded(&self, peer: &Contact<QuicAddress>) -> bool {
+    fn is_excluded(&self, peer: &Contact<NodeAddress>) -> bool {
         let gate = &self.parts.rpc.gate;
         gate.access(peer)
             .is_some_and(|access| access < Access::Full)

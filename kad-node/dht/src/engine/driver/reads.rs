@@ -18,7 +18,7 @@ use kad_core::{
     Command, Contact, ErrorChain, Event, Input, Kind, QueryError, QueryId, Read, StoreId, StoreOp,
     StoreReply, UnixTime,
 };
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_store::StoreError;
 use kad_store::answer::{self, Damage};
 use tokio::sync::{mpsc, oneshot};
@@ -41,14 +41,14 @@ const SLOW_READ: Duration = Duration::from_millis(500);
 pub(super) type Reading = JoinHandle<Result<StoreReply, NodeError>>;
 
 /// Takes the event that ends a query, or the error of its local read.
-pub(crate) type Answer = oneshot::Sender<Result<Event<QuicAddress>, NodeError>>;
+pub(crate) type Answer = oneshot::Sender<Result<Event<NodeAddress>, NodeError>>;
 
 /// A running query of the application.
 pub(super) struct Query {
     pub(super) answer: Answer,
-    peer_answers: Option<mpsc::Sender<(Contact<QuicAddress>, CallAnswer)>>,
+    peer_answers: Option<mpsc::Sender<(Contact<NodeAddress>, CallAnswer)>>,
     /// The command, if the query may go on without its local read.
-    repeatable: Option<Command<QuicAddress>>,
+    repeatable: Option<Command<NodeAddress>>,
     /// The local read without which the query has gone on.
     slow_read: Option<Reading>,
     /// The error with which the local read has failed.
@@ -58,9 +58,9 @@ pub(super) struct Query {
 impl Driver {
     pub(super) fn start_query(
         &mut self,
-        command: Command<QuicAddress>,
+        command: Command<NodeAddress>,
         answer: Answer,
-        peer_answers: Option<mpsc::Sender<(Contact<QuicAddress>, CallAnswer)>>,
+        peer_answers: Option<mpsc::Sender<(Contact<NodeAddress>, CallAnswer)>>,
     ) {
         let is_value = matches!(
             command,
@@ -83,7 +83,7 @@ impl Driver {
         );
     }
 
-    fn run_query(&mut self, command: Command<QuicAddress>, query: Query) {
+    fn run_query(&mut self, command: Command<NodeAddress>, query: Query) {
         let now = self.parts.clock.now();
         let id = self.parts.machine.query(now, command, &mut self.outbox);
         self.queries.insert(id, query);
@@ -91,7 +91,7 @@ impl Driver {
     }
 
     /// Passes the last event of a query to its caller, unless the query has to be repeated.
-    pub(super) fn end_query(&mut self, id: QueryId, event: Event<QuicAddress>) {
+    pub(super) fn end_query(&mut self, id: QueryId, event: Event<NodeAddress>) {
         let Some(mut query) = self.queries.remove(&id) else {
             return;
         };
@@ -120,7 +120,7 @@ impl Driver {
     pub(super) fn on_answered(
         &mut self,
         id: QueryId,
-        from: Contact<QuicAddress>,
+        from: Contact<NodeAddress>,
         answer: CallAnswer,
     ) {
         let sender = self

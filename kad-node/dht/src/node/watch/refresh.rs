@@ -11,7 +11,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::limits::Source;
 use kad_core::record::Slot;
 use kad_core::{Contact, Event, Key, Kind, NodeId, Read};
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -174,7 +174,7 @@ impl Refresher {
     /// The first half of the holders stay holders when some nodes join. The choice among them is
     /// random, which spreads the watchers of a key, and gives the closest ids no power over all of
     /// them. In an open network, each subnet has one node before any subnet has two.
-    fn by_preference(&self, mut holders: Vec<Contact<QuicAddress>>) -> Vec<Contact<QuicAddress>> {
+    fn by_preference(&self, mut holders: Vec<Contact<NodeAddress>>) -> Vec<Contact<NodeAddress>> {
         let node = &self.node.inner;
         let order = node.environment.random();
         let first = node.config.k.div_ceil(2).min(holders.len());
@@ -257,7 +257,7 @@ impl Refresher {
 
     /// Waits until a subscription ends, the node joins again, or a missing holder may have
     /// appeared.
-    async fn holders_changed(&mut self, mut events: broadcast::Receiver<Event<QuicAddress>>) {
+    async fn holders_changed(&mut self, mut events: broadcast::Receiver<Event<NodeAddress>>) {
         let lacks_holders = self.remote.len() < self.wanted_remote() && self.is_network_small();
         let subscriptions = self.remote.iter_mut().chain(&mut self.local);
         let mut ended: FuturesUnordered<_> = subscriptions.map(Subscription::ended).collect();

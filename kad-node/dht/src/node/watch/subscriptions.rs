@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kad_core::record::RawRecord;
 use kad_core::{Contact, ErrorChain, NodeId, Record};
 use kad_net::Transport as _;
-use kad_net::quic::QuicAddress;
+use kad_net::quic::NodeAddress;
 use kad_net::quic::QuicLimits;
 use kad_net::wire::watch::{Changes, Filter, MAX_FILTERS, MAX_WAIT, Watch};
 use parking_lot::{Mutex, MutexGuard};
@@ -87,7 +87,7 @@ impl Subscriptions {
     }
 
     /// The session with a holder. `None` if sessions occupy half of the connections of the pool.
-    fn session(&self, node: &Node, holder: &Contact<QuicAddress>) -> Option<Arc<Session>> {
+    fn session(&self, node: &Node, holder: &Contact<NodeAddress>) -> Option<Arc<Session>> {
         let mut sessions = self.sessions();
         if let Some(session) = sessions.get(&holder.id).and_then(running) {
             return Some(session);
@@ -138,7 +138,7 @@ impl Subscription {
     /// call. `None` if the holder refuses, lacks the kind or does not answer, or at a limit of this node.
     pub(super) async fn start(
         node: &Node,
-        holder: &Contact<QuicAddress>,
+        holder: &Contact<NodeAddress>,
         view: &watch::Sender<View>,
     ) -> Option<Self> {
         let session = node.inner.subscriptions.session(node, holder)?;
@@ -168,7 +168,7 @@ impl Subscription {
 /// The state of a session's task.
 struct Requester {
     node: Node,
-    holder: Contact<QuicAddress>,
+    holder: Contact<NodeAddress>,
     subscribers: BTreeMap<Filter, Vec<Subscriber>>,
 }
 

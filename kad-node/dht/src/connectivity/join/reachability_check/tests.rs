@@ -7,7 +7,7 @@ use kad_core::{Keypair, NetworkId, Parameters, Rules};
 use kad_net::memory::{Conditions, MemoryTransport, Network};
 use kad_net::nat::reachability::{ModePolicy, ReachabilityConfig};
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::{NatConfig, QuicAddress, QuicConfig, QuicTransport};
+use kad_net::quic::{NatConfig, NodeAddress, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;
 
 use super::*;
@@ -155,7 +155,7 @@ async fn a_node_without_a_proof_joins_after_the_timeout_in_client_mode() {
 struct Fixture {
     sender: watch::Sender<Reachability>,
     own: Arc<NodeTransport>,
-    others: Vec<Contact<QuicAddress>>,
+    others: Vec<Contact<NodeAddress>>,
     _transports: Vec<MemoryTransport>,
 }
 
@@ -268,7 +268,7 @@ fn enough_uncontacted_nodes_are_left_or_the_check_is_skipped() {
 fn contacts_in_other_address_groups_come_first_and_then_other_hosts() {
     let contact = |n: u8, address: &str| {
         let socket: SocketAddr = address.parse().unwrap();
-        Contact::new(key(n).node_id(), QuicAddress::from(socket))
+        Contact::new(key(n).node_id(), NodeAddress::from(socket))
     };
     let dialled = [contact(1, "20.0.0.1:1")];
     let known = vec![
