@@ -271,7 +271,7 @@ fn pin_add_fails_for_a_file_that_is_missing_or_too_large_and_for_a_record() {
     let dir = tempfile::tempdir().unwrap();
     let holder = Daemon::with_data(&dir.path().join("holder"), None);
     let [(large, _), (small, _)] = [400_000, 50_000].map(|size| put(&holder, &noise(8, size), &[]));
-    let record = text(&holder.run(&["record", "put", "--json", "state"]).json()["key"]);
+    let record = text(&holder.run(&["record", "put", "--json", "state", ""]).json()["key"]);
     let laptop = Daemon::start_in(
         &dir.path().join("laptop"),
         &["--mode=client", "--max-storage=100kB", &holder.bootstrap()],

@@ -146,7 +146,7 @@ async fn explain_label(client: &Client, label: String, failure: Failure) -> Fail
 
 /// Names and the keys of pairs look alike. If no name was found, this says that the pair exists.
 async fn explain_pair(client: &Client, key: &str, failure: Failure) -> Failure {
-    if failure.code() != Some(Code::NotFound) {
+    if !matches!(failure.code(), Some(Code::NotFound | Code::NoPeers)) {
         return failure;
     }
     let request = client.get(format!("/v1/kv/{}", segment(key)));
