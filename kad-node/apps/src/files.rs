@@ -65,6 +65,12 @@ pub mod directory;
 mod download;
 mod encryption;
 mod error;
+#[cfg(any(test, fuzzing))]
+#[cfg_attr(
+    fuzzing,
+    allow(dead_code, reason = "only the unit tests use all faults")
+)]
+mod faulty;
 mod fetcher;
 #[cfg(fuzzing)]
 pub mod fuzzing;

@@ -9,10 +9,6 @@
 //! A fuzzer cannot compute hashes, so an index node names an earlier record by a placeholder: 31
 //! bytes of `#` and the number of the record.
 
-#[allow(dead_code, reason = "the unit tests use the other faults")]
-#[path = "tests/faulty.rs"]
-mod faulty;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +18,8 @@ use kad_core::record::{Content, immutable_key};
 use kad_core::routing::ID_BYTES;
 use zeroize::Zeroizing;
 
-use self::faulty::Map;
 use super::encryption::{Cipher, SaltedSecret, Secret, TAG_BYTES};
+use super::faulty::Map;
 use super::tree::SizeLimits;
 use super::{
     ErasureCode, GetFileOptions, OpenFile, Plan, Progress, PutFileOptions, Reference, get, put,

@@ -2,7 +2,6 @@
 
 mod defaults;
 mod encrypted;
-mod faulty;
 mod lifetimes;
 mod parity;
 mod pinned;
@@ -21,8 +20,8 @@ use kad_core::{ErrorChain, Key};
 use proptest::prelude::*;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use self::faulty::Map;
 use super::download::Root;
+use super::faulty::Map;
 use super::fetcher::Maintenance;
 use super::tree::shape::tests::limits;
 use super::{

@@ -7,8 +7,8 @@ use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep};
 
-use super::faulty::Map;
 use super::{CHUNK, Pipe, chunk_key, contents, plain, plan, store};
+use crate::files::faulty::Map;
 use crate::files::tree::shape::tests::limits;
 use crate::files::{CHUNK_ATTEMPTS, ErasureCode, Plan, PutFileError, PutFileOptions, put};
 
