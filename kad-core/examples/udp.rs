@@ -90,7 +90,7 @@ impl Node {
     }
 }
 
-pub(crate) fn main() -> Result<()> {
+fn main() -> Result<()> {
     let mut peers = Vec::new();
     for secret in 0..8 {
         let node = Node::start(secret, &peers)?;
@@ -125,4 +125,9 @@ pub(crate) fn main() -> Result<()> {
         event => return Err(format!("not read: {event:?}").into()),
     }
     Ok(())
+}
+
+#[test]
+fn nodes_over_udp_join_store_and_read() {
+    main().unwrap();
 }

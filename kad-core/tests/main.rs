@@ -3,8 +3,6 @@
 
 #[cfg(feature = "wire")]
 mod endpoint;
-#[cfg(all(feature = "std", feature = "wire"))]
-mod examples;
 mod machine;
 mod memory;
 mod network;

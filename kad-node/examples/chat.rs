@@ -89,7 +89,7 @@ impl Participant {
 }
 
 #[tokio::main]
-pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> Result<(), Box<dyn Error>> {
     let ada = Participant::join("Ada", None).await?;
     let first = Peer::from(ada.node.local().address.sockets()[0]);
     let ben = Participant::join("Ben", Some(first.clone())).await?;
@@ -124,4 +124,9 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
         one.node.shutdown().await?;
     }
     Ok(())
+}
+
+#[test]
+fn three_nodes_chat() {
+    main().unwrap();
 }

@@ -53,7 +53,7 @@ async fn call(
 }
 
 #[tokio::main]
-pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> Result<(), Box<dyn Error>> {
     let here = "127.0.0.1:0".parse()?;
     let protocol = Protocol::new("shouting/1")?;
     let first = Node::builder().listen(here).spawn().await?;
@@ -91,4 +91,9 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     println!("{answers:?}");
     assert_eq!(answers, ["HELLO", "HELLO"]);
     Ok(())
+}
+
+#[test]
+fn a_client_finds_workers_by_topic_and_calls_them() {
+    main().unwrap();
 }

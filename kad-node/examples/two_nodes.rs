@@ -7,7 +7,7 @@
 use kad_node::{Node, PutOptions, WireAddress};
 
 #[tokio::main]
-pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let here = "127.0.0.1:0".parse()?;
     let ada = Node::builder().listen(here).spawn().await?;
     let there = ada.local().address.sockets()[0];
@@ -25,4 +25,9 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     ben.shutdown().await?;
     ada.shutdown().await?;
     Ok(())
+}
+
+#[test]
+fn two_nodes_exchange_a_value() {
+    main().unwrap();
 }

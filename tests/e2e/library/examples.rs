@@ -1,15 +1,9 @@
-//! Runs the examples.
+//! Runs the examples that need Unix, or that share their types with further tests.
 
 #![allow(clippy::print_stdout)] // They print.
 
-#[path = "../../../kad-node/examples/chat.rs"]
-mod chat;
-#[path = "../../../kad-node/examples/discovery.rs"]
-mod discovery;
 #[path = "../../../kad-node/examples/sqlite.rs"]
 mod sqlite;
-#[path = "../../../kad-node/examples/two_nodes.rs"]
-mod two_nodes;
 #[path = "../../../kad-node/examples/unix_datagrams.rs"]
 mod unix_datagrams;
 
@@ -21,23 +15,8 @@ use kad_store::{Limits, Scan, Store};
 use self::sqlite::SqliteBackend;
 
 #[test]
-fn two_nodes_exchange_a_value() {
-    two_nodes::main().unwrap();
-}
-
-#[test]
-fn a_client_finds_workers_by_topic_and_calls_them() {
-    discovery::main().unwrap();
-}
-
-#[test]
 fn nodes_store_and_connect_over_a_medium_other_than_udp() {
     unix_datagrams::main().unwrap();
-}
-
-#[test]
-fn three_nodes_chat() {
-    chat::main().unwrap();
 }
 
 #[test]
