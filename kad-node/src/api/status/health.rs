@@ -200,7 +200,7 @@ impl Api {
                 "start or add nodes that hold copies, or raise their --max-storage; 'kad-node file pin \
                  ls' shows the copies of each file"
             }
-            _ => "'kad-node pin ls' shows the state of each pin",
+            _ => "'kad-node file pin ls' shows the state of each pin",
         }
     }
 }
