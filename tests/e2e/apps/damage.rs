@@ -13,14 +13,14 @@ use std::time::Duration;
 use kad_core::{Key, Keypair, Kind, UnixTime};
 use kad_net::memory::{Conditions, Network};
 use kad_node::files::PutFileOptions;
-use kad_node::{AppNode, Apps};
-use kad_node::{DenyList, Node, PutOptions, testing};
+use kad_node::AppNode;
+use kad_node::{DenyList, PutOptions, testing};
 use kad_store::{
     Backend, Limits, MemoryBackend, RedbBackend, RedbConfig, SCRUB_PERIOD, Store, StoreError, Table,
 };
 use kad_test_support::observed::{self, Call, Observed};
 
-use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::{StartApp as _, app, with_apps};
 use crate::support::{HOUR, eventually, with_k};
 
 /// Also the number of nodes, so that each holds every record.
@@ -66,7 +66,7 @@ async fn node(network: &Network, n: u8, backend: impl Backend, repair: Duration)
     if n > 1 {
         node.joined().await.unwrap();
     }
-    node
+    app(node)
 }
 
 /// Three nodes with working stores.

@@ -15,7 +15,7 @@ use kad_node::{Content, HealthState, Key, Keypair, Node};
 use kad_store::{Backend as _, Change, Commit, Table};
 
 use super::pins::Counting;
-use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::StartApp as _;
 use crate::support::members::authority;
 use crate::support::{CHUNK, HOUR, MINUTE, eventually_within, noise};
 

@@ -9,12 +9,11 @@ use kad_core::Kind;
 use kad_core::record::{Content, immutable_key};
 use kad_net::WireAddress;
 use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions};
-use kad_node::{AppNode, Apps};
 use kad_node::{
     Builder, Decision, Entry, ModePolicy, NetworkKind, PutOptions, RecordOrigin, Validator, testing,
 };
 
-use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::{SpawnApp as _, StartApp as _, with_apps};
 use crate::support::{eventually, noise, with_k};
 
 /// Refuses all records while its flag is set.

@@ -13,12 +13,11 @@ use std::{panic, thread};
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::{PinError, PinFilter};
 use kad_node::testing::{self, Network};
-use kad_node::{AppNode, Apps};
 use kad_node::{Content, Key, Kind, UnixTime};
 
 use super::family::{DAY, LAPTOP, MAX_STORAGE, Machine, docs, pass, start_all};
 use super::pins::Counting;
-use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::app;
 use crate::support::apps::{pins, read};
 use crate::support::members::authority;
 use crate::support::{CHUNK, HOUR, MINUTE};
@@ -248,7 +247,7 @@ impl History {
                 let restart = self
                     .network
                     .restart_with(&machine.node, |builder| builder.store(image));
-                machine.node = restart.await.unwrap();
+                machine.node = app(restart.await.unwrap());
                 return;
             }
             (8 | 9, _) if self.disturbances.is_empty() => {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use kad_node::members::{MemberError, MemberOptions};
-use kad_node::{AppNode, Apps};
+use kad_node::Apps;
 use kad_node::{ConnectionError, Node, Protocol, PutOptions, testing};
 use tokio::time::timeout;
 
-use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::StartApp as _;
 use crate::support::members::{authority, join_file, network};
 use crate::support::{MINUTE, copies, has_contact};
 
@@ -63,7 +63,7 @@ fn members_refuse_strangers_and_a_revoked_member_on_another_transport() {
         }
         network.sleep(MINUTE).await;
         assert_eq!(nodes[0].members().list().await.unwrap().len(), 4);
-        let stranger = network.start_app(Node::builder()).await.unwrap();
+        let stranger = network.start(Node::builder()).await.unwrap();
         assert!(stranger.ping(nodes[0].local().clone()).await.is_err());
         assert!(nodes[0].ping(stranger.local().clone()).await.is_err());
 

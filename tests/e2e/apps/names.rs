@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use kad_core::{Key, Keypair};
 use kad_node::MutableOptions;
-use kad_node::Node;
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::{PinError, PinState, Version};
 use kad_node::testing::{self};
-use kad_node::{AppNode, Apps};
+use kad_node::AppNode;
 use kad_store::MemoryBackend;
 
-use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::StartApp as _;
 use crate::support::apps::{client, pins, read, server};
 use crate::support::{CHUNK, eventually, noise};
 

@@ -6,12 +6,12 @@ use kad_node::files::pins::{Pin, PinError, PinFilter, PinState};
 use kad_node::files::{DEFAULT_UNDO_PERIOD, PutFileOptions};
 use kad_node::members::{MemberError, MemberOptions};
 use kad_node::testing;
-use kad_node::{AppNode, Apps};
+use kad_node::Apps;
 
 use super::family::{
     DAY, LAPTOP, MAX_STORAGE, Machine, content, docs, docs_of, family, pass, wait_until_healthy,
 };
-use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::StartApp as _;
 use crate::support::apps::{client, pins, read, server};
 use crate::support::members::authority;
 use crate::support::{CHUNK, HOUR, MINUTE, eventually, noise};

@@ -6,10 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures::{StreamExt as _, TryStreamExt as _};
 use kad_node::files::{GetFileError, Parity, PutFileOptions};
 use kad_node::testing;
-use kad_node::{AppNode, Apps};
 
 use super::pins::{Counting, put_expiring};
-use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::StartApp as _;
 use crate::support::apps::{client, read, server};
 use crate::support::{CHUNK, noise};
 

@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use kad_node::unstable::Internals;
 use kad_node::services::{
     Naming, Service, ServiceError, ServiceState, Target, Tunnel, TunnelError,
 };
-use kad_node::{AppNode, Apps};
-use kad_node::{Node, topic_key};
+use kad_node::AppNode;
+use kad_node::topic_key;
 use kad_test_support::{eventually, soon};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::SpawnApp as _;
 use crate::support::members::{authority, builder, join_file, network};
 
 async fn web() -> (Service, TcpListener) {
@@ -171,13 +172,10 @@ async fn callers_of_a_shared_service_skip_providers_that_are_down_or_dead() {
     assert_ne!(connect(&down, "web").await.unwrap().peer(), down.id());
     assert_eq!(laptop.services().list().await.unwrap().len(), 3);
     let first = connect(&laptop, "web").await.unwrap().peer();
-    assert!(
-        providers
+    let provider = providers
             .iter()
-            .find(|node| node.id() == first)
-            .unwrap()
-            .blackhole()
-    );
+            .find(|node| node.id() == first);
+assert!(Internals::of(provider.unwrap()).blackhole());
     assert!(echoes(&mut connect(&laptop, "web").await.unwrap()).await);
 }
 
@@ -276,7 +274,7 @@ async fn a_second_process_with_a_key_is_refused_unless_the_first_has_died() {
     copy.shutdown().await.unwrap();
     assert!(echoes(&mut session).await && !nodes[1].has_duplicate_key());
 
-    assert!(nodes[1].blackhole());
+    assert!(Internals::of(&nodes[1]).blackhole());
     let restarted = again().await;
     restarted.joined().await.unwrap();
     assert!(

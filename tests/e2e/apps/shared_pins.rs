@@ -4,20 +4,21 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use kad_node::unstable::Internals;
 use kad_core::record::immutable_key;
 use kad_node::files::pins::{PinError, PinFilter, PinProblem, PinState};
 use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, Name, PutFileOptions};
 use kad_node::members::{AdoptionError, JoinFile};
-use kad_node::{AppNode, Apps};
+use kad_node::AppNode;
 use kad_node::{
-    AppNode, Builder, Content, DenyList, HealthState, Key, Keypair, Kind, Problem, SpawnError,
+    Builder, Content, DenyList, HealthState, Key, Keypair, Kind, Problem, SpawnError,
     WireAddress as _,
 };
 use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::support::apps::on_loopback;
-use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::SpawnApp as _;
 use crate::support::members;
 use crate::support::{CHUNK, eventually, noise};
 
@@ -152,7 +153,7 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
     let mut machines = Machines::new(LIFETIME);
     machines.waits_for_slow_members = true;
     let large = noise(0, 70 * CHUNK);
-    let nodes = machines.start_app(["a", "b", "c", "d", "e"], &[]).await;
+    let nodes = machines.start(["a", "b", "c", "d", "e"], &[]).await;
     let file = put(&nodes[0], "large", &large).await;
     let version = put_version(&nodes[0], None, 1).await;
     let expiring = nodes[0]
@@ -164,7 +165,7 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
     for chunk in large.chunks(CHUNK) {
         let key = immutable_key(Content::CHUNK, chunk);
         let author = nodes[0].id();
-        let mut ids = nodes.each_ref().map(AppNode::id);
+        let mut ids = nodes.each_ref().map(|node| node.id());
         ids.sort_by_key(|id| id.distance(key));
         // A write sends three copies to other members, and keeps a fourth if its node is a holder.
         let due = if ids[..3].contains(&author) {
@@ -186,7 +187,7 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
     sleep(LIFETIME).await;
 
     machines.waits_for_slow_members = false;
-    let nodes = machines.start_app(["c", "d", "e", "laptop"], &[]).await;
+    let nodes = machines.start(["c", "d", "e", "laptop"], &[]).await;
     let laptop = &nodes[3];
     assert_eq!(laptop.names().resolve(&docs()).await.unwrap().key, version);
     eventually("the file is readable", async || {
@@ -204,7 +205,7 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
 #[tokio::test(flavor = "multi_thread")]
 async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
     let machines = Machines::new(LIFETIME);
-    let [a, b] = machines.start_app(["a", "b"], &[]).await;
+    let [a, b] = machines.start(["a", "b"], &[]).await;
     let removed = put(&a, "removed", &content(0)).await;
     let contested = put(&a, "contested", &content(1)).await;
     put_version(&a, None, 2).await;
@@ -216,7 +217,7 @@ async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
     let version_of_b = put_version(&b, Some(1), 4).await;
     stop([b]).await;
 
-    let [a] = machines.start_app(["a"], &[]).await;
+    let [a] = machines.start(["a"], &[]).await;
     for key in [removed, contested] {
         a.pins().remove(key, None).await.unwrap();
     }
@@ -227,7 +228,7 @@ async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
     .await;
 
     let [b, c] = machines
-        .start_app(["b", "c"], std::slice::from_ref(&a))
+        .start(["b", "c"], std::slice::from_ref(&a))
         .await;
     let nodes = [a, b, c];
     wait_until_healthy(&nodes).await;
@@ -258,7 +259,7 @@ async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
 #[tokio::test(flavor = "multi_thread")]
 async fn any_member_watches_a_name_that_its_owner_changes_removes_and_restores() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let [a, b, laptop] = machines.start_app(["a", "b", "laptop"], &[]).await;
+    let [a, b, laptop] = machines.start(["a", "b", "laptop"], &[]).await;
     let changes = laptop.names().watch(&docs()).unwrap();
     let mut changes =
         changes.map(|change| change.unwrap().map(|version| (version.seq, version.key)));
@@ -304,7 +305,7 @@ async fn any_member_watches_a_name_that_its_owner_changes_removes_and_restores()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_of_members_keeps_all_versions_until_they_are_pruned() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let [a] = machines.start_app(["a"], &[]).await;
+    let [a] = machines.start(["a"], &[]).await;
     let mut versions = vec![put_version(&a, Some(1), 0).await];
     for seed in 1..5 {
         versions.push(put_version(&a, None, seed).await);
@@ -320,7 +321,7 @@ async fn a_name_of_members_keeps_all_versions_until_they_are_pruned() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_full_copies_reads_them_without_peers() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let [a, laptop] = machines.start_app(["a", "laptop"], &[]).await;
+    let [a, laptop] = machines.start(["a", "laptop"], &[]).await;
     let pins = laptop.pins().local(true);
     let names = laptop.names().local(true);
     let own = pins
@@ -386,7 +387,7 @@ async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() 
     stop([b]).await;
     a.forget(gone).await.unwrap();
 
-    let is_lost = |problem: &Problem<_>| {
+    let is_lost = |problem: &Problem| {
         matches!(
                     problem.downcast_ref(),
         Some(PinProblem::Unreadable(files)) if files.first[0].key == file
@@ -405,7 +406,7 @@ async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_with_parity_is_incomplete_while_a_restored_chunk_cannot_be_stored() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let [a] = machines.start_app(["a"], &[]).await;
+    let [a] = machines.start(["a"], &[]).await;
     let options = options().parity(ErasureCode::new(3, 2).unwrap());
     let file = a
         .pins()
@@ -444,11 +445,11 @@ async fn a_joining_node_brings_its_pins_and_replaces_no_name_of_the_network() {
     let older = put_version(&before, None, 1).await;
     let newer = put_version(&before, None, 2).await;
     stop([before]).await;
-    let [a] = machines.start_app(["a"], &[]).await;
+    let [a] = machines.start(["a"], &[]).await;
     // A common older version must not let the joining node take over the name.
     let of_network = put_version(&a, None, 1).await;
 
-    let [b] = machines.start_app(["b"], std::slice::from_ref(&a)).await;
+    let [b] = machines.start(["b"], std::slice::from_ref(&a)).await;
     eventually("the pins arrive", async || {
         pinned(&a).await == [file, older, newer, of_network].into()
     })
@@ -487,7 +488,7 @@ async fn a_new_member_that_has_reached_no_member_acknowledges_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_begins_to_store_retains_earlier_pins() {
     let machines = Machines::new(LIFETIME);
-    let a = machines.start_app(["a"], &[]).await;
+    let a = machines.start(["a"], &[]).await;
     let b = machines
         .builder("b", &a)
         .stores(false)
@@ -502,7 +503,7 @@ async fn a_member_that_begins_to_store_retains_earlier_pins() {
     .await;
     stop([b]).await;
 
-    let b = machines.start_app(["b"], &a).await;
+    let b = machines.start(["b"], &a).await;
     wait_until_healthy(&b).await;
     stop(a).await;
     sleep(LIFETIME).await;
@@ -512,7 +513,7 @@ async fn a_member_that_begins_to_store_retains_earlier_pins() {
 #[tokio::test(flavor = "multi_thread")]
 async fn removing_a_name_ends_its_full_copies() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let [a, laptop] = machines.start_app(["a", "laptop"], &[]).await;
+    let [a, laptop] = machines.start(["a", "laptop"], &[]).await;
     put_version(&a, None, 0).await;
     let names = laptop.names().local(true);
     names.follow(&docs(), None, |_| ()).await.unwrap();
@@ -554,7 +555,7 @@ async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows()
     let publisher = other.id();
     stop([before, other]).await;
 
-    let [a] = machines.start_app(["a"], &[]).await;
+    let [a] = machines.start(["a"], &[]).await;
     for name in own {
         let version = a.names().resolve(&name).await.unwrap();
         assert_eq!(read(&a, version.key).await.unwrap(), b"own", "{name}");
@@ -567,7 +568,7 @@ async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows()
 #[tokio::test(flavor = "multi_thread")]
 async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let [a] = machines.start_app(["a"], &[]).await;
+    let [a] = machines.start(["a"], &[]).await;
     let version = put_version(&a, None, 0).await;
     stop([a]).await;
     let reassign = |builder: Builder| {
@@ -619,16 +620,16 @@ async fn a_joining_node_is_healthy_only_once_another_member_has_its_names() {
     let before = before.spawn_app().await.unwrap();
     let version = put_version(&before, None, 0).await;
     stop([before]).await;
-    let [a, b] = machines.start_app(["a", "b"], &[]).await;
+    let [a, b] = machines.start(["a", "b"], &[]).await;
     wait_until_healthy(std::slice::from_ref(&b)).await;
-    assert!(b.blackhole());
+    assert!(Internals::of(&b).blackhole());
     assert_eq!(pinned(&a).await, [version].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_counts_the_copies_of_a_pin_that_it_has_not_fetched_yet() {
     let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
-    let a = machines.start_app(["a"], &[]).await;
+    let a = machines.start(["a"], &[]).await;
     let file = put(&a[0], "new", &content(0)).await;
     let laptop = machines.builder("laptop", &a).spawn_app().await.unwrap();
     let copies = laptop.pins().copies(PinFilter::Key(file)).await.unwrap();

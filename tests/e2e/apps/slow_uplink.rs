@@ -1,11 +1,10 @@
 //! A node behind a slow uplink stores as reliably as any other.
 
-use crate::support::apps::{SpawnApp as _, StartApp as _, app, with_apps};
+use crate::support::apps::{StartApp as _, app, with_apps};
 use std::time::Duration;
 
 use kad_net::access_link::AccessLink;
 use kad_node::files::PutFileOptions;
-use kad_node::{AppNode, Apps};
 use kad_node::{ModePolicy, Node, PutOptions, testing};
 
 /// Nodes on fast links.
@@ -18,7 +17,7 @@ fn a_file_reaches_all_holders_over_a_slow_uplink_without_timeouts() {
         network.start_apps(HOLDERS, builder.clone()).await.unwrap();
         let client = network
             .start_behind(builder.mode(ModePolicy::Client), AccessLink::ADSL)
-            .await
+            .await.map(app)
             .unwrap();
         let before = client.stats().await.unwrap().core;
 

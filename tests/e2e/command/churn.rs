@@ -13,8 +13,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use kad_core::{Key, Keypair};
-use kad_net::quic::NodeAddress;
-use kad_node::Node;
+use kad_node::{AppNode, Node};
 use kad_node::files::{GetFileOptions, PutFileOptions};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -179,7 +178,7 @@ fn content(number: u64) -> Vec<u8> {
 }
 
 /// Stores a file. Returns its key if enough replicas were acknowledged.
-async fn put(node: &Node, number: u64) -> Option<Key> {
+async fn put(node: &AppNode, number: u64) -> Option<Key> {
     let options = PutFileOptions::default();
     let stored = node
         .files()
@@ -188,7 +187,7 @@ async fn put(node: &Node, number: u64) -> Option<Key> {
     stored.ok().map(|stored| stored.key)
 }
 
-async fn reads_back(node: &Node, number: u64, key: Key) -> bool {
+async fn reads_back(node: &AppNode, number: u64, key: Key) -> bool {
     let mut bytes = Vec::new();
     let got = node
         .files()
@@ -216,7 +215,7 @@ impl MutableRecord {
     }
 
     /// Reads it through all clients until they agree, and returns violated guarantees.
-    async fn check_final_state(&self, nodes: &[Node]) {
+    async fn check_final_state(&self, nodes: &[AppNode]) {
         let clients: Vec<_> = (10..)
             .zip(nodes)
             .map(|(number, node)| self.client(number, node))

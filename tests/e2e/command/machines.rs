@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kad_node::{AppNode, Apps};
 use kad_node::{Key, Kind, ModePolicy, Node, Parameters, Peer, UnixTime};
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -333,20 +334,20 @@ impl Machines {
     }
 
     /// A new node in client mode that has joined the network.
-    pub(crate) async fn client(&self) -> Node {
+    pub(crate) async fn client(&self) -> AppNode {
         let mut builder = Node::builder()
             .parameters(self.parameters)
             .mode(ModePolicy::Client);
         for address in self.bootstrap_addresses() {
             builder = builder.bootstrap(address.parse::<Peer>().unwrap());
         }
-        let node = builder.spawn().await.unwrap();
+        let node = Apps::new().spawn(builder).await.unwrap();
         let joined = tokio::time::timeout(DEADLINE, node.joined()).await;
         joined.unwrap().unwrap();
         node
     }
 
-    pub(crate) fn with_client<T>(&self, read: impl AsyncFnOnce(&Node) -> T) -> T {
+    pub(crate) fn with_client<T>(&self, read: impl AsyncFnOnce(&AppNode) -> T) -> T {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let node = self.client().await;
             let result = read(&node).await;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kad_node::unstable::Internals;
 use kad_core::Contact;
 use kad_net::WireAddress as _;
 use kad_node::{Node, PutOptions};
@@ -95,7 +96,7 @@ async fn datagrams_after(silenced: bool, end: End) -> u64 {
     );
 
     // All tasks run on this thread, so none of them is sending now.
-    assert!(!silenced || killed.blackhole());
+    assert!(!silenced || Internals::of(&killed).blackhole());
     let before = proxy.sent_by_now().await;
     if silenced {
         // Both nodes still try to send.
