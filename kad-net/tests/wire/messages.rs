@@ -14,10 +14,9 @@ use kad_core::{
     Announcement, Contact, Duration, Key, KeyValueVersion, Keypair, Kind, MutableVersion, NodeId,
     Record, RecordError, RecordType as _, Subkey, UnixTime, Verdict,
 };
-use proptest::array;
 use proptest::collection::vec;
-use proptest::option;
 use proptest::prelude::*;
+use proptest::{array, option};
 
 pub(crate) use super::network::{NOW, Sockets, Tags, codec, rules};
 use super::variants::any_variant;

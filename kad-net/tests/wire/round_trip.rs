@@ -1,9 +1,8 @@
 //! What is encoded is decoded again, and stays within a frame.
 
-use kad_core::Subkey;
 use kad_core::protocol::{Found, MAX_CLOSER, MAX_RECORDS, Request, Response, StoreEntry};
 use kad_core::record::{MAX_RECORD, MAX_VALUE};
-use kad_core::{Contact, Kind, NodeId, Record, Verdict};
+use kad_core::{Contact, Kind, NodeId, Record, Subkey, Verdict};
 use kad_net::MAX_FRAME;
 use kad_net::wire::{Codec, EncodeError, IncomingRequest, Scope};
 use proptest::prelude::*;

@@ -63,9 +63,8 @@ pub use self::target::Target;
 pub use self::tunnel::Tunnel;
 use crate::AppNode;
 use crate::table::Table;
-use kad_dht::Node;
-use kad_dht::NodeError;
 use kad_dht::unstable::{Application, StoreHooks};
+use kad_dht::{Node, NodeError};
 
 /// The most services of one node: half of the listeners of its transport.
 pub const MAX_SERVICES: usize = 128;

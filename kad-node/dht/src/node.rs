@@ -39,8 +39,6 @@ use kad_core::{
     Command, Config, Contact, Event, Kademlia, Key, Keypair, NetworkId, NetworkKind, NodeId,
     Parameters, Rules, Stats, UnixTime,
 };
-use parking_lot::Mutex;
-
 use kad_net::admission::Gate;
 use kad_net::nat::reachability::Mode;
 use kad_net::peer_record::PeerRecord;
@@ -48,6 +46,7 @@ use kad_net::quic::{NodeAddress, QuicTransport};
 use kad_net::wire::{Codec, Scope};
 use kad_net::{BoxFuture, Transport as _, TransportStats};
 use kad_store::{Reader, StoreError};
+use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tokio::sync::watch::Receiver;
 use tokio::time::Instant;

@@ -1,6 +1,5 @@
 //! Addresses of bootstrap nodes as users write them: `[ID@]HOST:PORT`.
 
-use crate::transport::NodeTransport;
 use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -12,6 +11,8 @@ use kad_core::{Contact, ErrorChain, NodeId};
 use kad_net::quic::NodeAddress;
 use kad_net::{Transport, TransportError as _, WireAddress as _};
 use tokio::time::timeout;
+
+use crate::transport::NodeTransport;
 
 /// The number of addresses of one host name that are tried.
 const MAX_ADDRESSES: usize = 8;

@@ -18,10 +18,9 @@ use tokio::time::sleep;
 
 use crate::SpawnError;
 use crate::api::types::Code;
-use crate::cli::daemon;
 use crate::cli::external_store::RECORDS_FILE;
 use crate::cli::failure::Failure;
-use crate::cli::system_service;
+use crate::cli::{daemon, system_service};
 use crate::unstable::atomic_file::{self, Existing};
 
 const SOCKET: &str = "api.sock";

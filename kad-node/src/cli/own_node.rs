@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use kad_core::Keypair;
 
-use crate::SpawnError;
 use crate::api::types::Code;
 use crate::cli::config::Settings;
 use crate::cli::failure::Failure;
 use crate::cli::key::client_key;
 use crate::cli::progress::Progress;
 use crate::cli::signals::Signals;
-use crate::{AppNode, Builder, Mdns, Mode, ModePolicy};
+use crate::{AppNode, Builder, Mdns, Mode, ModePolicy, SpawnError};
 
 /// Limit on the shutdown of a node. Peers are notified at once; the rest only waits for unanswered
 /// dials.

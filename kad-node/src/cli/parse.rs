@@ -5,8 +5,7 @@ use std::num::NonZeroU64;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
-use kad_core::Key;
-use kad_core::UnixTime;
+use kad_core::{Key, UnixTime};
 
 use crate::Scope;
 use crate::api::types::Timestamp;

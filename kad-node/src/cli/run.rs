@@ -29,17 +29,15 @@ use self::shutdown::shut_down;
 use crate::api::types::Code;
 use crate::api::{Api, ApiOptions, STANDALONE_HINT, serve};
 use crate::cli::config::Settings;
-use crate::cli::daemon;
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::external_store::{self, ExternalStore};
 use crate::cli::failure::Failure;
 use crate::cli::key::client_key;
 use crate::cli::log::Log;
-use crate::cli::member;
 use crate::cli::output::{CommandResult, Output};
-use crate::cli::own_node;
 use crate::cli::saved_settings::{self, SavedSettings};
 use crate::cli::signals::{Signals, catch_signal};
+use crate::cli::{daemon, member, own_node};
 use crate::{AppNode, Backend, DenyList, JoinError, SpawnError};
 
 /// Open files for four listeners with 2,048 connections each, the store and tunnels. macOS allows

@@ -1,7 +1,6 @@
 //! The signals that end a command.
 
-use futures::future::OptionFuture;
-use futures::future::{FutureExt as _, LocalBoxFuture};
+use futures::future::{FutureExt as _, LocalBoxFuture, OptionFuture};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::cli::failure::Failure;

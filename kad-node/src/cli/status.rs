@@ -9,13 +9,12 @@ use tokio::time::{sleep, timeout};
 use crate::api::types::{Alive, Code, HealthState, NetworkKind, Peers, Status, Storage};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
-use crate::cli::daemon;
 use crate::cli::failure::{EXIT_FAILURE, Failure};
 use crate::cli::format::{self, Columns, counted};
-use crate::cli::member;
 use crate::cli::output::{CommandResult, Output, notice};
 use crate::cli::progress::NOTICE_INTERVAL;
 use crate::cli::session::running_node;
+use crate::cli::{daemon, member};
 
 /// A running node answers `--alive` from memory.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,8 +13,7 @@ use std::time::Duration;
 use kad_core::{Key, Keypair, Kind, UnixTime};
 use kad_net::memory::{Conditions, Network};
 use kad_node::files::PutFileOptions;
-use kad_node::AppNode;
-use kad_node::{DenyList, PutOptions, testing};
+use kad_node::{AppNode, DenyList, PutOptions, testing};
 use kad_store::{
     Backend, Limits, MemoryBackend, RedbBackend, RedbConfig, SCRUB_PERIOD, Store, StoreError, Table,
 };

@@ -10,8 +10,7 @@ use kad_node::files::pins::{Pin, PinError, PinFilter, Version};
 use kad_node::files::{Name, PutFileOptions, StoredFile};
 use kad_node::members::{JoinFile, MemberName, MemberOptions};
 use kad_node::testing::Network;
-use kad_node::{AppNode, Apps};
-use kad_node::{Content, HealthState, Key, Keypair, Node};
+use kad_node::{AppNode, Apps, Content, HealthState, Key, Keypair, Node};
 use kad_store::{Backend as _, Change, Commit, Table};
 
 use super::pins::Counting;

@@ -17,8 +17,7 @@ use kad_node::{Content, Key, Kind, UnixTime};
 
 use super::family::{DAY, LAPTOP, MAX_STORAGE, Machine, docs, pass, start_all};
 use super::pins::Counting;
-use crate::support::apps::app;
-use crate::support::apps::{pins, read};
+use crate::support::apps::{app, pins, read};
 use crate::support::members::authority;
 use crate::support::{CHUNK, HOUR, MINUTE};
 

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use kad_node::members::{MemberError, MemberOptions};
-use kad_node::Apps;
-use kad_node::{ConnectionError, Node, Protocol, PutOptions, testing};
+use kad_node::{Apps, ConnectionError, Node, Protocol, PutOptions, testing};
 use tokio::time::timeout;
 
 use crate::support::apps::StartApp as _;

@@ -4,15 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::{Key, Keypair};
-use kad_node::MutableOptions;
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::{PinError, PinState, Version};
 use kad_node::testing::{self};
-use kad_node::AppNode;
+use kad_node::{AppNode, MutableOptions};
 use kad_store::MemoryBackend;
 
-use crate::support::apps::StartApp as _;
-use crate::support::apps::{client, pins, read, server};
+use crate::support::apps::{StartApp as _, client, pins, read, server};
 use crate::support::{CHUNK, eventually, noise};
 
 async fn publish(node: &AppNode, keep: Option<u16>, seed: u8) -> Result<Version, PinError> {

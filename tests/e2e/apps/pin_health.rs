@@ -7,12 +7,10 @@ use kad_node::files::pins::{FileCopies, PinFilter, PinProblem};
 use kad_node::files::{ErasureCode, PutFileOptions};
 use kad_node::members::MemberError;
 use kad_node::testing::{self};
-use kad_node::AppNode;
-use kad_node::{Key, Node};
+use kad_node::{AppNode, Key, Node};
 
 use super::family::{LAPTOP, Machine, content, family, wait_until_healthy};
-use crate::support::apps::read;
-use crate::support::apps::{StartApp as _, with_apps};
+use crate::support::apps::{StartApp as _, read, with_apps};
 use crate::support::members::authority;
 use crate::support::{CHUNK, MINUTE, noise};
 

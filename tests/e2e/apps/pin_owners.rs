@@ -5,14 +5,12 @@ use std::collections::BTreeSet;
 use kad_node::files::pins::{Pin, PinError, PinFilter, PinState};
 use kad_node::files::{DEFAULT_UNDO_PERIOD, PutFileOptions};
 use kad_node::members::{MemberError, MemberOptions};
-use kad_node::testing;
-use kad_node::Apps;
+use kad_node::{Apps, testing};
 
 use super::family::{
     DAY, LAPTOP, MAX_STORAGE, Machine, content, docs, docs_of, family, pass, wait_until_healthy,
 };
-use crate::support::apps::StartApp as _;
-use crate::support::apps::{client, pins, read, server};
+use crate::support::apps::{StartApp as _, client, pins, read, server};
 use crate::support::members::authority;
 use crate::support::{CHUNK, HOUR, MINUTE, eventually, noise};
 

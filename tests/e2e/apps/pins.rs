@@ -12,13 +12,11 @@ use kad_core::record::Content;
 use kad_node::files::pins::{PinError, PinFilter, PinKind, PinProblem, PinState};
 use kad_node::files::{DEFAULT_UNDO_PERIOD, GetFileError, PutFileOptions};
 use kad_node::testing::{self};
-use kad_node::AppNode;
-use kad_node::{MutableOptions, PutOptions};
+use kad_node::{AppNode, MutableOptions, PutOptions};
 use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
 use tokio::io::AsyncWriteExt as _;
 
-use crate::support::apps::StartApp as _;
-use crate::support::apps::{client, pins, read, server};
+use crate::support::apps::{StartApp as _, client, pins, read, server};
 use crate::support::{CHUNK, HOUR, eventually, noise};
 
 pub(super) async fn put_expiring(node: &AppNode, bytes: &[u8]) -> Key {

@@ -8,8 +8,7 @@ use kad_node::files::{GetFileError, Parity, PutFileOptions};
 use kad_node::testing;
 
 use super::pins::{Counting, put_expiring};
-use crate::support::apps::StartApp as _;
-use crate::support::apps::{client, read, server};
+use crate::support::apps::{StartApp as _, client, read, server};
 use crate::support::{CHUNK, noise};
 
 #[test]

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use kad_node::unstable::Internals;
 use kad_node::services::{
     Naming, Service, ServiceError, ServiceState, Target, Tunnel, TunnelError,
 };
-use kad_node::AppNode;
-use kad_node::topic_key;
+use kad_node::unstable::Internals;
+use kad_node::{AppNode, topic_key};
 use kad_test_support::{eventually, soon};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -172,10 +171,8 @@ async fn callers_of_a_shared_service_skip_providers_that_are_down_or_dead() {
     assert_ne!(connect(&down, "web").await.unwrap().peer(), down.id());
     assert_eq!(laptop.services().list().await.unwrap().len(), 3);
     let first = connect(&laptop, "web").await.unwrap().peer();
-    let provider = providers
-            .iter()
-            .find(|node| node.id() == first);
-assert!(Internals::of(provider.unwrap()).blackhole());
+    let provider = providers.iter().find(|node| node.id() == first);
+    assert!(Internals::of(provider.unwrap()).blackhole());
     assert!(echoes(&mut connect(&laptop, "web").await.unwrap()).await);
 }
 

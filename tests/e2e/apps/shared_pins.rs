@@ -4,23 +4,20 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use kad_node::unstable::Internals;
 use kad_core::record::immutable_key;
 use kad_node::files::pins::{PinError, PinFilter, PinProblem, PinState};
 use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, Name, PutFileOptions};
 use kad_node::members::{AdoptionError, JoinFile};
-use kad_node::AppNode;
+use kad_node::unstable::Internals;
 use kad_node::{
-    Builder, Content, DenyList, HealthState, Key, Keypair, Kind, Problem, SpawnError,
+    AppNode, Builder, Content, DenyList, HealthState, Key, Keypair, Kind, Problem, SpawnError,
     WireAddress as _,
 };
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use crate::support::apps::on_loopback;
-use crate::support::apps::SpawnApp as _;
-use crate::support::members;
-use crate::support::{CHUNK, eventually, noise};
+use crate::support::apps::{SpawnApp as _, on_loopback};
+use crate::support::{CHUNK, eventually, members, noise};
 
 /// The longest lifetime in the tests that outlast it.
 const LIFETIME: Duration = Duration::from_secs(12);
@@ -227,9 +224,7 @@ async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
     })
     .await;
 
-    let [b, c] = machines
-        .start(["b", "c"], std::slice::from_ref(&a))
-        .await;
+    let [b, c] = machines.start(["b", "c"], std::slice::from_ref(&a)).await;
     let nodes = [a, b, c];
     wait_until_healthy(&nodes).await;
     for node in &nodes {

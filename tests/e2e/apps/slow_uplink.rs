@@ -1,11 +1,12 @@
 //! A node behind a slow uplink stores as reliably as any other.
 
-use crate::support::apps::{StartApp as _, app, with_apps};
 use std::time::Duration;
 
 use kad_net::access_link::AccessLink;
 use kad_node::files::PutFileOptions;
 use kad_node::{ModePolicy, Node, PutOptions, testing};
+
+use crate::support::apps::{StartApp as _, app, with_apps};
 
 /// Nodes on fast links.
 const HOLDERS: usize = 9;
@@ -17,7 +18,8 @@ fn a_file_reaches_all_holders_over_a_slow_uplink_without_timeouts() {
         network.start_apps(HOLDERS, builder.clone()).await.unwrap();
         let client = network
             .start_behind(builder.mode(ModePolicy::Client), AccessLink::ADSL)
-            .await.map(app)
+            .await
+            .map(app)
             .unwrap();
         let before = client.stats().await.unwrap().core;
 

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use kad_core::{Key, Keypair};
-use kad_node::{AppNode, Node};
 use kad_node::files::{GetFileOptions, PutFileOptions};
+use kad_node::{AppNode, Node};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 

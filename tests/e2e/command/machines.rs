@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kad_node::{AppNode, Apps};
-use kad_node::{Key, Kind, ModePolicy, Node, Parameters, Peer, UnixTime};
+use kad_node::{AppNode, Apps, Key, Kind, ModePolicy, Node, Parameters, Peer, UnixTime};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 

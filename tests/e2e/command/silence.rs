@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kad_node::unstable::Internals;
 use kad_core::Contact;
 use kad_net::WireAddress as _;
+use kad_node::unstable::Internals;
 use kad_node::{Node, PutOptions};
 use kad_test_support::soon;
 use tokio::net::UdpSocket;

@@ -1,7 +1,6 @@
 //! Nodes in virtual time, and clients that write and read one record through them and record the
 //! history.
 
-use crate::support::socket;
 use std::sync::Arc;
 
 use futures::future::join_all;
@@ -12,6 +11,7 @@ use kad_store::store::PutRule;
 
 use crate::history::check::History;
 use crate::history::client::{Client, key_of};
+use crate::support::socket;
 
 /// Holders of a record: 6 of them must acknowledge, and a read asks 6.
 const K: u16 = 8;

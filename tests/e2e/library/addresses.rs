@@ -1,11 +1,12 @@
 //! Which addresses from peers a node uses, and the default space of its store.
 
-use crate::support::socket;
 use std::net::SocketAddr;
 
 use kad_core::Key;
 use kad_node::testing::{self, Network};
 use kad_node::{Builder, DiskSpace, NetworkKind, Node, Scope};
+
+use crate::support::socket;
 
 const PUBLIC: [u8; 4] = [8, 8, 8, 8];
 const PRIVATE: [u8; 4] = [10, 0, 0, 1];

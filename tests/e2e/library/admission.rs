@@ -5,7 +5,6 @@
 #[path = "../../../kad-node/examples/stakes.rs"]
 mod stakes;
 
-use crate::support::{contact, socket};
 use std::future::{pending, ready};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -22,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use self::stakes::{FULL_STAKE, Stakes};
 use crate::support::{
-    MINUTE, Messages, copies, eventually, has_contact, join, keypair, on_loopback,
+    MINUTE, Messages, contact, copies, eventually, has_contact, join, keypair, on_loopback, socket,
 };
 
 const INTRODUCE: u8 = 0x11;

@@ -1,19 +1,18 @@
 //! Bans of ids and subnets.
 
-use crate::support::socket;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use kad_net::quic;
-use kad_node::testing;
 use kad_node::{
     BanTarget, CallError, ConnectError, ConnectionError, DenyList, KvOptions, ModePolicy, Node,
-    NodeError, Protocol, PutOptions, QueryError, Subnet, WatchOptions, WireAddress as _,
+    NodeError, Protocol, PutOptions, QueryError, Subnet, WatchOptions, WireAddress as _, testing,
 };
 use tokio::time::timeout;
 
 use crate::support::{
-    HOUR, MINUTE, copies, eventually_within, has_contact, join, keypair, on_loopback, with_k,
+    HOUR, MINUTE, copies, eventually_within, has_contact, join, keypair, on_loopback, socket,
+    with_k,
 };
 
 #[test]

@@ -1,6 +1,5 @@
 //! A node stops and says why if one of its tasks fails, and errors keep their causes.
 
-use crate::support::apps::{app, with_apps};
 use std::error::Error as _;
 use std::io;
 use std::sync::Arc;
@@ -15,6 +14,8 @@ use kad_node::{
     SpawnError, StoreError, testing,
 };
 use kad_test_support::observed::{Call, Observed};
+
+use crate::support::apps::{app, with_apps};
 
 /// A node whose store calls `before` from the time at which the returned flag is set.
 fn faulty(

@@ -1,6 +1,5 @@
 //! Peers that try to turn repair against honest nodes.
 
-use crate::support::contact;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -15,7 +14,7 @@ use kad_net::{Reply as _, Transport as _};
 use kad_node::testing::{self, Network};
 use kad_node::{Node, PutOptions};
 
-use crate::support::{HOUR, MINUTE, copies, keypair, noise};
+use crate::support::{HOUR, MINUTE, contact, copies, keypair, noise};
 
 /// A peer without a node, in a subnet of its own.
 struct Attacker {

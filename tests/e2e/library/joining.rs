@@ -1,6 +1,5 @@
 //! Joining, leaving and finding each other again.
 
-use crate::support::socket;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use kad_node::testing::{self, Network};
 use kad_node::{Builder, JoinState, ModePolicy, Node, PutOptions};
 use tokio::time::timeout;
 
-use crate::support::{HOUR, MINUTE, eventually_within};
+use crate::support::{HOUR, MINUTE, eventually_within, socket};
 
 /// A node whose only bootstrap node is `first`.
 fn through(first: &Node) -> Builder {

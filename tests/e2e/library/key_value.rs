@@ -13,8 +13,7 @@ use kad_node::{
 };
 use tokio::time::timeout;
 
-use crate::support::apps::pins;
-use crate::support::apps::{app, with_apps};
+use crate::support::apps::{app, pins, with_apps};
 use crate::support::{HOUR, MINUTE, eventually_within, with_k};
 
 const LONGEST: Duration = Duration::from_secs(4 * 3600);

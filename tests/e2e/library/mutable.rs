@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use kad_core::record::{mutable_key, put_status};
 use kad_core::{Keypair, Kind, Verdict};
-use kad_node::Node;
 use kad_node::testing::{self, Network};
-use kad_node::{Change, MutableOptions, NodeError, PutOptions, WatchOptions};
+use kad_node::{Change, MutableOptions, Node, NodeError, PutOptions, WatchOptions};
 use kad_store::store::PutRule;
 
 use crate::support::{MINUTE, with_k};

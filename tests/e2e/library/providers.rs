@@ -1,6 +1,5 @@
 //! Tests of providers and their addresses.
 
-use crate::support::socket;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +9,8 @@ use kad_net::WireAddress as _;
 use kad_net::wire::Scope;
 use kad_node::testing::{self, Network};
 use kad_node::{Node, NodeError, PutOptions};
+
+use crate::support::socket;
 
 const KEY: Key = Key::from_limbs([1, 2, 3, 4]);
 

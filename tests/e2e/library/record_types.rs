@@ -6,18 +6,16 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use kad_core::record::MAX_TYPED_VALUE;
-use kad_node::Node;
 use kad_node::testing::{self};
 use kad_node::{
     Builder, Bytes, Checked, Decision, Entry, Keypair, Kind, KvOptions, Listing, ModePolicy,
-    MutableOptions, NodeError, PutOptions, RecordError, RecordOrigin, RecordType, RecordTypeId,
-    SpawnError, Subkey, UnixTime, Validator, topic_key,
+    MutableOptions, Node, NodeError, PutOptions, RecordError, RecordOrigin, RecordType,
+    RecordTypeId, SpawnError, Subkey, UnixTime, Validator, topic_key,
 };
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use crate::support::apps::pins;
-use crate::support::apps::with_apps;
+use crate::support::apps::{pins, with_apps};
 use crate::support::{HOUR, MINUTE, eventually_within, with_k};
 
 /// Scores as `PLAYER=DIGIT`. The highest score of each player lasts for an hour.

@@ -2,23 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use kad_node::AppNode;
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::PinState;
 use kad_node::{
-    Builder, HealthState, Key, Keypair, ModePolicy, MutableOptions, NetworkKind, Node, NodeError,
-    PutOptions, SpawnError, WireAddress as _,
+    AppNode, Builder, HealthState, Key, Keypair, ModePolicy, MutableOptions, NetworkKind, Node,
+    NodeError, PutOptions, SpawnError, WireAddress as _,
 };
 use kad_store::{Backend as _, Change, Commit, Limits, Store, StoreError, TAKEOVER_DELAY, Table};
 use kad_test_support::remote::{Fault, Remote, rows};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{sleep, timeout};
 
-use crate::support::apps::{SpawnApp as _, with_apps};
-use crate::support::apps::{on_loopback, pins, read};
-use crate::support::{CHUNK, eventually, noise};
-
-use crate::support::members;
+use crate::support::apps::{SpawnApp as _, on_loopback, pins, read, with_apps};
+use crate::support::{CHUNK, eventually, members, noise};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,16 +1,16 @@
 //! The promises of `kad_node::testing`.
 
-use crate::support::apps::{StartApp as _, with_apps};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
-use kad_node::AppNode;
 use kad_node::files::PutFileOptions;
 use kad_node::testing::{self, Network};
-use kad_node::{Key, Keypair, MutableOptions, Node, NodeError, Parameters, PutOptions};
+use kad_node::{AppNode, Key, Keypair, MutableOptions, Node, NodeError, Parameters, PutOptions};
+
+use crate::support::apps::{StartApp as _, with_apps};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);

@@ -1,6 +1,5 @@
 //! Watches: holders that die or lie, networks that grow, providers, and limits.
 
-use crate::support::{contact, socket};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use kad_node::{
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::support::with_k;
+use crate::support::{contact, socket, with_k};
 
 /// Shorter than the wait of a holder, so that a change cannot arrive through a timeout.
 const PATIENCE: Duration = Duration::from_secs(15);

@@ -1,11 +1,11 @@
 //! Networks of members for tests of the library.
 
-use crate::support::apps::SpawnApp as _;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use kad_node::members::JoinFile;
-use kad_node::{AppNode, Apps};
-use kad_node::{Builder, Keypair, Node, WireAddress as _};
+use kad_node::{AppNode, Apps, Builder, Keypair, Node, WireAddress as _};
+
+use crate::support::apps::SpawnApp as _;
 
 /// The authority of the network "family".
 pub(crate) fn authority() -> Keypair {

@@ -5,14 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::record::{Content, ReplicaClass, Slot, immutable_key};
 use kad_core::{ErrorChain, Key, Kind, QueryError, Record, UnixTime};
-use kad_dht::{Contact, CopyCount, NodeAddress, QueryStats};
+use kad_dht::unstable::{Check, Environment, HolderCounter, Renewed};
+use kad_dht::{Contact, CopyCount, NodeAddress, NodeError, PutOptions, QueryStats, Stored, Value};
 use tracing::Instrument as _;
 
 use super::CHUNK_ATTEMPTS;
 use crate::AppNode;
-use kad_dht::unstable::Environment;
-use kad_dht::unstable::{Check, HolderCounter, Renewed};
-use kad_dht::{NodeError, PutOptions, Stored, Value};
 
 /// A chunk or an index node that was stored.
 #[derive(Debug, Clone)]

@@ -8,8 +8,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use kad_core::Key;
 use kad_core::record::Content;
 
-use super::chunk_store::FoundChunk;
-use super::chunk_store::{ChunkStore, get_with_retries};
+use super::chunk_store::{ChunkStore, FoundChunk, get_with_retries};
 use super::fetcher::{FetchedStripe, Fetcher};
 use super::tree::{IndexError, Shape, Step, TreeReader};
 use super::{GetFileError, Plan, Totals};

@@ -20,9 +20,8 @@ use std::fmt;
 use bytes::BytesMut;
 use chacha20poly1305::aead::{AeadInOut as _, KeyInit as _};
 use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
-use zeroize::Zeroizing;
-
 use kad_dht::unstable::Environment;
+use zeroize::Zeroizing;
 
 /// Length of a secret in bytes: 256 bits.
 const SECRET_BYTES: usize = 32;

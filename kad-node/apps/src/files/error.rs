@@ -4,10 +4,10 @@ use std::io;
 use std::path::PathBuf;
 
 use kad_core::Key;
+use kad_dht::NodeError;
 
 use super::ErasureCode;
 use super::tree::IndexError;
-use kad_dht::NodeError;
 
 /// Why a file was not stored. Chunks that were stored expire soon; see
 /// [`Files::put`](super::Files::put). Storing the same file again starts from the beginning and

@@ -8,12 +8,11 @@ use bytes::Bytes;
 use kad_core::outcome::QueryStats;
 use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::{Key, QueryError, UnixTime};
+use kad_dht::unstable::{Environment, Renewed};
+use kad_dht::{CopyCount, NodeError, PutOptions};
 use tokio::time::Instant;
 
 use crate::files::chunk_store::{ChunkStore, FoundChunk, StoredChunk};
-use kad_dht::unstable::Environment;
-use kad_dht::unstable::Renewed;
-use kad_dht::{CopyCount, NodeError, PutOptions};
 
 /// Clones share their values, their counters and the faults that count down.
 #[derive(Clone, Default)]

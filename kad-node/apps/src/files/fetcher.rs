@@ -10,15 +10,14 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, QueryError};
+use kad_dht::NodeError;
+use kad_dht::unstable::Environment;
 
-use super::chunk_store::FoundChunk;
-use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
+use super::chunk_store::{ChunkStore, FoundChunk, get_with_retries, is_transient};
 use super::code::shard_length;
 use super::tree::{Position, Shape, Stripe, TreeReader};
 use super::window::Window;
 use super::{ErasureCode, GetFileError, Plan, Totals};
-use kad_dht::NodeError;
-use kad_dht::unstable::Environment;
 
 /// Fetches the records of one file, with at most `plan.parallel` operations in flight.
 pub(super) struct Fetcher<'a, C> {

@@ -6,6 +6,8 @@ use futures::future::BoxFuture;
 use kad_core::driver::Origin;
 use kad_core::record::Slot;
 use kad_core::{Key, Kind, NodeId, Record, Rules, UnixTime, Verdict};
+use kad_dht::unstable::{Application, HookFuture, StoreHooks};
+use kad_dht::{ApplicationProblem, DenyList, Node};
 use kad_store::{Meta, Put, Reader, Store, StoreError};
 
 use super::pins::editor::{EditError, Editor};
@@ -19,9 +21,6 @@ use crate::AppNode;
 use crate::members::shared_set::entry::{Collection, SignedEntry};
 use crate::members::shared_set::quota;
 use crate::members::{MemberName, PinList};
-use kad_dht::Node;
-use kad_dht::unstable::{Application, HookFuture, StoreHooks};
-use kad_dht::{ApplicationProblem, DenyList};
 
 impl StoreHooks for State {
     /// A member that cannot add a further pin refuses to pin a value.

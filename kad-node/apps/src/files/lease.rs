@@ -5,17 +5,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::{Key, UnixTime};
+use kad_dht::unstable::{Environment, Renewed};
+use kad_dht::{NodeError, PutOptions};
 use kad_store::{Meta, Prefetch, Store, StoreError};
 
-use super::chunk_store::ChunkStore;
-use super::chunk_store::{FoundChunk, StoredChunk};
+use super::chunk_store::{ChunkStore, FoundChunk, StoredChunk};
 use crate::AppNode;
 use crate::files::state::LeaseUse;
 use crate::files::tables::PAGE_SIZE;
 use crate::files::tables::leases::{self, LeaseId};
-use kad_dht::unstable::Environment;
-use kad_dht::unstable::Renewed;
-use kad_dht::{NodeError, PutOptions};
 
 /// The exclusive use of a lease. If the lease has no file when this is dropped, the node releases
 /// the lease.

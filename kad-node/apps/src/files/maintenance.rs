@@ -6,12 +6,12 @@ use bytes::Bytes;
 use futures::future::join_all;
 use kad_core::record::{Content, immutable_key};
 use kad_core::{ErrorChain, QueryError, UnixTime};
+use kad_dht::{NodeError, PutOptions};
 
 use super::RepairStats;
 use super::chunk_store::{ChunkStore, put_with_retries};
 use super::fetcher::{Fetcher, Maintenance};
 use super::tree::{Format, Stripe};
-use kad_dht::{NodeError, PutOptions};
 
 /// A record with fewer replicas is stored again: three quarters of the default k, as many as a put
 /// waits for. The number is scaled down by the record's replica class, and in small networks.

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::{DEFAULT_PARALLEL, GetFileError, Parity, Secret};
 use kad_dht::PutOptions;
+
+use super::{DEFAULT_PARALLEL, GetFileError, Parity, Secret};
 
 /// Options for storing a file.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kad_core::record::Slot;
 use kad_core::{Key, Kind, Rules};
+use kad_dht::DenyList;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::tree::{self, SizeLimits};
-use kad_dht::DenyList;
 
 /// The records below denied index nodes that no other stored file has. Blocks, and takes about 50
 /// bytes of memory for each index node and each returned record.

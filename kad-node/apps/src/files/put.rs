@@ -10,19 +10,18 @@ use futures::stream::FuturesUnordered;
 use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::routing::ID_BYTES;
 use kad_core::{Key, NetworkKind, QueryError, UnixTime};
+use kad_dht::unstable::Environment;
+use kad_dht::{CopyCount, NodeError, PutOptions};
 use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::chunk_store::StoredChunk;
-use super::chunk_store::{ChunkStore, put_with_retries};
+use super::chunk_store::{ChunkStore, StoredChunk, put_with_retries};
 use super::encryption::{Cipher, OVERHEAD_OF_LAST_CHUNK, SaltedSecret};
 use super::lease::Lease;
 use super::tree::{Format, IndexNode, Shape, SizeLimits, TreeBuilder};
 use super::upload::{Tally, Upload};
 use super::window::Window;
 use super::{Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredFile};
-use kad_dht::unstable::Environment;
-use kad_dht::{CopyCount, NodeError, PutOptions};
 
 /// The bytes that a record adds to its immutable value: version, kind and content type.
 const RECORD_OVERHEAD: u64 = 3;

@@ -3,10 +3,10 @@
 use std::str::FromStr;
 
 use kad_core::Key;
+use kad_dht::unstable::secrets;
 use zeroize::Zeroizing;
 
 use super::encryption::Secret;
-use kad_dht::unstable::secrets;
 
 /// Separates key and secret. Browsers do not send what follows it, and shells do not interpret it
 /// within a word.

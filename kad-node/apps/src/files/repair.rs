@@ -9,6 +9,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use kad_core::Key;
+use kad_dht::DEFAULT_LIFETIME;
 
 use super::chunk_store::ChunkStore;
 use super::download::{Download, Root};
@@ -16,7 +17,6 @@ use super::fetcher::{Fetcher, Maintenance};
 use super::lease::Lease;
 use super::tree::{MAX_CHUNK, Step};
 use super::{Files, GetFileError, Plan, Progress, RepairStats, Totals};
-use kad_dht::DEFAULT_LIFETIME;
 
 /// Chunks in flight for a pin or a repair. The file then holds two stripes with their parity in
 /// memory.

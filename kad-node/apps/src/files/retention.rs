@@ -5,6 +5,8 @@
 use std::collections::HashSet;
 
 use kad_core::Key;
+use kad_dht::NodeError;
+use kad_dht::unstable::{Check, HolderCounter};
 
 use super::download::Root;
 use super::fetcher::Fetcher;
@@ -12,8 +14,6 @@ use super::lease::Lease;
 use super::tree::Step;
 use super::{Files, GetFileError};
 use crate::files::tables::{PAGE_SIZE, leases};
-use kad_dht::NodeError;
-use kad_dht::unstable::{Check, HolderCounter};
 
 impl Lease<'_> {
     /// Adds all records of a file to the lease, and retains those that the store has, even if they

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::{Key, UnixTime};
+use kad_dht::SpawnError;
+use kad_dht::unstable::Environment;
 use tokio::sync::{Mutex, Notify, Semaphore, broadcast, watch};
 
 use super::code::Parity;
@@ -12,8 +14,6 @@ use crate::AppNode;
 use crate::files::tables::leases::LeaseId;
 use crate::members::JoinFile;
 use crate::members::shared_set::entry::Author;
-use kad_dht::SpawnError;
-use kad_dht::unstable::Environment;
 
 /// Chunks that all uploads have in flight, and chunks that all open files have in flight: three
 /// quarters of the requests that one peer accepts. Further chunks wait here, where the wait does

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use kad_core::record::{Content, immutable_key};
 use kad_core::{ErrorChain, Key};
+use kad_dht::DEFAULT_LIFETIME;
 use proptest::prelude::*;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -28,7 +29,6 @@ use super::{
     CHUNK_ATTEMPTS, FetchedFile, GetFileError, GetFileOptions, OpenFile, Parity, Plan, Progress,
     PutFileError, PutFileOptions, Reference, ResumableFile, StoredFile, Totals, get, put, repair,
 };
-use kad_dht::DEFAULT_LIFETIME;
 
 const REPAIR: Maintenance = Maintenance::Repair(DEFAULT_LIFETIME);
 const PIN: Maintenance = Maintenance::Pin(DEFAULT_LIFETIME);

@@ -13,11 +13,11 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use kad_core::record::ReplicaClass;
 use kad_core::replication::summary::UPLOAD_LIFETIME;
 use kad_core::{Key, UnixTime};
+use kad_dht::{CopyCount, PutOptions};
 use tokio::time::Instant;
 
 use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
 use super::{CHUNK_ATTEMPTS, Plan, PutFileError, tree};
-use kad_dht::{CopyCount, PutOptions};
 
 /// Index nodes whose chunks are renewed together: about 16,000 keys, which take 0.5 MiB.
 const INDEXES_PER_BATCH: usize = 2;

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use kad_core::record::{RawRecord, ReplicaClass, Slot, sign_again};
 use kad_core::{Kind, NodeId, Record, Rules};
+use kad_dht::SpawnError;
+use kad_dht::unstable::Environment;
 use kad_store::{Backend, Identity, Put, Scan, Store, StoreError, Table};
 
 use super::join_file::JoinFile;
 use super::pin_list::PinList;
 use super::shared_set::rows;
-use kad_dht::SpawnError;
-use kad_dht::unstable::Environment;
 
 /// The row that names the member to which the store belongs.
 const MEMBER_ROW: &str = "identity/member";

@@ -4,6 +4,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use kad_core::{Keypair, NodeId};
+use kad_dht::identity::{self, KeyFileError};
+use kad_dht::{ApplicationProblem, NodeAddress, NodeError, Peer};
 use kad_net::WireAddress as _;
 use kad_net::wire::Scope;
 
@@ -13,8 +15,6 @@ use super::membership::{MAX_MEMBERS, MemberName, Membership, Revocation};
 use super::reference::{NameOrId, ResolveError};
 use super::{Members, upkeep};
 use crate::members::shared_set::entry::revocation_entry;
-use kad_dht::identity::{self, KeyFileError};
-use kad_dht::{ApplicationProblem, NodeAddress, NodeError, Peer};
 
 /// The addresses in a join file. The first member that answers supplies the other members.
 const MAX_BOOTSTRAP: usize = 16;

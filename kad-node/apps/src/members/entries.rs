@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kad_core::{NodeId, Record, RecordError, UnixTime};
+use kad_dht::Peer;
 use kad_store::{Meta, StoreError};
 
 use super::join_file::JoinFile;
 use super::membership::{Membership, Revocation};
 use crate::members::shared_set::entry::{Author, Collection, SignedEntry, revocation_in};
 use crate::members::shared_set::rows as shared;
-use kad_dht::Peer;
 
 /// The valid entries of a store.
 #[derive(Default)]

@@ -7,6 +7,8 @@ use std::sync::atomic::Ordering;
 use futures::future::BoxFuture;
 use kad_core::record::Content;
 use kad_core::{ErrorChain, QueryError, Record, RecordError, Rules, Verdict};
+use kad_dht::unstable::{Application, ClosedNetwork, Environment, HookFuture, StoreHooks};
+use kad_dht::{ApplicationProblem, HealthState, Node, NodeError, SpawnError};
 use kad_store::{Backend, Meta, Put, Store, StoreError};
 use tokio::sync::Mutex;
 
@@ -19,11 +21,6 @@ use super::shared_set::gossip;
 use super::shared_set::rows::SharedRows;
 use super::{adoption, upkeep};
 use crate::AppNode;
-use kad_dht::Node;
-use kad_dht::unstable::ClosedNetwork;
-use kad_dht::unstable::Environment;
-use kad_dht::unstable::{Application, HookFuture, StoreHooks};
-use kad_dht::{ApplicationProblem, HealthState, NodeError, SpawnError};
 
 /// A reason why a member is not healthy; see
 /// [`Problem::downcast_ref`](kad_dht::Problem::downcast_ref).

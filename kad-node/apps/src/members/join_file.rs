@@ -8,12 +8,12 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use kad_core::{Key, Keypair, NetworkId, Parameters, PublicKey};
+use kad_dht::Peer;
+use kad_dht::unstable::atomic_file::{self, Existing};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::membership::{Certificate, MemberName, Membership, Revocation};
-use kad_dht::Peer;
-use kad_dht::unstable::atomic_file::{self, Existing};
 
 /// The copies of a chunk in a new network of members.
 pub const DEFAULT_COPIES: usize = 3;

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use kad_dht::{Contact, NodeError, PathReport};
+use kad_net::quic::NodeAddress;
 use tokio::time::timeout;
 
 use super::Members;
 use super::authority::MemberError;
 use super::membership::Certificate;
 use super::reference::NameOrId;
-use kad_dht::{Contact, NodeError, PathReport};
-use kad_net::quic::NodeAddress;
 
 /// A member that is not found, or does not answer, within this time is offline.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

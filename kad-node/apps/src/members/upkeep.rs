@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::ErrorChain;
-
+use kad_dht::{NodeError, Peer};
 use kad_net::WireAddress as _;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -17,7 +17,6 @@ use super::join_file::JoinFile;
 use super::membership::Membership;
 use crate::AppNode;
 use crate::members::shared_set::entry::{Collection, revocation_entry};
-use kad_dht::{NodeError, Peer};
 
 /// The pause between two rounds of dials, and after a failure of the store.
 const RETRY_DELAY: Duration = Duration::from_secs(3);

@@ -4,11 +4,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use kad_core::{Key, NodeId};
+use kad_dht::topic_key;
 use kad_net::quic::{Admission, Protocol};
 
 use crate::AppNode;
 use crate::members::{MemberName, NameOrId};
-use kad_dht::topic_key;
 
 /// The longest name of a service in bytes. It is part of a protocol name, which has at most 64.
 const MAX_NAME: usize = 40;

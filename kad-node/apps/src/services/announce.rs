@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use kad_core::ErrorChain;
+use kad_dht::PutOptions;
 use tokio::time::{sleep, timeout};
 
 use super::address::ServiceName;
 use crate::AppNode;
-use kad_dht::PutOptions;
 
 /// How long an announcement outlasts its node. It is renewed after half of this time.
 const LIFETIME: Duration = Duration::from_secs(600);

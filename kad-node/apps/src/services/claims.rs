@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kad_core::NodeId;
+use kad_dht::NodeError;
 use tokio::sync::{Mutex, watch};
 
 use super::Services;
@@ -17,7 +18,6 @@ use super::address::ServiceName;
 use super::definition::Naming;
 use super::error::ServiceError;
 use crate::members::shared_set::entry::{Collection, SignedEntry};
-use kad_dht::NodeError;
 
 /// A verified statement of a member about a name. The order of the fields decides which claim is
 /// the latest.

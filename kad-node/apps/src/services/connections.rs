@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::NodeId;
+use kad_dht::ConnectError;
 use kad_net::quic::{self, Admission, Connection, Listener, Protocol};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};
@@ -14,7 +15,6 @@ use tokio::time::{Instant, sleep};
 use super::error::{ServiceError, TunnelError};
 use super::tunnel::Tunnel;
 use crate::AppNode;
-use kad_dht::ConnectError;
 
 /// A connection without tunnels is closed once it has opened none for this long. Its keep-alives
 /// would cost more than another handshake.

@@ -1,10 +1,10 @@
 //! Errors of services and tunnels.
 
+use kad_dht::{ConnectError, NodeError};
 use kad_net::quic;
 
 use super::address::{ParseError, ServiceName};
 use crate::members::{NameOrId, ResolveError};
-use kad_dht::{ConnectError, NodeError};
 
 /// Why an operation of [`Services`](super::Services) failed.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::{Key, NodeId};
+use kad_dht::NodeError;
 use kad_net::quic::Protocol;
 use tokio::time::{Instant, timeout};
 
@@ -16,7 +17,6 @@ use super::connections::{Acceptor, Caller, dial, open_local, open_remote, retry_
 use super::definition::check_allowed;
 use super::error::{ServiceError, TunnelError};
 use super::tunnel::Tunnel;
-use kad_dht::NodeError;
 
 const SECRET_CONTEXT: &str = "nautilus-kad 2026-12 invitation";
 

@@ -4,7 +4,6 @@
 //! host counts only after a handshake has found the peer there, so that a peer cannot enter routing
 //! tables under a victim's address.
 
-use crate::transport::NodeTransport;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,6 +15,8 @@ use kad_net::quic::NodeAddress;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
+
+use crate::transport::NodeTransport;
 
 /// Remembered claims. Full: further peers are listed under their source addresses.
 const MAX_CLAIMS: usize = 1024;

@@ -26,8 +26,7 @@ use super::handlers::Handlers;
 use crate::environment::Environment;
 use crate::storage::hooks::AllStoreHooks;
 use crate::storage::policy::Policy;
-use crate::transport::DynReply;
-use crate::transport::NodeTransport;
+use crate::transport::{DynReply, NodeTransport};
 
 /// A transport that carries messages instead of frames. The policy filters the records in them.
 pub(crate) struct Rpc {

@@ -9,8 +9,7 @@ use kad_core::limits::Source;
 use kad_core::protocol::{Call, CallAnswer, Failure, MAX_CALL_BYTES, Request, Response};
 use kad_core::{Contact, NodeId};
 use kad_net::Transport as _;
-use kad_net::quic::NodeAddress;
-use kad_net::quic::{self, Protocol, QuicError};
+use kad_net::quic::{self, NodeAddress, Protocol, QuicError};
 use tokio::time::timeout;
 
 use super::{ConnectError, Destination, Node};

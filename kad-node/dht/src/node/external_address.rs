@@ -1,12 +1,12 @@
 //! The address at which other nodes reach this one.
 
-use kad_net::WireAddress as _;
-use kad_net::quic::NodeAddress;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kad_net::WireAddress as _;
+use kad_net::quic::NodeAddress;
 use tokio::time::timeout;
 
 use super::Node;

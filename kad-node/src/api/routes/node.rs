@@ -14,7 +14,6 @@ use tokio::time::sleep;
 
 use super::events::{self, event};
 use super::{Reply, members, millis};
-use crate::NodeAddress;
 use crate::api::Api;
 use crate::api::extract::{Path, Query};
 use crate::api::server::Connection;
@@ -25,7 +24,7 @@ use crate::api::types::{
 };
 use crate::files::pins::PinFilter;
 use crate::members::NameOrId;
-use crate::{AppNode, ForgetError, LeaveError, NodeError};
+use crate::{AppNode, ForgetError, LeaveError, NodeAddress, NodeError};
 
 /// The interval of the event `status`.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);

@@ -12,14 +12,13 @@ use kad_net::WireAddress as _;
 use kad_store::{RedbBackend, RedbConfig};
 use tokio::time::sleep;
 
-use crate::Apps;
 use crate::api::types::Code;
 use crate::cli::daemon;
 use crate::cli::failure::Failure;
 use crate::cli::format::counted;
 use crate::cli::progress::Progress;
 use crate::unstable::Internals;
-use crate::{AppNode, Builder, Config, QuicLimits};
+use crate::{AppNode, Apps, Builder, Config, QuicLimits};
 
 /// Nodes that join, or repair, at a time.
 const PARALLELISM: usize = 8;

@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
+use kad_dht::unstable::secrets;
 use rawzip::Crc32;
 use rustix::fs::{Mode, OFlags};
 use tokio::io::{AsyncRead, ReadBuf};
@@ -25,7 +26,6 @@ use super::{
     DirectoryError, EntryError, EntryKind, EntryProblem, PackError, Report, Totals, headers,
     spawn_blocking,
 };
-use kad_dht::unstable::secrets;
 
 /// Pieces that wait for the reader of an archive, 1 MiB in all. Packing pauses while the queue is
 /// full.

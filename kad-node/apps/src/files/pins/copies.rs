@@ -8,6 +8,8 @@ use std::pin::pin;
 
 use futures::stream::{self, Stream, TryStreamExt as _};
 use kad_core::{ErrorChain, Key, NodeId};
+use kad_dht::unstable::{Check, HolderCount, HolderCounter};
+use kad_dht::{NetworkKind, NodeError, PutOptions};
 use kad_store::{Meta, StoreError};
 
 use super::{PinError, PinFilter, Pins};
@@ -15,8 +17,6 @@ use crate::AppNode;
 use crate::files::chunk_store::ChunkStore;
 use crate::files::tables::PAGE_SIZE;
 use crate::files::tables::leases::{BY_RECORD, LeaseId, RECORDS};
-use kad_dht::unstable::{Check, HolderCount, HolderCounter};
-use kad_dht::{NetworkKind, NodeError, PutOptions};
 
 /// The rows of a batch whose chunks are read: 64 MiB.
 const READ_BATCH: usize = 256;

@@ -5,6 +5,7 @@
 
 use kad_core::record::Slot;
 use kad_core::{Key, Keypair, Kind, NodeId, Record, Rules};
+use kad_dht::NodeError;
 use kad_store::{Meta, Put, Store, StoreError};
 use serde::Serialize;
 
@@ -19,7 +20,6 @@ use crate::files::tables::{self, FILES, NAMES, PAGE_SIZE, PINS, PinRow, Reason};
 use crate::members::NameOrId;
 use crate::members::shared_set::entry::{Author, Collection, SignedEntry};
 use crate::members::shared_set::quota;
-use kad_dht::NodeError;
 
 /// The additions that one entry replaces, and the additions that one entry removes. Both keep an
 /// entry with a short label below 2 KiB.

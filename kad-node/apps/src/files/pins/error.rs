@@ -1,11 +1,11 @@
 //! Errors of pins and names.
 
 use kad_core::Key;
+use kad_dht::NodeError;
 
 use super::{MAX_KEEP, MAX_LABEL};
 use crate::files::{GetFileError, Name, PutFileError, Reference};
 use crate::members::{MAX_PINS_PER_KEY, MemberName, ResolveError};
-use kad_dht::NodeError;
 
 /// Why an operation on pins or names failed.
 #[derive(Debug, thiserror::Error)]

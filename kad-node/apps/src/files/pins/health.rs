@@ -5,13 +5,13 @@ use std::fmt;
 use std::time::Duration;
 
 use kad_core::{Key, NodeId};
+use kad_dht::{ApplicationProblem, HealthState, NetworkKind, NodeError};
 use kad_store::Store;
 use tokio::time::{Instant, timeout_at};
 
 use super::copies::{FileCopies, Task};
 use super::{Pin, PinFilter, PinKind, Pins, list};
 use crate::files::tables::{self, FILES, INCOMPLETE, PAGE_SIZE};
-use kad_dht::{ApplicationProblem, HealthState, NetworkKind, NodeError};
 
 /// The longest wait for a member to check the files of new pins.
 const QUICK_PINS: Duration = Duration::from_secs(1);

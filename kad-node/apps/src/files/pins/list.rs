@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use kad_core::{Key, ParseIdError, UnixTime};
+use kad_dht::NodeError;
 use kad_store::{Meta, StoreError};
 
 use super::{PinError, Pins};
@@ -17,7 +18,6 @@ use crate::files::tables::{
     FILES, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, names,
 };
 use crate::members::NameOrId;
-use kad_dht::NodeError;
 
 /// The most pins of a page.
 pub const MAX_PAGE: usize = 1000;

@@ -6,6 +6,7 @@
 use futures::future::select_all;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use kad_core::{Key, QueryError};
+use kad_dht::{NodeError, PutOptions};
 use tokio::io::AsyncRead;
 
 use super::secrets::check_secret;
@@ -16,7 +17,6 @@ use crate::files::tables::{FILES, PinRow, names as table};
 use crate::files::{Name, Progress, PutFileOptions, StoredFile};
 use crate::members::shared_set::Collection;
 use crate::members::{NameOrId, ResolveError};
-use kad_dht::{NodeError, PutOptions};
 
 /// The greatest value of `keep`. Without `keep`, only space limits the versions of a name.
 pub const MAX_KEEP: u16 = 1000;

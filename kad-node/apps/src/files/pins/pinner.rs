@@ -12,6 +12,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::stream::{self, Stream, TryStreamExt as _};
 use kad_core::{ErrorChain, Key, UnixTime};
+use kad_dht::unstable::TaskGuard;
+use kad_dht::{NodeError, WatchOptions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
@@ -24,8 +26,6 @@ use crate::files::lease::Lease;
 use crate::files::tables::leases::{Ending, UNOWNED};
 use crate::files::tables::{Attempts, FILES, INCOMPLETE, NAMES, PAGE_SIZE};
 use crate::table::Table;
-use kad_dht::unstable::TaskGuard;
-use kad_dht::{NodeError, WatchOptions};
 
 /// Downloads that run or wait for their turn. Further files wait in the store.
 const MAX_DOWNLOADS: usize = 32;

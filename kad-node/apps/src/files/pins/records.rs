@@ -5,6 +5,7 @@
 
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_core::{ErrorChain, Key, QueryError, UnixTime};
+use kad_dht::{Change, MutableOptions, NodeError, PutOptions, WatchOptions};
 use kad_store::{Meta, Store, StoreError};
 
 use super::editor::{EditError, Editor};
@@ -15,7 +16,6 @@ use crate::files::tables::{
     self, INCOMPLETE, NAMES, NameRow, PinRow, Reason, additions, names as table,
 };
 use crate::members::NameOrId;
-use kad_dht::{Change, MutableOptions, NodeError, PutOptions, WatchOptions};
 
 impl Names<'_> {
     /// The key of the record of a name, which belongs to this node unless it has another id.

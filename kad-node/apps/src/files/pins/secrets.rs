@@ -1,11 +1,11 @@
 //! The rule that one secret reads all versions of an encrypted name.
 
 use kad_core::QueryError;
+use kad_dht::NodeError;
 
 use super::PinError;
 use crate::AppNode;
 use crate::files::{GetFileError, Name, Reference, Secret};
-use kad_dht::NodeError;
 
 /// Refuses a new version without the secret of the current version. Otherwise a nightly backup
 /// could replace all versions that the saved secret reads, or publish their content.

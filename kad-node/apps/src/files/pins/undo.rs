@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kad_core::{Key, Keypair, UnixTime};
+use kad_dht::NodeError;
 use kad_store::{Meta, Store, StoreError};
 use tokio::time::{Instant, sleep};
 
@@ -13,7 +14,6 @@ use crate::files::tables::removals::{self, Addition, Removal};
 use crate::files::tables::{PAGE_SIZE, PinRow, additions};
 use crate::files::{Name, Progress};
 use crate::members::{MemberName, NameOrId};
-use kad_dht::NodeError;
 
 /// The longest wait for the holders of restored files to serve them again, and the pause between two
 /// checks. A holder needs a further round for each level of index nodes that it lacks.

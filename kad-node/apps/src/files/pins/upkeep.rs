@@ -3,13 +3,13 @@
 use std::convert::Infallible;
 
 use kad_core::{Event, Key};
+use kad_dht::NodeError;
 
 use crate::AppNode;
 use crate::files::lease::Lease;
 use crate::files::pins::Pins;
 use crate::files::tables::{self as tables, FILES, FileRow, UNRETAINED};
 use crate::files::{GetFileError, Progress};
-use kad_dht::NodeError;
 
 /// Checks failed files again when a member appears, and all files when a storing member no longer
 /// counts, so that parity restores the chunks that have lost their last holder.

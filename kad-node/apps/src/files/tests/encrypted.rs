@@ -1,12 +1,12 @@
 //! Encrypted files can be neither read nor forged without their secret.
 
+use kad_dht::unstable::Environment;
 use proptest::prelude::*;
 
 use super::super::Secret;
 use super::super::encryption::SaltedSecret;
 use super::super::encryption::tests::secret;
 use super::*;
-use kad_dht::unstable::Environment;
 
 /// Bytes of an encrypted chunk, half of them its authentication tag.
 const CHUNK_BYTES: u64 = 32;

@@ -13,13 +13,13 @@ use futures::future::select_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::replication::summary::{Fingerprint, Segment};
 use kad_core::{Event, NodeId};
+use kad_dht::NodeError;
 use kad_net::quic::NodeAddress;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::time::{Instant, sleep};
 
 use super::Collection;
 use crate::AppNode;
-use kad_dht::NodeError;
 
 /// Comparisons at a time. Further contacts wait.
 const MAX_COMPARISONS: usize = 16;

@@ -21,10 +21,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::Address as _;
 use kad_core::driver::MAX_SEEDS;
 use kad_core::protocol::{Request, Response};
-use kad_core::{Contact, NodeId};
+use kad_core::{Address as _, Contact, NodeId};
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::reachability::ProbeProgress;
 use kad_net::quic::NodeAddress;

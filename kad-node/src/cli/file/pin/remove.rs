@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use super::list::{List, kind, select};
 use kad_core::ErrorChain;
 
+use super::list::{List, kind, select};
 use crate::api::types::{Code, Pin, PinKind, RemovePinQuery, Unpinned};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
