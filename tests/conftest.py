@@ -10,7 +10,7 @@ import pytest
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--repeat", type=int, default=100, help="connections of each kind in test_connection_reliability")
     parser.addoption("--line", help="for test_slow_links: adsl, cable, fibre, mobile, satellite, or a rate like 2mbit")
-    parser.addoption("--screenshot", help="for test_page: where to save the picture of the README")
+    parser.addoption("--screenshot", help="for test_dashboard: where to save the picture of the README")
     parser.addoption("--size", type=int, help="for test_slow_links and test_objects: bytes of the file")
 
 
@@ -28,7 +28,7 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def kad_node() -> str:
-    """The path of the program under test."""
+    """The path of the binary under test."""
     found = shutil.which("kad-node")
     if found is None:
         pytest.fail("kad-node is not on PATH; run `cargo build`, and add target/debug", pytrace=False)

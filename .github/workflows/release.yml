@@ -35,7 +35,7 @@ jobs:
           installed/bin/pip install packages/*.whl
           installed/bin/python -c 'import nautilus_kad'
           installed/bin/kad-node testnet
-      - name: Pack the program
+      - name: Pack the binary
         run: tar -czf packages/kad-node-${{ matrix.name }}.tar.gz LICENSE-APACHE LICENSE-MIT -C installed/bin kad-node
       - name: Build the Debian package and the image, and start both
         if: runner.os == 'Linux'

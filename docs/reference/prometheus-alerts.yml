@@ -19,7 +19,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot do its work"
           description: "It cannot join its network, or its store fails. 'kad-node status' on that machine says which, and what to do."
-      - alert: KadNodeOneCopy
+      - alert: KadNodeOneReplica
         expr: kad_records_only_here > 0
         for: 15m
         labels:
@@ -33,7 +33,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The data of {{ $labels.instance }} lacks copies"
+          summary: "The data of {{ $labels.instance }} lacks replicas"
           description: "Take no machine away now. 'kad-node status' on that machine says what is missing, and what to do."
       - alert: KadNodePinIncomplete
         expr: kad_pins_incomplete > 0
@@ -97,5 +97,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} renews its own records {{ $value | humanizeDuration }} late"
-          description: "The node has more pinned records than its connection can renew in time. Pin some of them on another node."
+          summary: "{{ $labels.instance }} republishes its leased records {{ $value | humanizeDuration }} late"
+          description: "The node has more leased records than its connection can republish in time. Move some of them to another node."

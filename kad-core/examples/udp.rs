@@ -1,4 +1,4 @@
-//! A transport of your own: nodes that join, store, read and serve over UDP, without an async
+//! A custom transport: nodes that join, store, read and serve over UDP, without an async
 //! runtime.
 #![allow(clippy::print_stdout, clippy::disallowed_methods)] // An example has output, clocks and threads.
 

@@ -1,7 +1,7 @@
 //! Hashes and signatures.
 //!
 //! All hashes are BLAKE3 in `derive_key` mode with one context string for each purpose. So a value
-//! cannot have the hash of a mutable key, nor a chunk that of an index.
+//! cannot have the hash of a signed key, nor a chunk that of an index.
 //!
 //! Signatures are Ed25519 over such a hash. They are verified strictly (no small-order keys) and
 //! one by one, because all nodes must agree on what is valid, and batch verification does not
@@ -27,8 +27,8 @@ pub enum Domain {
     Network,
     /// The key of an immutable value.
     ImmutableValue,
-    /// The key of a mutable value, from its owner and salt.
-    MutableKey,
+    /// The key of a signed value, from its owner and salt.
+    SignedKey,
     /// A subkey from any bytes.
     Subkey,
     /// The message that the signature of a record covers.
@@ -62,7 +62,7 @@ impl Domain {
             Self::NodeId => "nautilus-kad 2026-11 node id",
             Self::Network => "nautilus-kad 2026-11 network",
             Self::ImmutableValue => "nautilus-kad 2026-11 immutable value",
-            Self::MutableKey => "nautilus-kad 2026-11 mutable key",
+            Self::SignedKey => "nautilus-kad 2026-11 mutable key",
             Self::Subkey => "nautilus-kad 2026-12 subkey",
             Self::RecordSignature => "nautilus-kad 2026-11 record signature",
             Self::RecordDigest => "nautilus-kad 2026-11 record digest",
@@ -140,7 +140,7 @@ impl core::str::FromStr for PublicKey {
     }
 }
 
-/// An Ed25519 key pair: the identity of a node, or the owner of mutable records. Dropping it wipes
+/// An Ed25519 key pair: the identity of a node, or the owner of signed records. Dropping it wipes
 /// the secret.
 #[derive(Clone)]
 pub struct Keypair(SigningKey);

@@ -101,7 +101,7 @@ use crate::{
 };
 
 /// A Kademlia node that exchanges datagrams with addresses of type `A`, and keeps its records in
-/// `S`. It does no I/O.
+/// `S`. It is sans-IO.
 ///
 /// # Driving an endpoint
 ///
@@ -112,7 +112,7 @@ use crate::{
 ///    or start a query. Continue with step 1.
 ///
 /// The monotonic clock of [`Now`] must not go back. While it is driven, the endpoint serves peers,
-/// deletes expired records, repairs replicas and renews pinned records.
+/// deletes expired records, repairs replicas and republishes leased records.
 ///
 /// Each query ends in exactly one [`Event`] with its id, unless it is cancelled. A lookup takes at
 /// most 60 s. Beyond 256 concurrent queries, the result is
@@ -171,12 +171,12 @@ struct PutInfo {
     /// The id that the application knows.
     id: QueryId,
     slot: Slot,
-    /// Whether the put pins its record.
-    renews: bool,
-    /// Whether a failure ends the pin, which no successful put has asked for.
-    unpins_on_failure: bool,
-    /// Whether a success ends the pin of an earlier version.
-    unpins_on_success: bool,
+    /// Whether the put leases its record.
+    republishes: bool,
+    /// Whether a failure ends the lease, which no successful put has asked for.
+    ends_lease_on_failure: bool,
+    /// Whether a success ends the lease of an earlier version.
+    ends_lease_on_success: bool,
 }
 
 impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
@@ -223,7 +223,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     /// Reads the records of one kind under a key. Ends in [`Event::Got`].
     ///
     /// The result is the immutable value, or the newest version of each subkey at a quorum of the
-    /// holders, for up to about 1,000 subkeys. The newest version of a mutable record may be a
+    /// holders, for up to about 1,000 subkeys. The newest version of a signed record may be a
     /// tombstone. A key-value pair that was deleted, or has ended, is left out.
     ///
     /// The key of a key-value pair or a typed record is the [`chosen_key`] of its bytes.
@@ -256,7 +256,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     /// Stores a value under a key of 1 to 1,024 bytes. Ends in [`Event::Put`].
     ///
     /// Any node may write any key, and the last write wins. The value ends after `ttl`. Without a
-    /// `ttl`, this node renews it until it sees a version of another writer.
+    /// `ttl`, this node republishes it until it sees a version of another writer.
     ///
     /// A hostile writer may have used the greatest version that the holders accept. Writes then fail
     /// for a second, and for as long as this node's clock is behind that of the holders; write again.
@@ -304,12 +304,12 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     /// Stores a record at the k nodes closest to its key. Ends in [`Event::Put`] when all have
     /// answered or failed.
     ///
-    /// Create the record with the [`rules`](Self::rules) of this endpoint. To update a mutable
+    /// Create the record with the [`rules`](Self::rules) of this endpoint. To update a signed
     /// record, [`get`](Self::get) it, sign its [`next_version`](crate::record::next_version), and
     /// set [`PutOptions::expected`].
     ///
     /// # Errors
-    /// [`PutError::Record`], [`PutError::LifetimeTooShort`], [`PutError::NotRenewable`],
+    /// [`PutError::Record`], [`PutError::TtlTooShort`], [`PutError::NotRepublishable`],
     /// [`PutError::NotASuccessor`] or [`PutError::RateLimited`]. Nothing is stored then, and no event follows.
     pub fn put(
         &mut self,
@@ -325,7 +325,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         Ok(query)
     }
 
-    /// Ends a running query or a watch without an event. A cancelled put may have stored or pinned
+    /// Ends a running query or a watch without an event. A cancelled put may have stored or leased
     /// its record. A query that has already ended keeps its event.
     pub fn cancel(&mut self, now: Now, query: QueryId) {
         self.pair_writes.remove(&query);
@@ -465,7 +465,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         &self.store
     }
 
-    /// The store, for example to [end a pin](RecordStore::end_pin).
+    /// The store, for example to [end a lease](RecordStore::end_lease).
     pub const fn store_mut(&mut self) -> &mut S {
         &mut self.store
     }
@@ -474,7 +474,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         let read = match kind {
             Kind::Immutable => Read::First,
             Kind::Provider => Read::Providers(usize::MAX),
-            Kind::Mutable | Kind::KeyValue | Kind::Application(_) => {
+            Kind::Signed | Kind::KeyValue | Kind::Application(_) => {
                 Read::Quorum(self.config.core.read_quorum())
             }
         };
@@ -535,9 +535,9 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         let info = PutInfo {
             id,
             slot,
-            renews: put.renews(),
-            unpins_on_failure: put.renews() && !self.store.is_pinned(&slot),
-            unpins_on_success: !put.renews() && slot.kind == Kind::KeyValue,
+            republishes: put.republishes(),
+            ends_lease_on_failure: put.republishes() && !self.store.is_leased(&slot),
+            ends_lease_on_success: !put.republishes() && slot.kind == Kind::KeyValue,
         };
         self.puts.insert(step, (info, put));
     }
@@ -677,25 +677,25 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
             Ok(Step::Done(stored)) => Ok(stored),
             Err(error) => Err(error),
         };
-        let mut unpins = if result.is_ok() {
-            info.unpins_on_success
+        let mut ends_lease = if result.is_ok() {
+            info.ends_lease_on_success
         } else {
-            info.unpins_on_failure
+            info.ends_lease_on_failure
         };
-        // Overlapping puts share one pin, which ends only if all of them fail.
+        // Overlapping puts share one lease, which ends only if all of them fail.
         for (other, _) in self.puts.values_mut() {
-            if !(info.renews && other.renews && other.slot == info.slot) {
+            if !(info.republishes && other.republishes && other.slot == info.slot) {
                 continue;
             }
             if result.is_ok() {
-                other.unpins_on_failure = false;
-            } else if info.unpins_on_failure {
-                other.unpins_on_failure = true;
-                unpins = false;
+                other.ends_lease_on_failure = false;
+            } else if info.ends_lease_on_failure {
+                other.ends_lease_on_failure = true;
+                ends_lease = false;
             }
         }
-        if unpins && !self.store.end_pin(&info.slot) {
-            result = result.and(Err(PutError::NotPinned(Verdict::Failed)));
+        if ends_lease && !self.store.end_lease(&info.slot) {
+            result = result.and(Err(PutError::NotLeased(Verdict::Failed)));
         }
         self.outputs.emit(Event::Put(info.id, result));
     }

@@ -10,8 +10,8 @@
 //! | `serving.rs`, `admission.rs` | responses to peers; which requests and records are refused |
 //! | `clocks.rs` | the offset of the wall clock from the clocks of peers |
 //! | `store.rs` | operations on the local store |
-//! | `maintenance.rs`, `replication.rs` | periodic work for the routing table and for own records |
-//! | `repair.rs`, `storing_nodes.rs` | when a repair runs; which of one's own machines count |
+//! | `maintenance.rs`, `replication.rs` | periodic work for the routing table and for leased records |
+//! | `repair.rs`, `storing_nodes.rs` | when a repair runs; which machines of a cluster count |
 
 mod admission;
 mod clocks;

@@ -11,7 +11,7 @@
 //! lookup that sends STORE to the k closest it finds. If a response is late, the lookup asks
 //! another contact as well; a contact that misses two PINGs leaves the table. When it joins, and
 //! then once an hour, a node compares hashes of its records with its neighbours and fetches the
-//! difference. It stores its own records again once a day, or after half of their lifetime if that
+//! difference. It stores its leased records again once a day, or after half of their TTL if that
 //! is sooner.
 //!
 //! The driver encodes and retransmits messages, validates addresses, and [counts](outcome::Votes)
@@ -92,7 +92,7 @@
 //! |---|---|
 //! | [`Output::Request`] | [`Input::Response`] or [`Input::Failure`], unless [`Output::Cancel`] comes first |
 //! | [`Output::Store`] | [`Input::Store`] |
-//! | [`Input::Request`] | [`Output::Response`], at once or after an [`Input::Store`] |
+//! | [`Input::Request`] | [`Output::Response`], immediately or after an [`Input::Store`] |
 //! | [`Kademlia::query`] | the [`Event`] that the [`Command`] names, unless [`Input::Cancel`] comes first |
 //!
 //! Late and repeated responses have no effect. The core has a timeout for each request, so a
@@ -108,7 +108,7 @@
 //! | what | limit | when reached |
 //! |---|---|---|
 //! | contacts of a bucket, and their replacements | [`TableConfig`](crate::routing::table::TableConfig) | the new contact becomes a replacement, and the oldest is pinged; the oldest replacement is dropped |
-//! | contacts of an address group | [`GroupLimits`](crate::routing::table::GroupLimits) | [`RejectReason::Diversity`](crate::routing::table::RejectReason) |
+//! | contacts of a subnet | [`SubnetLimits`](crate::routing::table::SubnetLimits) | [`RejectReason::Diversity`](crate::routing::table::RejectReason) |
 //! | queries of the application | [`Config::max_queries`] | [`QueryError::TooMany`] |
 //! | queries, with read repairs and writes that continue in the background | twice [`Config::max_queries`] | the repair is skipped, the write is cancelled |
 //! | requests of a lookup in flight | [`Config::alpha`] a path; k near the target and when no response brings progress | the others wait |
@@ -138,9 +138,9 @@
 //! | holder | a node that stores a replica of a record; [`replication::sort_holders`] says which nodes should |
 //! | [slot](record::Slot) | key, kind and subkey of a record; a store keeps one version per slot |
 //! | [verdict](Verdict) | the result of storing one record at one node: an acknowledgement, or the reason of a refusal |
-//! | own record | a record that this node has pinned: it is republished and never expires there |
+//! | lease | a record that this node republishes; it never expires there |
 //! | due time | when a stored record is republished if it is an own one, or else checked against its holders |
-//! | [source](limits::Source) | the address group of the peer that sent a record; quotas count by source |
+//! | [source](limits::Source) | the subnet of the peer that sent a record; quotas count by source |
 //! | [mark](record::RawRecord::mark) | a 96-bit hash of one version of a record, by which holders compare their stores |
 //!
 //! # Features
@@ -192,8 +192,8 @@ pub use self::query::listing::Listing;
 pub use self::query::outcome;
 pub use self::record::store::RecordStore;
 pub use self::record::{
-    Announcement, Checked, KeyValueVersion, Kind, MutableVersion, Record, RecordError, RecordType,
-    RecordTypeId, Rules, Verdict,
+    Announcement, Checked, KeyValueVersion, Kind, Record, RecordError, RecordType, RecordTypeId,
+    Rules, SignedVersion, Verdict,
 };
 pub use self::routing::contact::{Address, Contact};
 pub use self::routing::id::{Distance, Key, NodeId, ParseIdError, Subkey};

@@ -72,7 +72,7 @@ pub(crate) struct LookupConfig {
     pub(crate) eager: bool,
     /// The median response time. It weighs a hop against a faster contact.
     pub(crate) median_rtt: Duration,
-    /// Decides the order of holders; [`NetworkKind::Own`] ranks by distance alone.
+    /// Decides the order of holders; [`NetworkKind::Cluster`] ranks by distance alone.
     pub(crate) order: NetworkKind,
     /// The number of first nodes in that order that may become results if others refuse a record.
     pub(crate) reach: usize,
@@ -93,7 +93,7 @@ impl LookupConfig {
             is_sequential: false,
             eager: true,
             median_rtt: Duration::ZERO,
-            order: NetworkKind::Own,
+            order: NetworkKind::Cluster,
             reach: usize::MAX,
         }
     }
@@ -274,8 +274,7 @@ impl<A: Address> Lookup<A> {
     ///
     /// If the network has grown, the region may have more nodes than expected. If even the farthest
     /// node found is in the region, only the holders of the part up to that node are known. The
-    /// last result need not be the farthest: ids next to a key take late turns of their address
-    /// group.
+    /// last result need not be the farthest: ids next to a key take late turns of their subnet.
     pub(crate) fn known_part(&self, region: Prefix, results: usize) -> Prefix {
         let distances = || self.answered().take(results).map(|result| result.distance);
         let farthest = distances().max().filter(|_| distances().count() == results);
@@ -438,7 +437,7 @@ impl<A: Address> Lookup<A> {
     }
 
     /// A peer has rejected a request, or sent an invalid response. In an open network it has used a
-    /// turn of its address group, or the ids of one group could come first one after another, and
+    /// turn of its subnet, or the ids of one subnet could come first one after another, and
     /// fill the shortlist.
     pub(crate) fn on_rejection(&mut self, from: &Contact<A>) {
         if self.config.order == NetworkKind::Open
@@ -567,7 +566,7 @@ impl<A: Address> Lookup<A> {
         Step::Ask(contact)
     }
 
-    /// Whether the parallelism allows a request to a candidate: alpha requests at once while
+    /// Whether the parallelism allows a request to a candidate: alpha concurrent requests while
     /// responses bring progress, k after alpha consecutive responses without progress, and
     /// [`LookupConfig::parallelism_near`] within the radius.
     fn may_send_to(&self, candidate: &Candidate<A>) -> bool {

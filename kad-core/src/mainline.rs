@@ -21,8 +21,8 @@
 //!
 //! | what | limit | when reached |
 //! |---|---|---|
-//! | operations at once | 32 | the new one finishes without answers |
-//! | datagrams sent | 500 at once, then 50 a second | they are not sent, and operations finish with what they have |
+//! | concurrent operations | 32 | the new one finishes without answers |
+//! | datagrams sent | 50 per second, with a burst of 500 | they are not sent, and operations finish with what they have |
 //! | queries of one lookup | 200 | it finishes with what it has |
 //! | answers of one operation | 32, one of each host | the farthest is dropped |
 //! | bytes of a received datagram | 2,048 | it is ignored |

@@ -265,7 +265,7 @@ impl<A: Address> Query<A> {
         matches!(self.task, Task::Publish(_) | Task::AntiEntropy(_))
     }
 
-    /// Whether it republishes own records, or reads the newer version of one.
+    /// Whether it republishes leased records, or reads the newer version of one.
     pub(crate) fn is_republishing(&self) -> bool {
         match &self.task {
             Task::Store(task) => task.reason() == StoreReason::Republish,

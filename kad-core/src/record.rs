@@ -37,7 +37,8 @@ pub use self::layout::{
 pub use self::precedence::{Verdict, precedence, put_status, version_order};
 pub use self::types::{Checked, RecordType, RecordTypeId, RecordTypes};
 pub use self::versions::{
-    RENEWED_LIFETIME, is_renewable, next_key_value, next_seq, next_version, renew, sign_again,
+    REPUBLISHED_TTL, is_republishable, next_key_value, next_version, next_version_number, reissue,
+    sign_again,
 };
 use crate::crypto::{self, Domain, Keypair};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
@@ -45,9 +46,9 @@ use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 /// The largest immutable value in bytes, 256 KiB. `docs/reference/performance.md` gives the reason.
 pub const MAX_VALUE: usize = 256 * 1024;
 
-/// The largest value of a mutable record or of a key-value pair in bytes, 64 KiB. Its writer sends
+/// The largest value of a signed record or of a key-value pair in bytes, 64 KiB. Its writer sends
 /// each version to each holder.
-pub const MAX_MUTABLE_VALUE: usize = 64 * 1024;
+pub const MAX_SIGNED_VALUE: usize = 64 * 1024;
 
 /// The largest value of a record of an application's [type](RecordType) in bytes, 128 KiB.
 pub const MAX_TYPED_VALUE: usize = 128 * 1024;
@@ -62,19 +63,19 @@ pub const MAX_PROVIDER_PAYLOAD: usize = 1024;
 /// much.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(600);
 
-/// The shortest lifetime of a pinned record: it is renewed after half of it, which takes a lookup
+/// The shortest TTL of a leased record: it is republished after half of it, which takes a lookup
 /// and its STOREs.
-pub const MIN_PINNED_LIFETIME: Duration = Duration::from_secs(10);
+pub const MIN_REPUBLISH_TTL: Duration = Duration::from_secs(10);
 
 /// The rules of a network for its records, and the types that this node knows. Clones are cheap.
 #[derive(Debug, Clone)]
 pub struct Rules {
     /// The network that signatures must name.
     pub network: NetworkId,
-    /// The longest lifetime of a record.
-    pub max_lifetime: Duration,
+    /// The maximum TTL of a record.
+    pub max_ttl: Duration,
     /// The largest value in bytes. Each kind but [`Kind::Immutable`] also has a lower limit of its
-    /// own, such as [`MAX_MUTABLE_VALUE`].
+    /// own, such as [`MAX_SIGNED_VALUE`].
     pub max_value: usize,
     /// The optional kinds of record. They are not a part of the network's id, and may differ from
     /// node to node.
@@ -88,7 +89,7 @@ impl Rules {
         let max_value = (parameters.max_value as usize).min(MAX_VALUE);
         Self {
             network,
-            max_lifetime: parameters.max_lifetime,
+            max_ttl: parameters.max_ttl,
             max_value,
             types: RecordTypes::default(),
         }
@@ -106,7 +107,7 @@ impl Record {
     /// An immutable record: the key is the hash of the value.
     ///
     /// # Errors
-    /// [`RecordError::TooLarge`], [`RecordError::BadLifetime`] or [`RecordError::Expired`].
+    /// [`RecordError::TooLarge`], [`RecordError::BadTtl`] or [`RecordError::Expired`].
     pub fn immutable(
         value: &[u8],
         expiry: UnixTime,
@@ -130,28 +131,28 @@ impl Record {
         Self::verify(RawRecord::immutable(content, value, expiry)?, rules, now)
     }
 
-    /// A version of the mutable record that `owner` has under `salt`. The greatest `seq` wins
+    /// A version of the signed record that `owner` has under `salt`. The greatest `version` wins
     /// everywhere.
     ///
     /// # Errors
-    /// [`RecordError::TooLarge`], [`RecordError::SaltTooLong`], [`RecordError::BadLifetime`] or
+    /// [`RecordError::TooLarge`], [`RecordError::SaltTooLong`], [`RecordError::BadTtl`] or
     /// [`RecordError::Expired`].
-    pub fn mutable(
+    pub fn signed(
         owner: &Keypair,
-        version: &MutableVersion<'_>,
+        draft: &SignedVersion<'_>,
         rules: &Rules,
         now: UnixTime,
     ) -> Result<Self, RecordError> {
         let fields = SignedFields {
-            kind: Kind::Mutable,
-            name: version.salt,
-            seq: version.seq,
-            issued: version.issued,
-            expiry: version.expiry,
-            end: version.expiry,
-            value: version.value,
+            kind: Kind::Signed,
+            name: draft.salt,
+            version: draft.version,
+            issued: draft.issued,
+            expiry: draft.expiry,
+            end: draft.expiry,
+            value: draft.value,
         };
-        let key = mutable_key(owner.node_id(), version.salt);
+        let key = signed_key(owner.node_id(), draft.salt);
         Self::sign(owner, key, &fields, rules, now)
     }
 
@@ -159,7 +160,7 @@ impl Record {
     /// addresses.
     ///
     /// # Errors
-    /// [`RecordError::TooLarge`] (payload), [`RecordError::BadLifetime`] or
+    /// [`RecordError::TooLarge`] (payload), [`RecordError::BadTtl`] or
     /// [`RecordError::Expired`].
     pub fn provider(
         provider: &Keypair,
@@ -170,7 +171,7 @@ impl Record {
         let fields = SignedFields {
             kind: Kind::Provider,
             name: &announcement.key.to_bytes(),
-            seq: announcement.seq,
+            version: announcement.version,
             issued: announcement.issued,
             expiry: announcement.expiry,
             end: announcement.expiry,
@@ -179,28 +180,28 @@ impl Record {
         Self::sign(provider, announcement.key, &fields, rules, now)
     }
 
-    /// A version of a key-value pair. Its holders keep it for the longest lifetime of the network.
+    /// A version of a key-value pair. Its holders keep it for the maximum TTL of the network.
     ///
     /// # Errors
-    /// [`RecordError::BadKeyLength`], [`RecordError::TooLarge`], [`RecordError::BadLifetime`],
+    /// [`RecordError::BadKeyLength`], [`RecordError::TooLarge`], [`RecordError::BadTtl`],
     /// [`RecordError::FromTheFuture`] if the version is too great, or [`RecordError::UnknownKind`]
     /// if the rules have no key-value pairs.
     pub fn key_value(
         writer: &Keypair,
-        version: &KeyValueVersion<'_>,
+        draft: &KeyValueVersion<'_>,
         rules: &Rules,
         now: UnixTime,
     ) -> Result<Self, RecordError> {
         let fields = SignedFields {
             kind: Kind::KeyValue,
-            name: version.key,
-            seq: version.seq,
-            issued: version.issued,
-            expiry: version.expiry,
-            end: version.end,
-            value: version.value,
+            name: draft.key,
+            version: draft.version,
+            issued: draft.issued,
+            expiry: draft.expiry,
+            end: draft.end,
+            value: draft.value,
         };
-        Self::sign(writer, chosen_key(version.key), &fields, rules, now)
+        Self::sign(writer, chosen_key(draft.key), &fields, rules, now)
     }
 
     /// A record of the application's type with this id, which must be among the types of `rules`.
@@ -220,7 +221,7 @@ impl Record {
         let raw = RawRecord::typed(id, key, value, || {
             let checked = record_type.check(key, value, now);
             let checked = checked.map_err(RecordError::Invalid)?;
-            let expiry = checked.expiry.min(now + rules.max_lifetime);
+            let expiry = checked.expiry.min(now + rules.max_ttl);
             Ok(Checked { expiry, ..checked })
         })?;
         check_size_and_expiry(&raw, rules, now)?;
@@ -258,8 +259,8 @@ impl Record {
             if !author.verifies(&signed_digest(&rules.network, key, unsigned), &signature) {
                 return Err(RecordError::BadSignature);
             }
-        } else if raw.expiry() > now + rules.max_lifetime {
-            return Err(RecordError::BadLifetime);
+        } else if raw.expiry() > now + rules.max_ttl {
+            return Err(RecordError::BadTtl);
         }
         Ok(Self { raw, key })
     }
@@ -316,23 +317,23 @@ impl fmt::Debug for Record {
         f.debug_struct("Record")
             .field("kind", &self.kind())
             .field("key", &self.key)
-            .field("seq", &self.seq())
+            .field("version", &self.version())
             .field("bytes", &self.as_bytes().len())
             .finish_non_exhaustive()
     }
 }
 
-/// One version of a mutable record.
+/// One version of a signed record.
 #[derive(Debug, Clone, Copy)]
-pub struct MutableVersion<'a> {
+pub struct SignedVersion<'a> {
     /// Distinguishes the records of one owner, at most [`MAX_SALT`] bytes. The empty salt is that
     /// of the peer record, whose key is the node id of the owner.
     pub salt: &'a [u8],
     /// The sequence number, which grows with each version.
-    pub seq: u64,
+    pub version: u64,
     /// The time at which this version was signed.
     pub issued: UnixTime,
-    /// The time at which it expires. A tombstone needs exactly the longest lifetime of the network.
+    /// The time at which it expires. A tombstone needs exactly the maximum TTL of the network.
     pub expiry: UnixTime,
     /// The value, or `None` to delete the record.
     pub value: Option<&'a [u8]>,
@@ -344,10 +345,10 @@ pub struct Announcement<'a> {
     /// The key of what it provides.
     pub key: Key,
     /// The version. The greatest version wins.
-    pub seq: u64,
+    pub version: u64,
     /// The time of the signature.
     pub issued: UnixTime,
-    /// The time at which it expires. A withdrawal needs exactly the longest lifetime of the
+    /// The time at which it expires. A withdrawal needs exactly the maximum TTL of the
     /// network.
     pub expiry: UnixTime,
     /// A payload of at most [`MAX_PROVIDER_PAYLOAD`] bytes, or `None` to withdraw the announcement.
@@ -360,13 +361,13 @@ pub struct KeyValueVersion<'a> {
     /// The key, with 1 to [`MAX_KEY`] bytes.
     pub key: &'a [u8],
     /// The version. As a time in microseconds, it may be at most [`MAX_CLOCK_SKEW`] ahead.
-    pub seq: u64,
+    pub version: u64,
     /// The time at which this version was signed.
     pub issued: UnixTime,
-    /// The time at which holders drop this version: the longest lifetime of the network after
+    /// The time at which holders drop this version: the maximum TTL of the network after
     /// `issued`, or the expiry of its predecessor if that is later.
     pub expiry: UnixTime,
-    /// The time from which readers no longer get the value: at most the longest lifetime of the
+    /// The time from which readers no longer get the value: at most the maximum TTL of the
     /// network after `issued`.
     pub end: UnixTime,
     /// The value, or `None` to delete the pair.
@@ -389,13 +390,13 @@ pub fn immutable_key(content: Content, value: &[u8]) -> Key {
     ))
 }
 
-/// The key of the mutable record that `owner` has under `salt`. The empty salt is that of the peer
+/// The key of the signed record that `owner` has under `salt`. The empty salt is that of the peer
 /// record.
 #[must_use]
-pub fn mutable_key(owner: NodeId, salt: &[u8]) -> Key {
+pub fn signed_key(owner: NodeId, salt: &[u8]) -> Key {
     match salt {
         [] => owner.to_key(),
-        _ => Key::from_bytes(crypto::hash(Domain::MutableKey, &[&owner.to_bytes(), salt])),
+        _ => Key::from_bytes(crypto::hash(Domain::SignedKey, &[&owner.to_bytes(), salt])),
     }
 }
 
@@ -420,14 +421,14 @@ fn check_signed_dates(
     let latest = now + MAX_CLOCK_SKEW;
     let is_key_value = raw.kind() == Kind::KeyValue;
     // Any peer may write a pair, so no version may be out of reach of the next writer.
-    if issued > latest || is_key_value && UnixTime::from_micros(raw.seq()) > latest {
+    if issued > latest || is_key_value && UnixTime::from_micros(raw.version()) > latest {
         return Err(RecordError::FromTheFuture);
     }
-    let longest = issued + rules.max_lifetime;
+    let longest = issued + rules.max_ttl;
     // Pairs and tombstones have to outlive their predecessors. That of a pair may come from a clock
     // that is ahead.
     let expiries = if is_key_value {
-        longest..=latest + rules.max_lifetime
+        longest..=latest + rules.max_ttl
     } else if raw.is_tombstone() {
         longest..=longest
     } else {
@@ -437,7 +438,7 @@ fn check_signed_dates(
     if is_valid {
         Ok(())
     } else {
-        Err(RecordError::BadLifetime)
+        Err(RecordError::BadTtl)
     }
 }
 
@@ -450,8 +451,8 @@ fn verify_typed(
     now: UnixTime,
 ) -> Result<(), RecordError> {
     let latest = now + MAX_CLOCK_SKEW;
-    if raw.expiry() > latest + rules.max_lifetime {
-        return Err(RecordError::BadLifetime);
+    if raw.expiry() > latest + rules.max_ttl {
+        return Err(RecordError::BadTtl);
     }
     let record_type = rules.types.get(id)?;
     let check = |time| {
@@ -459,12 +460,12 @@ fn verify_typed(
         checked.map_err(RecordError::Invalid)
     };
     let checked = check(now)?;
-    if checked.subkey != raw.subkey() || checked.version != raw.seq() {
+    if checked.subkey != raw.subkey() || checked.version != raw.version() {
         return Err(RecordError::Malformed);
     }
     // The type may derive the expiry from the time, and the writer's clock may be ahead.
     if raw.expiry() > checked.expiry && raw.expiry() > check(latest)?.expiry {
-        return Err(RecordError::BadLifetime);
+        return Err(RecordError::BadTtl);
     }
     Ok(())
 }

@@ -9,7 +9,7 @@
 //! | census | second half of a repair: this node sends missing replicas of its records; also when it leaves | `census.rs` |
 //! | read repair | a read finds holders of an older version | `query/find_value.rs`, `query/store.rs` |
 //!
-//! Each pinned record has a *due time*. It is in the store, so replication continues after a
+//! Each leased record has a *due time*. It is in the store, so replication continues after a
 //! restart where it was. A *scan* reads the due records, which are then republished.
 //! `Replication` is the schedule of this work, and `kademlia/replication.rs` starts its queries.
 //!
@@ -42,11 +42,11 @@ pub use self::storing_nodes::{MAX_STORING_NODES, StoringNode};
 use crate::driver::input::UnreadValue;
 use crate::protocol::message::MAX_RECORD_BYTES;
 use crate::query::task::NextRepublish;
-use crate::record::RENEWED_LIFETIME;
+use crate::record::REPUBLISHED_TTL;
 use crate::util::rng::Rng;
 use crate::{Config, Duration, Instant, NetworkKind, Now, UnixTime};
 
-/// Bytes of own records in flight to the nodes of a region when they are republished: one of the
+/// Bytes of leased records in flight to the nodes of a region when they are republished: one of the
 /// largest is sent while another is acknowledged.
 pub(crate) const MAX_REPUBLISH_BYTES: usize = 2 * MAX_RECORD_BYTES;
 
@@ -55,7 +55,7 @@ pub(crate) const MAX_REPUBLISH_BYTES: usize = 2 * MAX_RECORD_BYTES;
 pub(crate) const MAX_BULK_BYTES: usize = 1 << 20;
 
 /// Published immutable values of at least this many bytes are offered before they are sent: two
-/// more round trips take less time than 20 copies over an uplink of 10 Mbit/s.
+/// more round trips take less time than 20 replicas over an uplink of 10 Mbit/s.
 pub(crate) const OFFER_THRESHOLD: usize = 4096;
 
 /// Republished immutable values of at least this many bytes are offered before they are sent:
@@ -65,16 +65,16 @@ pub(crate) const REPUBLISH_OFFER_THRESHOLD: usize = 128;
 /// A record that too few peers have accepted is republished after this time.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// A due record with at most this lifetime does not wait for the republishing of other records.
-pub(crate) const URGENT_LIFETIME: Duration = RETRY_DELAY.saturating_mul(2);
+/// A due record with at most this TTL does not wait for the republishing of other records.
+pub(crate) const URGENT_TTL: Duration = RETRY_DELAY.saturating_mul(2);
 
 impl UnreadValue {
     /// Whether a store may leave the value unread. A value that is hardly longer than an offer is
-    /// sent at once, and a value that lives for at most 20 minutes may be republished alone, ahead
-    /// of others.
+    /// sent immediately, and a value that lives for at most 20 minutes may be republished alone,
+    /// ahead of others.
     #[must_use]
     pub fn is_allowed(&self, now: UnixTime) -> bool {
-        self.length >= REPUBLISH_OFFER_THRESHOLD && self.expiry > now + URGENT_LIFETIME
+        self.length >= REPUBLISH_OFFER_THRESHOLD && self.expiry > now + URGENT_TTL
     }
 }
 
@@ -82,14 +82,14 @@ impl UnreadValue {
 /// STOREs take some seconds.
 const MIN_REPUBLISH_DELAY: Duration = Duration::from_secs(5);
 
-/// A signed record that its owner does not renew, or that all peers refuse, is republished after an
-/// eighth of the interval, three hours by default.
+/// A signed record that its owner does not sign again, or that all peers refuse, is republished
+/// after an eighth of the interval, three hours by default.
 const EXPIRING_DIVISOR: u32 = 8;
 
 /// Interval at which a node removes expired records, unless it repairs more often.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Interval at which a few of one's own machines ping each other.
+/// Interval at which the nodes of a small cluster ping each other.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// When records expire, and are scanned and repaired. Each `poll_*` method returns whether its work
@@ -103,8 +103,8 @@ pub(crate) struct Replication {
     next_heartbeat: Instant,
     /// When a repair in an open network next includes a census.
     next_census: Instant,
-    /// Additional scans for own records that are due within two scan intervals. They are at whole
-    /// seconds, which bounds their number.
+    /// Additional scans for leased records that are due within two scan intervals. They are at
+    /// whole seconds, which bounds their number.
     early_scans: BTreeSet<Instant>,
     /// Whether the store is reading due records.
     pub(crate) is_scanning: bool,
@@ -134,7 +134,7 @@ impl Replication {
             next_repair: now + rng.with_jitter(config.repair_interval),
             next_census: now + rng.with_jitter(census_interval(config)),
             next_heartbeat: match config.network_kind {
-                NetworkKind::Own | NetworkKind::Private => now + HEARTBEAT_INTERVAL,
+                NetworkKind::Cluster | NetworkKind::Private => now + HEARTBEAT_INTERVAL,
                 NetworkKind::Open => Instant::MAX,
             },
             early_scans: BTreeSet::new(),
@@ -202,7 +202,7 @@ impl Replication {
         self.next_census = Instant::ZERO;
     }
 
-    /// Returns when own records are due next: together, and before the first of them expires.
+    /// Returns when leased records are due next: together, and before the first of them expires.
     pub(crate) fn schedule_republish(
         &mut self,
         config: &Config,
@@ -212,9 +212,9 @@ impl Replication {
         expiries: impl Iterator<Item = UnixTime>,
     ) -> UnixTime {
         // An expired record waits for its owner, and an early attempt cannot save it.
-        let lifetimes = expiries.map(|expiry| expiry.secs_since(now.unix));
-        let lifetime = lifetimes.filter(|&secs| secs > 0).min();
-        let half = lifetime.map_or(Duration::MAX, |secs| Duration::from_secs(secs / 2));
+        let ttls = expiries.map(|expiry| expiry.secs_since(now.unix));
+        let ttl = ttls.filter(|&secs| secs > 0).min();
+        let half = ttl.map_or(Duration::MAX, |secs| Duration::from_secs(secs / 2));
         let wait = match when {
             NextRepublish::Normal => half.min(config.republish_interval),
             // Without a lower limit, the wait would halve with every attempt as the expiry
@@ -265,5 +265,5 @@ fn census_interval(config: &Config) -> Duration {
 /// No record that is stored now is due later than this. A later due time was written while the
 /// clock was ahead.
 pub(crate) fn max_due_time(config: &Config, now: UnixTime) -> UnixTime {
-    now + config.republish_interval.max(RENEWED_LIFETIME)
+    now + config.republish_interval.max(REPUBLISHED_TTL)
 }

@@ -17,6 +17,6 @@ pub(crate) mod maintenance;
 pub(crate) mod peers;
 pub mod table;
 
-pub use self::contact::{AddressGroups, MAX_HOSTS};
+pub use self::contact::{MAX_HOSTS, Subnets};
 pub use self::density::NetworkSize;
 pub use self::id::{ID_BITS, ID_BYTES};

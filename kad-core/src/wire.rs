@@ -176,7 +176,7 @@ impl Codec {
         self.dropped.load(Ordering::Relaxed) as u64
     }
 
-    /// Encodes a request. `now` determines the remaining lifetime of immutable records.
+    /// Encodes a request. `now` determines the remaining TTL of immutable records.
     ///
     /// # Errors
     /// If the request exceeds the limits of the core, or a STORE entry is not a record; see

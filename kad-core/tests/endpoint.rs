@@ -3,7 +3,7 @@
 mod amplification;
 mod frames;
 mod keys;
-mod lifetimes;
 mod medium;
 mod peers;
 mod puts;
+mod ttls;

@@ -186,7 +186,7 @@ fn no_contact_is_idle_for_a_refresh_interval_even_in_a_large_table() {
         let idle_times = idle_times(&driven).map(|(_, silent)| silent);
         longest = longest.max(idle_times.max().expect("the table is not empty"));
     }
-    eprintln!("silent for {longest:?} at most; {most} PINGs at once");
+    eprintln!("silent for {longest:?} at most; {most} Concurrent PINGs");
     assert!(longest < refresh, "{longest:?}");
     assert!(most <= 8, "a burst of {most} PINGs");
 }
@@ -338,7 +338,7 @@ fn pending_pings_to_unknown_peers_do_not_keep_dead_contacts_in_the_table() {
         } if *to == dead => Some(*id),
         _ => None,
     });
-    let id = second.expect("a second attempt is made at once");
+    let id = second.expect("a second attempt is made immediately");
     let _ = driven.feed(Input::Failure { id, failure });
     assert!(driven.machine.machine().table().get(dead.id).is_none());
 }
@@ -433,7 +433,7 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
             request,
         });
         let key = old.key();
-        let kind = Kind::Mutable;
+        let kind = Kind::Signed;
         let read = Read::Quorum(2);
         outputs_left.extend(driven.query(Command::FindValue { key, kind, read }));
         while let Some(output) = outputs_left.pop() {

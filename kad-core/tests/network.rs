@@ -2,12 +2,12 @@
 //! [`Checked`](kad_core::driver::contract::Checked), so each of these tests checks the driver
 //! contract as well.
 
-mod address_groups;
 mod background;
 mod bucket_size;
 mod bulk;
 mod churn;
 mod clocks;
+mod clusters;
 mod forged_contacts;
 mod idle_contacts;
 mod load;
@@ -17,7 +17,6 @@ mod neighbourhood;
 mod network_size;
 mod non_storing;
 mod offers;
-mod own_machines;
 mod peer_records;
 mod processor;
 mod proximity;
@@ -28,4 +27,5 @@ mod replicas;
 mod simulation;
 mod single_requests;
 mod store;
+mod subnets;
 mod sybils;

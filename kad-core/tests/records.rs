@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kad_core::record::{
-    Content, MAX_MUTABLE_VALUE, MAX_PROVIDER_PAYLOAD, MAX_RECORD, MAX_SALT, MAX_VALUE, RawRecord,
+    Content, MAX_PROVIDER_PAYLOAD, MAX_RECORD, MAX_SALT, MAX_SIGNED_VALUE, MAX_VALUE, RawRecord,
     precedence, put_status,
 };
 use kad_core::{
-    Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record,
-    RecordError, Rules, UnixTime, Verdict,
+    Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, RecordError, Rules,
+    SignedVersion, UnixTime, Verdict,
 };
 use proptest::prelude::*;
 
@@ -31,23 +31,23 @@ fn owner(number: u8) -> Keypair {
     Keypair::from_secret(&[number; 32])
 }
 
-fn version(seq: u64, value: Option<&[u8]>) -> MutableVersion<'_> {
-    MutableVersion {
+fn record_at(version: u64, value: Option<&[u8]>) -> SignedVersion<'_> {
+    SignedVersion {
         salt: b"salt",
-        seq,
+        version,
         issued: NOW,
         expiry: NOW + if value.is_some() { DAY } else { WEEK },
         value,
     }
 }
 
-fn mutable(seq: u64, value: Option<&[u8]>) -> Record {
-    Record::mutable(&owner(1), &version(seq, value), &rules(), NOW).expect("a fair record")
+fn signed_record(version: u64, value: Option<&[u8]>) -> Record {
+    Record::signed(&owner(1), &record_at(version, value), &rules(), NOW).expect("a fair record")
 }
 
 fn announcement(payload: Option<&[u8]>) -> Announcement<'_> {
     Announcement {
-        seq: NOW.as_secs(),
+        version: NOW.as_secs(),
         key: Key::from_limbs([1, 2, 3, 4]),
         issued: NOW,
         expiry: NOW + if payload.is_some() { DAY } else { WEEK },
@@ -72,14 +72,14 @@ fn one_of_each() -> [Record; 7] {
         immutable(b"value"),
         of_content(Content::Index),
         of_content(Content::CHUNK),
-        mutable(3, Some(b"value")),
-        mutable(4, None),
+        signed_record(3, Some(b"value")),
+        signed_record(4, None),
         provider(Some(b"here")),
         provider(None),
     ]
 }
 
-/// As a peer gets it: the bytes, and for immutable records the remaining lifetime.
+/// As a peer gets it: the bytes, and for immutable records the remaining TTL.
 fn received(record: &Record, rules: &Rules, now: UnixTime) -> Result<Record, RecordError> {
     Record::verify(
         RawRecord::parse(record.as_bytes().clone(), record.expiry())?,
@@ -193,13 +193,13 @@ fn a_record_from_the_future_is_refused() {
 }
 
 #[test]
-fn a_lifetime_above_the_network_maximum_is_refused() {
+fn a_ttl_above_the_network_maximum_is_refused() {
     let long = NOW + WEEK + Duration::from_secs(1);
-    let err = Err(RecordError::BadLifetime);
+    let err = Err(RecordError::BadTtl);
     assert_eq!(Record::immutable(b"v", long, &rules(), NOW), err);
-    let mut greedy = version(1, Some(b"v"));
+    let mut greedy = record_at(1, Some(b"v"));
     greedy.expiry = long;
-    assert_eq!(Record::mutable(&owner(1), &greedy, &rules(), NOW), err);
+    assert_eq!(Record::signed(&owner(1), &greedy, &rules(), NOW), err);
     let mut greedy = announcement(Some(b"v"));
     greedy.expiry = long;
     assert_eq!(Record::provider(&owner(1), &greedy, &rules(), NOW), err);
@@ -207,19 +207,19 @@ fn a_lifetime_above_the_network_maximum_is_refused() {
 
 #[test]
 fn no_record_expires_before_it_was_issued() {
-    let mut backwards = version(1, Some(b"v"));
+    let mut backwards = record_at(1, Some(b"v"));
     backwards.issued = NOW + Duration::from_secs(300);
     backwards.expiry = NOW + Duration::from_secs(200);
-    let err = Err(RecordError::BadLifetime);
-    assert_eq!(Record::mutable(&owner(1), &backwards, &rules(), NOW), err);
+    let err = Err(RecordError::BadTtl);
+    assert_eq!(Record::signed(&owner(1), &backwards, &rules(), NOW), err);
 }
 
 #[test]
-fn a_tombstone_must_have_the_maximum_lifetime() {
-    let mut short = version(1, None);
+fn a_tombstone_must_have_the_maximum_ttl() {
+    let mut short = record_at(1, None);
     short.expiry = NOW + WEEK - Duration::from_secs(1);
-    let err = Err(RecordError::BadLifetime);
-    assert_eq!(Record::mutable(&owner(1), &short, &rules(), NOW), err);
+    let err = Err(RecordError::BadTtl);
+    assert_eq!(Record::signed(&owner(1), &short, &rules(), NOW), err);
     let mut short = announcement(None);
     short.expiry = NOW + DAY;
     assert_eq!(Record::provider(&owner(1), &short, &rules(), NOW), err);
@@ -233,20 +233,20 @@ fn oversized_records_are_refused() {
     let record = Record::immutable(&largest, NOW + DAY, &rules(), NOW).expect("the largest record");
     assert_eq!(record.as_bytes().len(), MAX_RECORD);
     assert_eq!(Record::immutable(&large, NOW + DAY, &rules(), NOW), err);
-    let largest = vec![7; MAX_MUTABLE_VALUE];
-    let large = vec![7; MAX_MUTABLE_VALUE + 1];
-    assert!(Record::mutable(&owner(1), &version(1, Some(&largest)), &rules(), NOW).is_ok());
+    let largest = vec![7; MAX_SIGNED_VALUE];
+    let large = vec![7; MAX_SIGNED_VALUE + 1];
+    assert!(Record::signed(&owner(1), &record_at(1, Some(&largest)), &rules(), NOW).is_ok());
     assert_eq!(
-        Record::mutable(&owner(1), &version(1, Some(&large)), &rules(), NOW),
+        Record::signed(&owner(1), &record_at(1, Some(&large)), &rules(), NOW),
         err
     );
     let salt = [1; MAX_SALT + 1];
-    let mut salted = version(1, Some(&largest));
+    let mut salted = record_at(1, Some(&largest));
     salted.salt = &salt[1..];
-    assert!(Record::mutable(&owner(1), &salted, &rules(), NOW).is_ok());
+    assert!(Record::signed(&owner(1), &salted, &rules(), NOW).is_ok());
     salted.salt = &salt;
     assert_eq!(
-        Record::mutable(&owner(1), &salted, &rules(), NOW),
+        Record::signed(&owner(1), &salted, &rules(), NOW),
         Err(RecordError::SaltTooLong)
     );
     let payload = [7; MAX_PROVIDER_PAYLOAD + 1];
@@ -276,7 +276,7 @@ fn an_unknown_layout_is_refused_with_its_reason() {
     assert_eq!(parse(&[1, 4, 0]), Err(RecordError::UnknownKind));
     assert_eq!(parse(&[1, 0]), Err(RecordError::Malformed));
     assert_eq!(parse(&[1, 0, 4]), Err(RecordError::UnknownKind));
-    for record in [mutable(1, Some(b"")), provider(Some(b""))] {
+    for record in [signed_record(1, Some(b"")), provider(Some(b""))] {
         let bytes = record.as_bytes();
         assert_eq!(
             parse(&bytes[..bytes.len() - 5]),
@@ -286,7 +286,7 @@ fn an_unknown_layout_is_refused_with_its_reason() {
         flagged[2] = 2;
         assert_eq!(parse(&flagged), Err(RecordError::Malformed));
     }
-    let mut valued = mutable(1, Some(b"a tombstone has none"))
+    let mut valued = signed_record(1, Some(b"a tombstone has none"))
         .as_bytes()
         .to_vec();
     valued[2] = 1;
@@ -303,7 +303,7 @@ fn every_error_has_a_distinct_message() {
         RecordError::WrongKey,
         RecordError::BadSignature,
         RecordError::Expired,
-        RecordError::BadLifetime,
+        RecordError::BadTtl,
         RecordError::FromTheFuture,
     ];
     let texts: std::collections::BTreeSet<String> = all.iter().map(ToString::to_string).collect();
@@ -311,23 +311,23 @@ fn every_error_has_a_distinct_message() {
 }
 
 #[test]
-fn a_renewed_record_differs_in_its_expiry_only() {
+fn a_republished_record_differs_in_its_expiry_only() {
     let record = immutable(b"value");
-    let renewed = record.with_expiry(NOW + WEEK);
+    let republished = record.with_expiry(NOW + WEEK);
     assert_eq!(
-        (renewed.key(), renewed.as_bytes()),
+        (republished.key(), republished.as_bytes()),
         (record.key(), record.as_bytes())
     );
-    assert_eq!(renewed.expiry(), NOW + WEEK);
-    let signed = mutable(1, Some(b"value"));
+    assert_eq!(republished.expiry(), NOW + WEEK);
+    let signed = signed_record(1, Some(b"value"));
     assert_eq!(signed.with_expiry(NOW + WEEK), signed);
 }
 
 #[test]
 fn put_status_returns_the_expected_verdict_for_each_case() {
-    let old = mutable(1, Some(b"a"));
-    let new = mutable(2, Some(b"a"));
-    let gone = mutable(2, None);
+    let old = signed_record(1, Some(b"a"));
+    let new = signed_record(2, Some(b"a"));
+    let gone = signed_record(2, None);
     let short = immutable(b"v");
     let long = immutable(b"v").with_expiry(NOW + WEEK);
     let stale = |current| Verdict::Stale { current };
@@ -342,7 +342,7 @@ fn put_status_returns_the_expected_verdict_for_each_case() {
         (Some(&old), &new, Some(0), conflict(1)),
         (
             Some(&old),
-            &mutable(3, Some(b"a")),
+            &signed_record(3, Some(b"a")),
             Some(2),
             Verdict::Stored,
         ),
@@ -371,21 +371,20 @@ fn raws() -> impl Strategy<Value = RawRecord> {
         prop::option::of(prop::collection::vec(0..2u8, 0..3)),
         0..3u64,
     );
-    (fields, any::<bool>()).prop_map(|((seq, value, lifetime), signed)| {
+    (fields, any::<bool>()).prop_map(|((version, value, ttl), signed)| {
         let tombstone = value.is_none();
         let value = value.unwrap_or_default();
         let mut bytes = vec![1, u8::from(signed), u8::from(signed && tombstone)];
         if signed {
             bytes.extend([9; 32]);
-            bytes.extend(seq.to_be_bytes());
+            bytes.extend(version.to_be_bytes());
             bytes.extend(NOW.as_secs().to_be_bytes());
-            bytes.extend((NOW.as_secs() + lifetime).to_be_bytes());
+            bytes.extend((NOW.as_secs() + ttl).to_be_bytes());
             bytes.push(0);
         }
         bytes.extend(&value);
         bytes.extend(if signed { &[0; 64][..] } else { &[] });
-        RawRecord::parse(bytes.into(), UnixTime::from_secs(NOW.as_secs() + lifetime))
-            .expect("a layout")
+        RawRecord::parse(bytes.into(), UnixTime::from_secs(NOW.as_secs() + ttl)).expect("a layout")
     })
 }
 
@@ -405,8 +404,8 @@ proptest! {
     }
 
     #[test]
-    fn immutable_records_round_trip(value in prop::collection::vec(any::<u8>(), 0..200), lifetime in 1..604_800u64) {
-        let record = Record::immutable(&value, NOW + Duration::from_secs(lifetime), &rules(), NOW).unwrap();
+    fn immutable_records_round_trip(value in prop::collection::vec(any::<u8>(), 0..200), ttl in 1..604_800u64) {
+        let record = Record::immutable(&value, NOW + Duration::from_secs(ttl), &rules(), NOW).unwrap();
         prop_assert_eq!(&record.value()[..], &value[..]);
         prop_assert_eq!(received(&record, &rules(), NOW), Ok(record));
     }
@@ -420,7 +419,7 @@ proptest! {
     fn signed_records_round_trip(
         secret in any::<[u8; 32]>(),
         salt in prop::collection::vec(any::<u8>(), 0..=MAX_SALT),
-        seq in any::<u64>(),
+        version in any::<u64>(),
         value in prop::option::of(prop::collection::vec(any::<u8>(), 0..100)),
         back in 0..600_000u64,
     ) {
@@ -428,15 +427,15 @@ proptest! {
         let issued = NOW - Duration::from_secs(back);
         let expiry = issued + WEEK;
         let value = value.as_deref();
-        let version = MutableVersion { salt: &salt, seq, issued, expiry, value };
-        let record = Record::mutable(&owner, &version, &rules(), NOW).unwrap();
-        prop_assert_eq!((record.salt(), record.seq(), record.kind()), (&salt[..], seq, Kind::Mutable));
+        let draft = SignedVersion { salt: &salt, version, issued, expiry, value };
+        let record = Record::signed(&owner, &draft, &rules(), NOW).unwrap();
+        prop_assert_eq!((record.salt(), record.version(), record.kind()), (&salt[..], version, Kind::Signed));
         prop_assert_eq!(record.author(), Some(owner.public()));
         prop_assert_eq!(record.is_tombstone(), value.is_none());
         prop_assert_eq!(record.expiry(), expiry);
         prop_assert_eq!(received(&record, &rules(), NOW), Ok(record));
         let payload = value;
-        let announcement = Announcement { seq: issued.as_secs(), key: Key::from_bytes(secret), issued, expiry, payload };
+        let announcement = Announcement { version: issued.as_secs(), key: Key::from_bytes(secret), issued, expiry, payload };
         let record = Record::provider(&owner, &announcement, &rules(), NOW).unwrap();
         prop_assert_eq!(record.slot().subkey, owner.node_id().into());
         prop_assert_eq!(record.key(), announcement.key);

@@ -30,7 +30,7 @@ fn contact(node: u32) -> Contact<u32> {
 }
 
 fn pair(value: &[u8]) -> Record {
-    let version = next_key_value(
+    let draft = next_key_value(
         None,
         b"city",
         Some(value),
@@ -38,7 +38,7 @@ fn pair(value: &[u8]) -> Record {
         &rules(),
         NOW,
     );
-    Record::key_value(&keypair(1), &version, &rules(), NOW).unwrap()
+    Record::key_value(&keypair(1), &draft, &rules(), NOW).unwrap()
 }
 
 struct Network {
@@ -164,11 +164,11 @@ fn state_machines_join_put_and_get_over_json() {
         let put = Command::Store {
             record,
             expected: None,
-            pin: false,
+            republish: false,
             quorum: usize::MAX,
         };
-        let has_copies = |event| matches!(event, Event::Stored(finished) if finished.result.as_ref().unwrap().holders.len() == 4);
-        assert!(network.query(1, put).any(has_copies));
+        let has_replicas = |event| matches!(event, Event::Stored(finished) if finished.result.as_ref().unwrap().holders.len() == 4);
+        assert!(network.query(1, put).any(has_replicas));
     }
     join(&mut network, 5);
     for record in records {

@@ -14,7 +14,7 @@
 //!   the application, and bans.
 //! - [`nat`] has the state machines for NAT traversal, without I/O; the module `peer` runs them
 //!   over QUIC.
-//! - [`semaphore`] shares a limited number of permits fairly between address groups.
+//! - [`semaphore`] shares a limited number of permits fairly between subnets.
 //! - [`conformance`] tests any implementation of [`Transport`].
 //!
 //! `kad-core` chooses which peers to ask, how long to wait and what to store. This crate retries

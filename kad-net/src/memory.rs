@@ -54,12 +54,12 @@ use crate::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportError, Transp
 /// Requests that wait at one node to be accepted. When full, further ones fail with
 /// [`Failure::Busy`].
 ///
-/// Enough if a dozen peers each send a STORE to every replica at once.
+/// Enough if a dozen peers each send a STORE to every replica concurrently.
 pub const INBOX_CAPACITY: usize = 256;
 
 /// Timeout of an unanswered request, as long as that of a QUIC handshake.
 ///
-/// It uses tokio's clock, so it passes at once if that clock is paused.
+/// It uses tokio's clock, so it passes immediately if that clock is paused.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Progress is reported for frames above this size in bytes, as over QUIC.
@@ -262,7 +262,7 @@ impl Network {
         }
     }
 
-    /// Samples both directions at once, so that random numbers are used in the order in which
+    /// Samples both directions concurrently, so that random numbers are used in the order in which
     /// requests begin.
     fn sample(&self) -> [Direction; 2] {
         let mut inner = self.0.inner.lock();
@@ -638,8 +638,8 @@ async fn unreachable() -> MemoryError {
     MemoryError::Unreachable
 }
 
-/// Resolves when no answer can come any more: at once if the peer closed, after the timeout if a
-/// node was disconnected.
+/// Resolves when no answer can come any more: immediately if the peer closed, after the timeout if
+/// a node was disconnected.
 async fn disconnected(local: &Host, peer: &Host) -> MemoryError {
     let timeout = async {
         tokio::select! {

@@ -92,7 +92,7 @@ use crate::quic::{accept, tls};
 use crate::semaphore::FairSemaphore;
 use crate::wire::Scope;
 
-/// Requests about NAT traversal that wait for the service, which answers most of them at once.
+/// Requests about NAT traversal that wait for the service, which answers most of them immediately.
 /// Full: refused as busy.
 pub(crate) const MAX_NAT_REQUESTS: usize = 256;
 

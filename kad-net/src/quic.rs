@@ -139,7 +139,7 @@ impl QuicConfig {
 
 /// A [`Transport`] over QUIC.
 ///
-/// Dropping it closes everything at once; [`close`](Transport::close) waits.
+/// Dropping it closes everything immediately; [`close`](Transport::close) waits.
 pub struct QuicTransport {
     pub(crate) state: Arc<TransportState>,
     pub(crate) peers: Arc<PeerNetwork>,
@@ -277,7 +277,7 @@ impl QuicTransport {
 
     /// Like [`listen`](Self::listen), for the peers that `rule` admits. Other peers get
     /// [`ConnectError::NotAdmitted`]. The transport calls `rule` for each inbound path and request,
-    /// so it must return at once.
+    /// so it must return immediately.
     ///
     /// # Errors
     /// As [`listen`](Self::listen).

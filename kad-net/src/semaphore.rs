@@ -1,12 +1,12 @@
-//! A limited number of permits, shared fairly between address groups.
+//! A limited number of permits, shared fairly between subnets.
 
 use std::sync::Arc;
 
-use kad_core::limits::{Source, is_within_share};
+use kad_core::limits::{Source, is_within_quota};
 use parking_lot::Mutex;
 
 /// Permits for work that cannot be evicted: handshakes, paths, forwarded ports.
-/// [`is_within_share`] decides which hosts get one.
+/// [`is_within_quota`] decides which hosts get one.
 #[derive(Debug)]
 pub struct FairSemaphore {
     capacity: usize,
@@ -23,12 +23,12 @@ impl FairSemaphore {
         })
     }
 
-    /// Takes a permit, which is returned when it is dropped; `None` if the host or its group has
-    /// its share. [`Source::UNKNOWN`] always gets one, which does not count.
+    /// Takes a permit, which is returned when it is dropped; `None` if the host or its subnet has
+    /// its quota. [`Source::UNKNOWN`] always gets one, which does not count.
     pub fn take(self: &Arc<Self>, source: Source) -> Option<Permit> {
         let mut holders = self.holders.lock();
         if !source.is_unknown() {
-            if !is_within_share(holders.iter().copied(), source, self.capacity) {
+            if !is_within_quota(holders.iter().copied(), source, self.capacity) {
                 return None;
             }
             holders.push(source);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_group_gets_as_many_permits_as_two_hosts() {
+    fn a_subnet_gets_as_many_permits_as_two_hosts() {
         let semaphore = FairSemaphore::new(90);
         let holders: Vec<Permit> = (0..=255).filter_map(|n| semaphore.take(at(0, n))).collect();
         assert_eq!(holders.len(), 60);

@@ -24,7 +24,7 @@ use ring::signature::{
 };
 use tokio::sync::watch;
 
-const LIFETIME: Duration = Duration::from_secs(3600);
+const TTL: Duration = Duration::from_secs(3600);
 
 /// Precedes all signed bytes, so that no signature for another purpose is valid here.
 const CONTEXT: &[u8] = b"authority record 1";
@@ -62,7 +62,7 @@ impl Authority {
     }
 }
 
-/// The type of the records, with the key that renews the record of this node.
+/// The type of the records, with the key that republishes the record of this node.
 pub(crate) struct AuthorityRecord(Option<Authority>);
 
 fn node_id_of(value: &[u8]) -> Option<NodeId> {
@@ -83,10 +83,10 @@ impl RecordType for AuthorityRecord {
         if UnixTime::from_secs(signed) > now + Duration::from_secs(600) {
             return Err("the value was signed in the future");
         }
-        Ok(Checked::until(UnixTime::from_secs(signed) + LIFETIME).version(signed))
+        Ok(Checked::until(UnixTime::from_secs(signed) + TTL).version(signed))
     }
 
-    fn renew(&self, key: &[u8], value: &[u8], now: UnixTime) -> Option<Vec<u8>> {
+    fn republish(&self, key: &[u8], value: &[u8], now: UnixTime) -> Option<Vec<u8>> {
         let authority = self
             .0
             .as_ref()
@@ -127,10 +127,10 @@ pub(crate) fn builder(chain: &Chain, authority: Option<&Authority>) -> Builder {
         .validator(chain.clone())
 }
 
-/// Publishes the id of an authority's node, which renews the record while it runs.
+/// Publishes the id of an authority's node, which republishes the record while it runs.
 pub(crate) async fn publish(node: &Node, authority: &Authority) -> Result<(), NodeError> {
     let value = authority.sign(node.id(), node.now());
-    let options = PutOptions::default().pin(true);
+    let options = PutOptions::default().republish(true);
     node.records::<AuthorityRecord>()
         .put(authority.public_key(), value, options)
         .await?;

@@ -17,7 +17,7 @@ use kad_node::{
 /// The rows and the columns of a block, which has 10,000 cells.
 const SIDE: u32 = 100;
 
-const LIFETIME: Duration = Duration::from_secs(24 * 3600);
+const TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// A cell has 32 bytes of data, and a proof of 32 bytes.
 pub(crate) struct Cell;
@@ -39,7 +39,7 @@ impl RecordType for Cell {
             return Err("the key must be block:row:column");
         }
         match value.split_at_checked(32) {
-            Some((data, given)) if given == proof(key, data) => Ok(Checked::until(now + LIFETIME)),
+            Some((data, given)) if given == proof(key, data) => Ok(Checked::until(now + TTL)),
             _ => Err("the proof is wrong"),
         }
     }

@@ -1,4 +1,4 @@
-//! A chat without a server: the latest message of each participant is a mutable record, signed with
+//! A chat without a server: the latest message of each participant is a signed record, signed with
 //! their key.
 //!
 //! `cargo run -p kad-node --example chat`
@@ -66,7 +66,7 @@ impl Participant {
             let Some(newest) = self.node.get_mutable(key, SALT).await? else {
                 continue;
             };
-            if self.seen.insert(*key, newest.seq) == Some(newest.seq) {
+            if self.seen.insert(*key, newest.version) == Some(newest.version) {
                 continue;
             }
             let line = String::from_utf8_lossy(&newest.value);

@@ -16,9 +16,9 @@ use tokio::time::timeout;
 
 const TOPIC: &str = "shouting";
 
-/// A worker renews its pinned announcement while it runs. After a crash, it stays listed for at
-/// most this time.
-const LIFETIME: Duration = Duration::from_secs(20);
+/// A worker republishes its leased announcement while it runs. After a crash, it stays listed for
+/// at most this time.
+const TTL: Duration = Duration::from_secs(20);
 
 /// Without a deadline, a call to a worker that has crashed can wait for two minutes.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -66,7 +66,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .spawn()
             .await?;
         tokio::spawn(work(worker.listen(protocol.clone())?));
-        let options = PutOptions::default().ttl(LIFETIME).pin(true);
+        let options = PutOptions::default().ttl(TTL).republish(true);
         worker
             .provide(worker.keypair(), topic_key(TOPIC), b"", options)
             .await?;

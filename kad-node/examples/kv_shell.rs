@@ -14,7 +14,7 @@ pub(crate) async fn execute(node: &Node, line: &str) -> Result<String, NodeError
     match Vec::from_iter(line.trim().splitn(3, ' '))[..] {
         ["PUT", key, value] => {
             let stored = node.kv().put(key, value, KvOptions::default()).await?;
-            Ok(format!("stored with {}", stored.copies))
+            Ok(format!("stored with {}", stored.replicas))
         }
         ["GET", key] => Ok(match node.kv().get(key).await? {
             Some(pair) => format!("{} (written by {})", pair.value.escape_ascii(), pair.writer),

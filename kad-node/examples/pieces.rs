@@ -15,7 +15,7 @@ use futures::TryStreamExt as _;
 use kad_node::{Builder, Bytes, CallError, Key, Node, PeerAnswer, Protocol, WireAddress};
 
 /// The nodes that keep each piece.
-const COPIES: usize = 3;
+const REPLICAS: usize = 3;
 
 pub(crate) fn protocol() -> Protocol {
     Protocol::new("example.org/pieces/1").expect("the name is valid")
@@ -52,7 +52,7 @@ pub(crate) fn distribute(farmers: &[(Node, Cache)], piece: Bytes) -> Key {
     let key = key_of(&piece);
     let mut closest = Vec::from_iter(farmers);
     closest.sort_by_key(|(node, _)| node.id().distance(key));
-    for (_, cache) in closest.into_iter().take(COPIES) {
+    for (_, cache) in closest.into_iter().take(REPLICAS) {
         cache.insert(key, piece.clone());
     }
     key

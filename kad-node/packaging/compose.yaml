@@ -14,15 +14,15 @@ x-node: &node
 services:
   one:
     <<: *node
-    command: run --network-kind own --copies 3 --parity none --bootstrap two:4000,three:4000 --mode server
+    command: run --network-kind cluster --replication-factor 3 --parity none --bootstrap two:4000,three:4000 --mode server
     volumes: ["one:/data"]
   two:
     <<: *node
-    command: run --network-kind own --copies 3 --parity none --bootstrap one:4000,three:4000 --mode server
+    command: run --network-kind cluster --replication-factor 3 --parity none --bootstrap one:4000,three:4000 --mode server
     volumes: ["two:/data"]
   three:
     <<: *node
-    command: run --network-kind own --copies 3 --parity none --bootstrap one:4000,two:4000 --mode server
+    command: run --network-kind cluster --replication-factor 3 --parity none --bootstrap one:4000,two:4000 --mode server
     volumes: ["three:/data"]
 
 volumes:

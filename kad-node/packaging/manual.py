@@ -1,4 +1,4 @@
-"""Makes man pages from the help of the program, so that both have the same text."""
+"""Makes man pages from the help of the binary, so that both have the same text."""
 
 import re
 import subprocess

@@ -19,12 +19,13 @@
 //! | router | serves | for |
 //! |---|---|---|
 //! | [`Api::router`] | `/v1` and `/metrics` | a Unix socket, or calls in memory |
-//! | [`Api::authenticated_router`] | the same routes with a token, and the web page | TCP |
+//! | [`Api::authenticated_router`] | the same routes with a token, and the dashboard | TCP |
 //! | [`Api::gateway_router`] | files, directories and names by path | browsers and download tools, on another port |
 //! | [`Api::metrics_router`] | `/metrics` and `/health` | monitoring |
 
 mod access;
 mod content;
+mod dashboard;
 mod directories;
 mod error;
 mod extract;
@@ -32,7 +33,6 @@ mod gateway;
 mod metrics;
 #[cfg(test)]
 mod openapi;
-mod page;
 mod routes;
 mod server;
 mod status;
@@ -52,11 +52,11 @@ use kad_core::Keypair;
 use tokio::sync::{Mutex, watch};
 
 pub use self::access::{Access, Hosts};
+use self::dashboard::Dashboard;
 use self::directories::Directories;
 pub use self::error::EMPTY_REMEDY;
 pub use self::gateway::GatewayContent;
 use self::metrics::Latencies;
-use self::page::Page;
 pub use self::server::{Listener, serve};
 use self::status::HealthCache;
 pub use self::status::STANDALONE_HINT;
@@ -80,7 +80,8 @@ pub struct ApiOptions {
     /// expires. Default false.
     pub is_temporary: bool,
     /// The key that signs records and announcements. Default: the key of the node. Unless the node has
-    /// this [signer](crate::Builder::signer) too, it cannot renew them, and a write needs a `ttl`.
+    /// this [signer](crate::Builder::signer) too, it cannot republish them, and a write needs a
+    /// `ttl`.
     pub signer: Option<Keypair>,
     /// The data directory, whose free space the status reports.
     pub data: Option<PathBuf>,
@@ -151,7 +152,7 @@ struct Shared {
     directories: Directories,
     queues: Queues,
     tunnels: Tunnels,
-    page: Page,
+    page: Dashboard,
     latencies: Latencies,
     /// Held while the node leaves, so that a second request waits.
     leave_turn: Mutex<()>,
@@ -171,7 +172,7 @@ impl Api {
             directories: Directories::default(),
             queues: Queues::default(),
             tunnels: Tunnels::default(),
-            page: Page::default(),
+            page: Dashboard::default(),
             latencies: Latencies::new(&node),
             leave_turn: Mutex::default(),
             leaving: watch::Sender::default(),
@@ -186,12 +187,12 @@ impl Api {
         self.finish(routes::all(self))
     }
 
-    /// The API for clients with a bearer token, and the web page at `/`. It refuses other host
+    /// The API for clients with a bearer token, and the dashboard at `/`. It refuses other host
     /// names and requests from other web origins.
     pub fn authenticated_router(&self, access: Access) -> Router {
         let hosts = access.hosts.clone();
         let public = routes::without_token()
-            .merge(page::files())
+            .merge(dashboard::files())
             .method_not_allowed_fallback(error::unknown_method)
             .with_state(self.clone());
         let with_token = self.router().layer(from_fn_with_state(

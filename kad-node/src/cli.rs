@@ -92,7 +92,7 @@ Commands use the node that is running in the data directory, or the system servi
 
 Exit status:
   0    success
-  1    not found, too few copies, no answer, or entries left out; status: degraded
+  1    not found, too few replicas, no answer, or entries left out; status: degraded
   2    wrong usage or input: an unreachable bootstrap node, an unreadable file, a port in use
   3    status: unhealthy, or not running
   129, 130, 143  ended by SIGHUP, SIGINT (Ctrl-C) or SIGTERM
@@ -128,7 +128,7 @@ enum Command {
     Peers(NodeArgs),
     /// Show whether the data of a running node is safe, and what to do if it is not
     Status(status::Args),
-    /// Open the web page of a running node
+    /// Open the dashboard of a running node
     Ui(ui::Args),
     /// Manage keys, tokens and stores, retire nodes, or crawl the network
     #[command(subcommand)]

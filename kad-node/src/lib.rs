@@ -33,7 +33,7 @@
 //! let value = first.get(stored.key).await?.ok_or("not found")?;
 //! assert_eq!(value.bytes, "forty-two");
 //!
-//! // A mutable record is stored under a public key. Its owner writes new versions, and the newest one wins.
+//! // A signed record is stored under a public key. Its owner writes new versions, and the newest one wins.
 //! let owner = second.keypair();
 //! second.put_mutable(owner, b"status", "busy", MutableOptions::default()).await?;
 //! second.put_mutable(owner, b"status", "idle", MutableOptions::default()).await?;
@@ -51,7 +51,7 @@
 //!
 //! | feature | adds |
 //! |---|---|
-//! | `testing` | the module `testing`: whole nodes in virtual time, for the tests of an application |
+//! | `testing` | the module `testing`: whole nodes in a deterministic simulation, for the tests of an application |
 //! | `mdns`, `port-mapping`, `mainline` | peers from the local network; a port at the router; peers from BitTorrent's DHT |
 //! | `postgres`, `s3` | stores in PostgreSQL, and large records in object storage |
 //! | `apps` | `Apps` and `AppNode`, with the modules `files`, `members` and `services` |
@@ -67,7 +67,7 @@
 //! - A record is acknowledged only after it has been flushed to disk.
 //! - If a task of the node panics or ends, the node [stops](Node::stopped) and
 //!   [says why](Node::failure).
-//! - Only the holder of a key can renew what it signed.
+//! - Only the holder of a key can republish what it signed.
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "api")]

@@ -1,4 +1,4 @@
-// The list of pins, with their copies.
+// The list of pins, with their replicas.
 
 import { call, download } from "./api.js";
 import { $, announce, badge, button, empty, failure, h, icon, loading, pager, submitted, table, update } from "./dom.js";
@@ -15,8 +15,8 @@ const COUNT_TIMEOUT_MS = 15_000;
 let cursors = [];
 let isOutdated = true;
 
-/** The copies of the shown files by key; null if the count has failed. */
-let copies = new Map();
+/** The replicas of the shown files by key; null if the count has failed. */
+let replicas = new Map();
 
 const isShown = () => location.hash === "#files" && !document.hidden;
 const isFile = (pin) => pin.kind === "file" || pin.kind === "version";
@@ -26,7 +26,7 @@ const searchText = () => $("search").value.trim().toLowerCase();
 const page = new Resource(async () => {
   isOutdated = false;
   const found = await (searchText() ? search(searchText()) : list(cursors));
-  copies = new Map([...copies].filter(([key]) => found.pins.some((pin) => pin.key === key)));
+  replicas = new Map([...replicas].filter(([key]) => found.pins.some((pin) => pin.key === key)));
   return found;
 });
 
@@ -35,7 +35,7 @@ async function list(cursors) {
   return found.pins.length === 0 && cursors.length > 0 ? list(cursors.slice(0, -1)) : { ...found, cursors };
 }
 
-/** The API finds only whole labels, so the page reads the list until it has enough matches. */
+/** The API finds only whole labels, so the dashboard reads the list until it has enough matches. */
 async function search(text) {
   const matches = [];
   let after;
@@ -47,18 +47,18 @@ async function search(text) {
   return { pins: matches.slice(0, PAGE_SIZE), cursors: [], isSearch: true, isCut: matches.length > PAGE_SIZE };
 }
 
-const uncounted = () => page.value?.pins.find((pin) => isCounted(pin) && !copies.has(pin.key));
+const uncounted = () => page.value?.pins.find((pin) => isCounted(pin) && !replicas.has(pin.key));
 
 /** A count covers all chunks of a file, so only the shown files are counted, one at a time. */
 const counter = new Resource(async () => {
   for (let pin = uncounted(); pin && isShown() && state.connection === "live"; pin = uncounted()) {
-    const count = await call("v1/copies", { query: { key: pin.key }, signal: AbortSignal.timeout(COUNT_TIMEOUT_MS) }).catch(() => null);
-    copies.set(pin.key, count?.files[0] ?? null);
+    const count = await call("v1/replicas", { query: { key: pin.key }, signal: AbortSignal.timeout(COUNT_TIMEOUT_MS) }).catch(() => null);
+    replicas.set(pin.key, count?.files[0] ?? null);
     emit("change");
   }
 });
 
-export const enter = () => copies.clear();
+export const enter = () => replicas.clear();
 
 export function refresh() {
   if (isOutdated || page.error || page.value?.pins.some((pin) => pin.state !== "pinned")) page.refresh();
@@ -80,7 +80,7 @@ function pins({ pins, cursors, next, isSearch, isCut }) {
       Label: (pin) => [pinName(pin), pin.error && h("p.muted", short(pin.error))],
       Size: (pin) => size(pin.bytes),
       State: pinState,
-      Copies: pinCopies,
+      Replicas: pinReplicas,
       Added: (pin) => h("span.muted", date(pin.since)),
       Actions: actions,
     }),
@@ -103,20 +103,20 @@ export function pinName(pin) {
 }
 
 function pinState(pin) {
-  const count = isCounted(pin) && copies.get(pin.key);
+  const count = isCounted(pin) && replicas.get(pin.key);
   if (count?.missing_chunks) return badge("bad", "unreadable");
-  if (pin.state === "pinned" && count?.under_replicated && count.copies < count.wanted) return badge("warn", "too few copies");
+  if (pin.state === "pinned" && count?.under_replicated && count.replicas < count.replication_factor) return badge("warn", "too few replicas");
   if (pin.state === "pinning") return badge("idle", `fetched ${size(pin.pinned_bytes)}`);
   if (pin.state === "failed") return badge("bad", "retrying");
   return badge(pin.state === "pinned" ? "good" : "idle", pin.state);
 }
 
-function pinCopies(pin) {
+function pinReplicas(pin) {
   if (!isFile(pin) || pin.state !== "pinned") return null;
-  const count = copies.get(pin.key);
+  const count = replicas.get(pin.key);
   if (count == null) return h("span.muted", count === null ? "unknown" : "counting…");
-  const text = count.copies < count.wanted ? `${count.copies} of ${count.wanted} copies` : `${count.copies} copies`;
-  return count.copies > 1 ? text : badge(count.copies ? "warn" : "bad", count.copies ? "1 copy" : "chunks missing");
+  const text = count.replicas < count.replication_factor ? `${count.replicas} of ${count.replication_factor} replicas` : `${count.replicas} replicas`;
+  return count.replicas > 1 ? text : badge(count.replicas ? "warn" : "bad", count.replicas ? "1 replica" : "chunks missing");
 }
 
 function actions(pin) {
@@ -132,6 +132,6 @@ on("pins", () => {
   isOutdated = true;
   if (isShown()) page.refresh();
 });
-on("copies", () => copies.clear());
+on("replicas", () => replicas.clear());
 $("search").oninput = () => turn([]);
 $("open-form").onsubmit = submitted(({ reference }) => openReference(reference));

@@ -1,4 +1,4 @@
-// Numbers and ids as text, in the units of the command.
+// Numbers and ids as text, in the units of the CLI.
 
 export function size(bytes) {
   if (bytes == null) return null;

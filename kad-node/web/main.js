@@ -35,8 +35,8 @@ function draw() {
   update($("identity"), isReady && [h("strong", name), badge(verdict.tone, verdict.word)]);
   update($("connection"),
     connection === "connecting" && loading("Waiting for the node's health check…"),
-    connection === "lost" && notice("bad", "the node does not answer, so this page is out of date",
-      "the page keeps trying. If the node has stopped, start it, and run 'kad-node ui' again"));
+    connection === "lost" && notice("bad", "the node does not answer, so this dashboard is out of date",
+      "the dashboard keeps trying. If the node has stopped, start it, and run 'kad-node ui' again"));
   update($("sign-in-error"), signInError && failure(signInError));
   $("sign-in").hidden = !isSignedOut;
   for (const screen in SCREENS) $(`screen-${screen}`).hidden = !isReady || screen !== current;

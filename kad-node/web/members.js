@@ -35,7 +35,7 @@ function memberTable(list) {
       Path: pathOf,
       "Round trip": (member) => millis(member.round_trip_ms),
       Version: (member) => member.version,
-      "Free space": (member) => (member.stores ? size(member.storage_free_bytes) : "holds no copies"),
+      "Free space": (member) => (member.stores ? size(member.storage_free_bytes) : "holds no replicas"),
     }),
     h("p.muted", sentence("add a machine with 'kad-node member add NAME'")),
   ];

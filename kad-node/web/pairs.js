@@ -37,14 +37,14 @@ async function show(title, request) {
 
 async function put(key, value, ttl) {
   const written = await call(pathOf("v1/kv", key), { method: "PUT", query: { ttl: ttl || null }, body: value });
-  announce("good", `stored the pair with ${counted(written.copies, "replica")}`);
+  announce("good", `stored the pair with ${counted(written.replicas, "replica")}`);
   return () => [
     written.superseded && notice("warn", "a concurrent write has already replaced this value"),
     written.warning && notice("warn", written.warning),
     facts({
-      Replicas: `${written.copies} of ${written.wanted}`,
+      Replicas: `${written.replicas} of ${written.wanted}`,
       Version: written.version,
-      Expires: written.renewed ? "not while this node republishes it" : date(written.expires),
+      Expires: written.republished ? "not while this node republishes it" : date(written.expires),
     }),
   ];
 }

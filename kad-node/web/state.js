@@ -1,4 +1,4 @@
-// What the page knows about its node, and the event stream that keeps it current.
+// What the dashboard knows about its node, and the event stream that keeps it current.
 
 import { call, readEvents, setToken, token } from "./api.js";
 
@@ -16,7 +16,7 @@ export const state = {
   traffic: [],
 };
 
-/** `change`: draw again. `tick`: every 5 s. `pins` and `copies`: these may have changed. */
+/** `change`: draw again. `tick`: every 5 s. `pins` and `replicas`: these may have changed. */
 const events = new EventTarget();
 export const on = (name, listener) => events.addEventListener(name, () => listener());
 export const emit = (name) => events.dispatchEvent(new Event(name));
@@ -63,7 +63,7 @@ export const members = new Resource(async () => {
   const states = (list) => String(list.map((member) => member.id + member.state));
   if (members.value && states(members.value) !== states(list)) {
     check.refresh();
-    emit("copies");
+    emit("replicas");
   }
   return list;
 });
@@ -72,7 +72,7 @@ function setStatus(status) {
   const previous = state.status;
   state.status = status;
   const summary = ({ health, unreachable, under_replicated }) => String([health, unreachable, under_replicated]);
-  if (previous && summary(previous) !== summary(status)) emit("copies");
+  if (previous && summary(previous) !== summary(status)) emit("replicas");
 }
 
 const handlers = {

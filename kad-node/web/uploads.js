@@ -15,9 +15,9 @@ const isPending = (item) => !item.stored && !item.error;
 
 function add(files) {
   if (uploads.size + files.length > MAX_UPLOADS) {
-    return announce("bad", `upload limit reached (${MAX_UPLOADS} files)`, "reload the page, or run 'kad-node file put DIR'");
+    return announce("bad", `upload limit reached (${MAX_UPLOADS} files)`, "reload the dashboard, or run 'kad-node file put DIR'");
   }
-  const [ttl, encrypt] = [$("lifetime").value, $("encrypt").checked];
+  const [ttl, encrypt] = [$("ttl").value, $("encrypt").checked];
   for (const file of files) {
     const query = ttl ? { encrypt, ttl } : { encrypt, label: file.name };
     uploads.add({ id: Math.random(), file, query, sent: 0, controller: new AbortController() });
@@ -72,10 +72,10 @@ function row(item) {
 }
 
 function progress(item) {
-  if (item.stored) return badge("good", `stored with ${counted(item.stored.copies, "copy", "copies")}`);
+  if (item.stored) return badge("good", `stored with ${counted(item.stored.replicas, "replica", "replicas")}`);
   if (item.error) return badge("bad", "failed");
   if (item !== running) return badge("idle", "queued");
-  return badge("idle", item.sent < item.file.size ? `${size(item.sent)} of ${size(item.file.size)}` : "making copies");
+  return badge("idle", item.sent < item.file.size ? `${size(item.sent)} of ${size(item.file.size)}` : "making replicas");
 }
 
 $("chooser").onchange = ({ target }) => {
@@ -96,7 +96,7 @@ addEventListener("drop", (event) => {
   $("drop").classList.remove("active");
   if (state.connection === "signed-out") return;
   if ([...items].some((item) => item.webkitGetAsEntry()?.isDirectory)) {
-    return announce("bad", "the page cannot store a directory", "run 'kad-node file put DIR', or drop a ZIP file");
+    return announce("bad", "the dashboard cannot store a directory", "run 'kad-node file put DIR', or drop a ZIP file");
   }
   location.hash = "files";
   add([...files]);

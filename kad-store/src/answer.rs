@@ -7,9 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use kad_core::driver::{Due, DueRecord, Pinned, UnreadValue};
+use kad_core::driver::{Due, DueRecord, Leased, UnreadValue};
 use kad_core::protocol::{FindValue, Found, MAX_RECORD_BYTES, MAX_RECORDS, StoreEntry, Want};
-use kad_core::record::{MAX_RECORD, Slot, renew};
+use kad_core::record::{MAX_RECORD, Slot, reissue};
 use kad_core::replication::summary::{
     Difference, Fingerprint, LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS,
     Prefix, Segment, find_record, listed_mark,
@@ -28,7 +28,7 @@ use crate::{
 const MAX_DUE_PAGES: usize = 1024;
 
 /// Carries out any operation of the core, on the calling thread. Writes are durable when it
-/// returns, and unreadable records are removed. Pinned signed records are not renewed, as that
+/// returns, and unreadable records are removed. Leased signed records are not republished, as that
 /// takes their key: see [`read`].
 ///
 /// # Errors
@@ -42,11 +42,11 @@ pub fn execute(
     execute_as(store, op, &[], rules, now)
 }
 
-/// Carries out operations like [`execute`], and renews the pinned records of the given keys.
+/// Carries out operations like [`execute`], and republishes the leased records of the given keys.
 /// [`Store::maintain`] runs with each expiry. An error of the backend becomes
 /// [`StoreReply::Failed`]; call [`Store::check`] to test the backend.
 ///
-/// Set [`Limits::has_shares`](crate::Limits::has_shares) if strangers can reach the node.
+/// Set [`Limits::has_quotas`](crate::Limits::has_quotas) if strangers can reach the node.
 impl RecordStore for Store {
     fn execute(
         &mut self,
@@ -62,13 +62,15 @@ impl RecordStore for Store {
         }
     }
 
-    /// A store that fails answers true, so that the endpoint ends no pin.
-    fn is_pinned(&mut self, slot: &Slot) -> bool {
-        Self::is_pinned(self, slot).unwrap_or(true)
+    /// A store that fails answers true, so that the endpoint ends no lease.
+    fn is_leased(&mut self, slot: &Slot) -> bool {
+        Self::is_leased(self, slot).unwrap_or(true)
     }
 
-    fn end_pin(&mut self, slot: &Slot) -> bool {
-        self.unpin(slot, true).and_then(|()| self.flush()).is_ok()
+    fn end_lease(&mut self, slot: &Slot) -> bool {
+        self.stop_republishing(slot, true)
+            .and_then(|()| self.flush())
+            .is_ok()
     }
 }
 
@@ -84,7 +86,7 @@ fn execute_as(
         StoreOp::Put { entries, origin } => {
             store.prefetch(&Prefetch::for_puts(entries, *origin))?;
         }
-        StoreOp::Renew { values, .. } | StoreOp::Reschedule { values, .. } => {
+        StoreOp::ExtendTtl { values, .. } | StoreOp::Reschedule { values, .. } => {
             store.prefetch(&Prefetch::for_values(values.iter().map(|(key, _)| *key)))?;
         }
         _ => {}
@@ -105,9 +107,13 @@ fn execute_as(
             };
             StoreReply::Put(entries.into_iter().map(put).collect())
         }
-        StoreOp::Renew { values, source } => {
-            let renew = |(key, expiry)| store.renew(key, expiry, source).unwrap_or(Verdict::Failed);
-            StoreReply::Put(values.into_iter().map(renew).collect())
+        StoreOp::ExtendTtl { values, source } => {
+            let extend_ttl = |(key, expiry)| {
+                store
+                    .extend_ttl(key, expiry, source)
+                    .unwrap_or(Verdict::Failed)
+            };
+            StoreReply::Put(values.into_iter().map(extend_ttl).collect())
         }
         StoreOp::Reschedule { values, due } => {
             let reschedule = |(key, expiry)| {
@@ -141,11 +147,11 @@ fn execute_as(
 }
 
 /// Answers an operation that only reads, for drivers that write on another thread. The reply to a
-/// write and to [`StoreOp::Space`] is [`StoreReply::Failed`]. Pinned immutable values that are due
-/// get the lifetime that they were published with.
+/// write and to [`StoreOp::Space`] is [`StoreReply::Failed`]. Leased immutable values that are due
+/// get the TTL that they were published with.
 ///
-/// Pinned records that one of the `signers` has signed are [signed again](renew) if they are due or
-/// have expired. Pinned records of the application's types are renewed if they are due.
+/// Leased records that one of the `signers` has signed are [signed again](reissue) if they are due
+/// or have expired. Leased records of the application's types are republished if they are due.
 ///
 /// # Errors
 /// Errors of the reader.
@@ -157,7 +163,7 @@ pub fn read(
     now: UnixTime,
     mut damaged: impl FnMut(&Slot, Damage),
 ) -> Result<StoreReply, StoreError> {
-    reader.set_time(now, rules.max_lifetime);
+    reader.set_time(now, rules.max_ttl);
     let mut verifier = Verifier {
         reader,
         signers,
@@ -182,12 +188,12 @@ pub fn read(
         }
         StoreOp::List {
             segment,
-            pinned_only,
+            leased_only,
         } => reader
-            .list(*segment, *pinned_only, MAX_LISTED)
+            .list(*segment, *leased_only, MAX_LISTED)
             .map(StoreReply::Listed),
         StoreOp::Put { .. }
-        | StoreOp::Renew { .. }
+        | StoreOp::ExtendTtl { .. }
         | StoreOp::Reschedule { .. }
         | StoreOp::Space { .. }
         | StoreOp::Expire { .. } => Ok(StoreReply::Failed),
@@ -216,7 +222,7 @@ impl Verifier<'_> {
         let to_found = |record: Record| match query.want {
             Want::Record | Want::Replica => Found::Record(record),
             Want::Digest => Found::Digest {
-                seq: record.seq(),
+                version: record.version(),
                 digest: record.digest(),
             },
         };
@@ -235,16 +241,16 @@ impl Verifier<'_> {
             return Ok(None);
         };
         let record = self.load(slot, entry)?.and_then(|record| {
-            // Holders keep a pair after its end, so only a pin is renewed then.
-            if entry.is_pinned() && slot.kind == Kind::KeyValue && !record.is_live(self.now) {
-                return self.renew(&record).or(Some(record));
+            // Holders keep a pair after its end, so only a lease is republished then.
+            if entry.is_leased() && slot.kind == Kind::KeyValue && !record.is_live(self.now) {
+                return self.reissue(&record).or(Some(record));
             }
-            self.renew_if_expired(record)
+            self.reissue_if_expired(record)
         });
-        Ok(record.filter(|record| record.seq() >= query.min_seq))
+        Ok(record.filter(|record| record.version() >= query.min_version))
     }
 
-    /// Reads and verifies the record of an entry. Returns a pinned signed record also after its
+    /// Reads and verifies the record of an entry. Returns a leased signed record also after its
     /// expiry.
     fn load(&mut self, slot: Slot, entry: Entry) -> Result<Option<Record>, StoreError> {
         if entry.has_expired(self.now) {
@@ -254,7 +260,7 @@ impl Verifier<'_> {
         // to explain a failure.
         if slot.kind == Kind::Immutable
             && let Some(stored) = self.reader.get_unchecked(slot, entry)?
-            && let raw = stored.with_valid_expiry(self.rules.max_lifetime, self.now)
+            && let raw = stored.with_valid_expiry(self.rules.max_ttl, self.now)
             && let Ok(record) = Record::verify(raw, self.rules, self.now)
             && record.slot() == slot
         {
@@ -311,10 +317,10 @@ impl Verifier<'_> {
                 if due.len() >= query.limit || bytes >= MAX_PAGE_BYTES {
                     return Ok(StoreReply::Due(due));
                 }
-                let Some(record) = self.pinned(slot, entry)? else {
+                let Some(record) = self.leased(slot, entry)? else {
                     continue;
                 };
-                if let Pinned::Record(record) = &record {
+                if let Leased::Record(record) = &record {
                     bytes += record.as_bytes().len();
                 }
                 due.push(DueRecord {
@@ -330,30 +336,30 @@ impl Verifier<'_> {
         Ok(StoreReply::Due(due))
     }
 
-    /// A due record with its renewed expiry. Reads an immutable value only if the core requires
+    /// A due record with its new expiry. Reads an immutable value only if the core requires
     /// that.
-    fn pinned(&mut self, slot: Slot, entry: Entry) -> Result<Option<Pinned>, StoreError> {
-        let max_lifetime = self.rules.max_lifetime;
-        let renewed = self.now + entry.own.unwrap_or_default().min(max_lifetime);
-        // An expiry beyond the longest lifetime was recorded while the clock was wrong.
-        let is_valid = entry.expiry <= self.now + max_lifetime;
+    fn leased(&mut self, slot: Slot, entry: Entry) -> Result<Option<Leased>, StoreError> {
+        let max_ttl = self.rules.max_ttl;
+        let extended = self.now + entry.lease_ttl.unwrap_or_default().min(max_ttl);
+        // An expiry beyond the maximum TTL was recorded while the clock was wrong.
+        let is_valid = entry.expiry <= self.now + max_ttl;
         let value = UnreadValue {
             key: slot.key,
             replicas: entry.replicas,
             expiry: if is_valid {
-                entry.expiry.max(renewed)
+                entry.expiry.max(extended)
             } else {
-                renewed
+                extended
             },
             length: entry.length as usize,
         };
         if slot.kind == Kind::Immutable && value.length <= MAX_RECORD && value.is_allowed(self.now)
         {
-            return Ok(Some(Pinned::Unread(value)));
+            return Ok(Some(Leased::Unread(value)));
         }
         Ok(self.load(slot, entry)?.map(|record| {
-            let record = self.renew(&record).unwrap_or(record);
-            Pinned::Record(record.with_expiry(record.expiry().max(renewed)))
+            let record = self.reissue(&record).unwrap_or(record);
+            Leased::Record(record.with_expiry(record.expiry().max(extended)))
         }))
     }
 
@@ -396,7 +402,8 @@ impl Verifier<'_> {
                         slot.kind == Kind::Immutable || record.mark() == entry.mark
                     };
                     let record = self.load(slot, entry)?.filter(is_listed);
-                    if let Some(record) = record.and_then(|record| self.renew_if_expired(record)) {
+                    if let Some(record) = record.and_then(|record| self.reissue_if_expired(record))
+                    {
                         bytes += length;
                         records.push(record);
                     }
@@ -413,29 +420,29 @@ impl Verifier<'_> {
 
     fn verify(&mut self, stored: StoredRecord) -> Option<Record> {
         let record = self.verify_even_expired(stored)?;
-        self.renew_if_expired(record)
+        self.reissue_if_expired(record)
     }
 
-    /// A pin has expired if this node was off, or has had no peer to which it could republish the
-    /// pin.
-    fn renew_if_expired(&self, record: Record) -> Option<Record> {
+    /// A lease has expired if this node was off, or has had no peer to which it could republish the
+    /// lease.
+    fn reissue_if_expired(&self, record: Record) -> Option<Record> {
         match record.kind() {
             _ if record.expiry() > self.now => Some(record),
             // The application is asked only when the record is due, and not at each read.
             Kind::Application(_) => None,
-            _ => self.renew(&record),
+            _ => self.reissue(&record),
         }
     }
 
-    fn renew(&self, record: &Record) -> Option<Record> {
-        renew(record, self.signers, self.rules, self.now)
+    fn reissue(&self, record: &Record) -> Option<Record> {
+        reissue(record, self.signers, self.rules, self.now)
     }
 
-    /// Returns a pinned signed record also after its expiry.
+    /// Returns a leased signed record also after its expiry.
     fn verify_even_expired(&mut self, stored: StoredRecord) -> Option<Record> {
         let time = stored.valid_at(self.now);
         let slot = stored.slot;
-        let raw = stored.with_valid_expiry(self.rules.max_lifetime, self.now);
+        let raw = stored.with_valid_expiry(self.rules.max_ttl, self.now);
         match Record::verify(raw, self.rules, time) {
             Ok(record) if record.slot() == slot => return Some(record),
             Ok(_) => (self.damaged)(&slot, Damage::Misplaced),
@@ -496,10 +503,10 @@ fn compare(
             differences.push(Difference::UnknownKind);
             continue;
         }
-        let own = reader.fingerprint(segment)?;
-        let is_too_large = own.count as usize > LISTED.min(remaining);
+        let lease_ttl = reader.fingerprint(segment)?;
+        let is_too_large = lease_ttl.count as usize > LISTED.min(remaining);
         differences.push(match segment.parts().filter(|_| is_too_large) {
-            _ if own == theirs => Difference::Same,
+            _ if lease_ttl == theirs => Difference::Same,
             Some(parts) => {
                 let mut fingerprints = [Fingerprint::default(); PARTS];
                 for (fingerprint, part) in fingerprints.iter_mut().zip(parts) {

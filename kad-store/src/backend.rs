@@ -91,8 +91,8 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Whether the database is on this machine, and has a lock that excludes other writers and ends
-    /// with the process. A node then writes no heartbeats, starts at once after a crash, and waits
-    /// for slow calls. A wrapper that adds calls over a network needs its own timeouts if it
+    /// with the process. A node then writes no heartbeats, starts immediately after a crash, and
+    /// waits for slow calls. A wrapper that adds calls over a network needs its own timeouts if it
     /// returns true. Must not block. The default is false.
     fn is_exclusive(&self) -> bool {
         false
@@ -124,7 +124,7 @@ pub struct Commit<'a> {
     /// The version after the commit. It may equal `expected`.
     pub next: u64,
     /// The changes; maybe none. No key occurs twice in a table. A full batch of new records has
-    /// 262,144 changes, or 64 MiB of values. Renewals and applications add further rows, so a
+    /// 262,144 changes, or 64 MiB of values. Republications and applications add further rows, so a
     /// backend must not limit the size of a commit.
     pub changes: &'a [Change],
 }
@@ -141,7 +141,7 @@ pub enum Table {
     Bodies,
     /// An index of the records by expiry. All values are empty.
     ByExpiry,
-    /// An index of the pinned records by the time at which they are due for republishing. All
+    /// An index of the leased records by the time at which they are due for republishing. All
     /// values are empty.
     ByDue,
     /// The state of the node that is not a record, such as the position of the

@@ -14,7 +14,7 @@ use crate::backend::time_limit;
 use crate::{Backend, Commit, Pair, StoreError, Table};
 
 /// Calls of one kind that may still run after their deadline. Each has a thread, so further calls
-/// fail at once.
+/// fail immediately.
 const MAX_ABANDONED: usize = 64;
 
 /// The attempts of a call that reaches its time limit while the database answers other calls.
@@ -30,7 +30,7 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 /// version and no call has failed within a minute. So one slow call delays a write, and does not fail it.
 ///
 /// Each call runs on a worker thread, which later calls reuse unless it is abandoned at the
-/// deadline. While 64 abandoned reads still run, further reads fail at once, and likewise for
+/// deadline. While 64 abandoned reads still run, further reads fail immediately, and likewise for
 /// writes.
 ///
 /// The calls of an [exclusive](Backend::is_exclusive) backend run on the calling thread, and are

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kad_core::record::{ReplicaClass, Slot};
 use kad_core::replication::summary::{
-    EXPIRING_LIFETIME, Fingerprint, Position, Prefix, Segment, covers, listed_mark,
+    EXPIRING_TTL, Fingerprint, Position, Prefix, Segment, covers, listed_mark,
 };
 use kad_core::{Duration, Kind, UnixTime};
 
@@ -29,8 +29,8 @@ pub(crate) struct Index {
 struct Trees {
     /// The records that this node serves, by the number of their replica class.
     listed: BTreeMap<u8, Node>,
-    /// The pinned records among `listed`.
-    pinned: BTreeMap<u8, Node>,
+    /// The leased records among `listed`.
+    leased: BTreeMap<u8, Node>,
     /// The immutable values among `listed` that have k replicas. Signed records of that class can have
     /// the same keys.
     values: Node,
@@ -46,7 +46,7 @@ struct Indexed {
     mark: [u32; 3],
     class: u8,
     is_immutable: bool,
-    is_pinned: bool,
+    is_leased: bool,
     is_retained: bool,
 }
 
@@ -69,11 +69,11 @@ impl Default for Clock {
 }
 
 impl Clock {
-    pub(crate) fn new(now: UnixTime, max_lifetime: Duration) -> Self {
+    pub(crate) fn new(now: UnixTime, max_ttl: Duration) -> Self {
         Self {
             now,
-            expiring_until: now + EXPIRING_LIFETIME,
-            valid_until: now + max_lifetime,
+            expiring_until: now + EXPIRING_TTL,
+            valid_until: now + max_ttl,
         }
     }
 
@@ -84,12 +84,12 @@ impl Clock {
     /// Whether a record is listed as expiring; `None` if it is not listed. This follows the expiry
     /// with which it is served
     /// ([`StoredRecord::with_valid_expiry`](crate::StoredRecord::with_valid_expiry)). No peer
-    /// accepts an expired signed record, so that is not listed even if it is pinned.
+    /// accepts an expired signed record, so that is not listed even if it is leased.
     fn listing(self, record: &Indexed) -> Option<bool> {
         if record.is_retained {
             return Some(false);
         }
-        let is_served = record.expiry > self.now || (record.is_immutable && record.is_pinned);
+        let is_served = record.expiry > self.now || (record.is_immutable && record.is_leased);
         let is_expiring = record.expiry <= self.expiring_until || record.expiry > self.valid_until;
         is_served.then_some(record.is_immutable && is_expiring)
     }
@@ -108,7 +108,7 @@ impl Indexed {
             mark: [96, 64, 32].map(|shift| (entry.mark >> shift) as u32),
             class: entry.replicas.to_u8(),
             is_immutable: slot.kind == Kind::Immutable,
-            is_pinned: entry.own.is_some(),
+            is_leased: entry.lease_ttl.is_some(),
             is_retained: entry.is_retained,
         }
     }
@@ -135,8 +135,8 @@ impl Trees {
         if record.is_immutable && record.class == ReplicaClass::All.to_u8() {
             change(&mut self.values, position);
         }
-        if record.is_pinned {
-            change(self.pinned.entry(record.class).or_default(), position);
+        if record.is_leased {
+            change(self.leased.entry(record.class).or_default(), position);
         }
     }
 }
@@ -202,9 +202,9 @@ impl Index {
             .unwrap_or_default()
     }
 
-    pub(crate) fn list(&self, segment: Segment, pinned_only: bool, limit: usize) -> Vec<Position> {
-        let trees = if pinned_only {
-            &self.trees.pinned
+    pub(crate) fn list(&self, segment: Segment, leased_only: bool, limit: usize) -> Vec<Position> {
+        let trees = if leased_only {
+            &self.trees.leased
         } else {
             &self.trees.listed
         };

@@ -12,11 +12,11 @@ use crate::{Entry, StoreError};
 /// time:8 slot:65
 pub(crate) const TIMED_KEY_BYTES: usize = 8 + SLOT_BYTES;
 
-/// expiry:8 due:8 flags:1 class:1 lifetime:4 length:4 mark:16 source:8
+/// expiry:8 due:8 flags:1 class:1 ttl:4 length:4 mark:16 source:8
 const ENTRY_BYTES: usize = 50;
 
-/// The flag of an own record.
-const OWN: u8 = 1;
+/// The flag of a leased record.
+const IS_LEASED: u8 = 1;
 
 /// The flag of a deletion or withdrawal.
 const IS_TOMBSTONE: u8 = 2;
@@ -33,8 +33,8 @@ const IS_PROTECTED: u8 = 32;
 /// The flag of a retained value.
 const IS_RETAINED: u8 = 64;
 
-/// The flag of a record that only a pin keeps.
-const IS_ONLY_PINNED: u8 = 128;
+/// The flag of a record that only a lease keeps.
+const IS_ONLY_LEASED: u8 = 128;
 
 /// key:32 kind:1 subkey:32
 pub(crate) fn slot_to_bytes(slot: &Slot) -> [u8; SLOT_BYTES] {
@@ -69,8 +69,8 @@ pub(crate) fn timed_from_bytes(mut bytes: &[u8]) -> Result<(UnixTime, Slot), Sto
 
 impl Entry {
     pub(crate) fn to_bytes(self) -> Bytes {
-        let flags = (u8::from(self.own.is_some()) * OWN)
-            | (u8::from(!self.is_held) * IS_ONLY_PINNED)
+        let flags = (u8::from(self.lease_ttl.is_some()) * IS_LEASED)
+            | (u8::from(!self.is_held) * IS_ONLY_LEASED)
             | (u8::from(self.is_retained) * IS_RETAINED)
             | (u8::from(self.is_protected) * IS_PROTECTED)
             | (u8::from(self.is_unlisted) * IS_UNLISTED)
@@ -81,7 +81,9 @@ impl Entry {
         bytes.put_u64(self.due.as_secs());
         bytes.put_u8(flags);
         bytes.put_u8(self.replicas.to_u8());
-        bytes.put_u32(u32::try_from(self.own.unwrap_or_default().as_secs()).unwrap_or(u32::MAX));
+        bytes.put_u32(
+            u32::try_from(self.lease_ttl.unwrap_or_default().as_secs()).unwrap_or(u32::MAX),
+        );
         bytes.put_u32(self.length as u32); // MAX_RECORD is below 2^32.
         bytes.put_u128(self.mark);
         bytes.put_u64(self.source.to_u64());
@@ -92,12 +94,12 @@ impl Entry {
         let expiry = take_time(&mut bytes)?;
         let due = take_time(&mut bytes)?;
         let [flags, class] = take(&mut bytes)?;
-        let lifetime = Duration::from_secs(u32::from_be_bytes(take(&mut bytes)?).into());
+        let ttl = Duration::from_secs(u32::from_be_bytes(take(&mut bytes)?).into());
         Ok(Self {
             expiry,
             due,
-            own: (flags & OWN != 0).then_some(lifetime),
-            is_held: flags & IS_ONLY_PINNED == 0,
+            lease_ttl: (flags & IS_LEASED != 0).then_some(ttl),
+            is_held: flags & IS_ONLY_LEASED == 0,
             is_retained: flags & IS_RETAINED != 0,
             is_protected: flags & IS_PROTECTED != 0,
             is_unlisted: flags & IS_UNLISTED != 0,
@@ -150,7 +152,7 @@ mod tests {
     proptest! {
         #[test]
         fn encodings_round_trip_and_preserve_order(
-            a in slot(), b in slot(), s in any::<u64>(), t in any::<u64>(), own: Option<u32>, is_tombstone: bool,
+            a in slot(), b in slot(), s in any::<u64>(), t in any::<u64>(), lease_ttl: Option<u32>, is_tombstone: bool,
             class in prop_oneof![0..4u8, 16..240u8], length: u32, mark: u128, source: u64, is_index: bool,
         ) {
             let s = UnixTime::from_secs(s);
@@ -165,13 +167,13 @@ mod tests {
             prop_assert_eq!(p.cmp(&q), (s, a).cmp(&(t, b)));
             let source = Source::new(source);
             let length = length.into();
-            let own = own.map(|secs| Duration::from_secs(secs.into()));
+            let lease_ttl = lease_ttl.map(|secs| Duration::from_secs(secs.into()));
             let replicas = ReplicaClass::from_u8(class).unwrap();
             let is_held = mark % 2 == 0;
             let is_retained = mark % 3 == 0;
             let is_protected = mark % 5 == 0;
             let is_unlisted = mark % 7 == 0;
-            let entry = Entry { expiry: s, due: t, own, is_held, is_retained, is_protected, is_unlisted, is_tombstone, is_index, replicas, length, mark, source };
+            let entry = Entry { expiry: s, due: t, lease_ttl, is_held, is_retained, is_protected, is_unlisted, is_tombstone, is_index, replicas, length, mark, source };
             prop_assert_eq!(Entry::from_bytes(&entry.to_bytes()).unwrap(), entry);
         }
     }

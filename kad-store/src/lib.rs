@@ -42,7 +42,7 @@
 //! let reader = store.reader();
 //! let due = now + Duration::from_secs(600);
 //! store.set_time(now);
-//! assert_eq!(store.put(Put::pinned(&record, due))?, Verdict::Stored);
+//! assert_eq!(store.put(Put::leased(&record, due))?, Verdict::Stored);
 //! assert!(reader.get(&record.slot())?.is_none(), "not flushed yet");
 //!
 //! store.flush()?;
@@ -104,8 +104,7 @@ pub use self::meta::Meta;
 pub use self::ownership::TAKEOVER_DELAY;
 pub use self::reader::{EntryPage, Reader};
 pub use self::record::{
-    DiskBudget, Entry, Limits, MIN_COUNTED_BYTES, Put, RETAINED_LIFETIME, Refusals, StoredRecord,
-    Usage,
+    DiskBudget, Entry, Limits, MIN_COUNTED_BYTES, Put, RETAINED_TTL, Refusals, StoredRecord, Usage,
 };
 #[cfg(feature = "redb")]
 pub use self::redb::{RedbBackend, RedbConfig};

@@ -210,9 +210,9 @@ impl Reader {
 
     /// Sets the time for the fingerprints and lists of all readers: expired records are left out,
     /// and expiring records get their [listed mark](kad_core::replication::summary::listed_mark).
-    /// The time may go back. `max_lifetime` is that of the network.
-    pub fn set_time(&self, now: UnixTime, max_lifetime: Duration) {
-        let clock = Clock::new(now, max_lifetime);
+    /// The time may go back. `max_ttl` is that of the network.
+    pub fn set_time(&self, now: UnixTime, max_ttl: Duration) {
+        let clock = Clock::new(now, max_ttl);
         if self.0.index().clock() != clock {
             self.0.index_mut().set_clock(clock);
         }
@@ -228,7 +228,7 @@ impl Reader {
         Ok(self.0.index().fingerprint(segment))
     }
 
-    /// The positions of the first `limit` records of a segment, or of its pinned records,
+    /// The positions of the first `limit` records of a segment, or of its leased records,
     /// ascending. Answered from memory.
     ///
     /// # Errors
@@ -236,11 +236,11 @@ impl Reader {
     pub fn list(
         &self,
         segment: Segment,
-        pinned_only: bool,
+        leased_only: bool,
         limit: usize,
     ) -> Result<Vec<Position>, StoreError> {
         self.0.tables()?;
-        Ok(self.0.index().list(segment, pinned_only, limit))
+        Ok(self.0.index().list(segment, leased_only, limit))
     }
 
     /// The marks that no record of a segment [`covers`](kad_core::replication::summary::covers).

@@ -12,19 +12,19 @@ pub struct Put<'a> {
     pub record: &'a Record,
     /// Store the record only if the store has no later version than this; 0 stands for none.
     pub expected: Option<u64>,
-    /// Where it comes from. A slot stays pinned until its record is removed, and an immutable value
-    /// is renewed with the longest lifetime that it was pinned with.
+    /// Where it comes from. A slot stays leased until its record is removed, and an immutable value
+    /// is republished with the longest TTL that it was leased with.
     pub origin: Origin,
 }
 
 impl<'a> Put<'a> {
-    /// A record that this node stores without pinning it.
+    /// A record that this node stores without leasing it.
     #[must_use]
     pub const fn new(record: &'a Record) -> Self {
         Self::sent_by(record, Source::UNKNOWN)
     }
 
-    /// A record from an address group.
+    /// A record from a subnet.
     #[must_use]
     pub const fn sent_by(record: &'a Record, source: Source) -> Self {
         Self {
@@ -34,13 +34,13 @@ impl<'a> Put<'a> {
         }
     }
 
-    /// A record that this node pins, and republishes at `due`.
+    /// A record that this node leases, and republishes at `due`.
     #[must_use]
-    pub const fn pinned(record: &'a Record, due: UnixTime) -> Self {
+    pub const fn leased(record: &'a Record, due: UnixTime) -> Self {
         Self {
             record,
             expected: None,
-            origin: Origin::Pin { due },
+            origin: Origin::Lease { due },
         }
     }
 }
@@ -52,22 +52,23 @@ pub struct StoredRecord {
     pub slot: Slot,
     /// Its bytes and its expiry.
     pub raw: RawRecord,
-    /// When a pinned record has to be republished; 0 for other records.
+    /// When a leased record has to be republished; 0 for other records.
     pub due: UnixTime,
-    /// The lifetime of a record that this node publishes; `None` for records of other nodes.
-    pub own: Option<Duration>,
+    /// The TTL of a record that this node publishes; `None` for records of other nodes.
+    pub lease_ttl: Option<Duration>,
     /// Whether it is [retained](crate::Store::retain).
     pub is_retained: bool,
-    /// The address group that stored or last renewed it; [`Source::UNKNOWN`] for own records.
+    /// The subnet that stored or last republished it; [`Source::UNKNOWN`] for leased records.
     pub source: Source,
 }
 
 impl StoredRecord {
-    /// The time for which to verify a pinned record: `now`, or its last valid second if it is
+    /// The time for which to verify a leased record: `now`, or its last valid second if it is
     /// signed and has expired.
     #[must_use]
     pub fn valid_at(&self, now: UnixTime) -> UnixTime {
-        if self.own.is_some() && self.slot.kind != Kind::Immutable && !self.raw.is_tombstone() {
+        if self.lease_ttl.is_some() && self.slot.kind != Kind::Immutable && !self.raw.is_tombstone()
+        {
             now.min(self.raw.expiry() - Duration::from_secs(1))
         } else {
             now
@@ -77,24 +78,25 @@ impl StoredRecord {
     /// The record with an expiry that is valid at `now`.
     ///
     /// The bytes of immutable values have no dates, so the expiry is the one that this node
-    /// recorded. It may be in the past, as own values never expire, or further ahead than
-    /// `max_lifetime` if the clock was wrong. In both cases it becomes an hour from now, which
-    /// lasts until the value is republished. A retained value has at least [`RETAINED_LIFETIME`]
+    /// recorded. It may be in the past, as leased values never expire, or further ahead than
+    /// `max_ttl` if the clock was wrong. In both cases it becomes an hour from now, which
+    /// lasts until the value is republished. A retained value has at least [`RETAINED_TTL`]
     /// left.
     #[must_use]
-    pub fn with_valid_expiry(self, max_lifetime: Duration, now: UnixTime) -> RawRecord {
-        let Self { slot, raw, own, .. } = self;
+    pub fn with_valid_expiry(self, max_ttl: Duration, now: UnixTime) -> RawRecord {
+        let Self {
+            slot,
+            raw,
+            lease_ttl,
+            ..
+        } = self;
         if self.is_retained {
-            return raw.with_expiry(
-                raw.expiry()
-                    .max(now + RETAINED_LIFETIME)
-                    .min(now + max_lifetime),
-            );
+            return raw.with_expiry(raw.expiry().max(now + RETAINED_TTL).min(now + max_ttl));
         }
-        let has_ended = own.is_some() && raw.expiry() <= now;
-        let is_ahead = slot.kind == Kind::Immutable && raw.expiry() > now + max_lifetime;
+        let has_ended = lease_ttl.is_some() && raw.expiry() <= now;
+        let is_ahead = slot.kind == Kind::Immutable && raw.expiry() > now + max_ttl;
         if has_ended || is_ahead {
-            raw.with_expiry(now + FALLBACK_LIFETIME.min(max_lifetime))
+            raw.with_expiry(now + FALLBACK_TTL.min(max_ttl))
         } else {
             raw
         }
@@ -106,13 +108,13 @@ impl StoredRecord {
 pub struct Entry {
     /// When it expires.
     pub expiry: UnixTime,
-    /// When a pinned record has to be republished; 0 for other records.
+    /// When a leased record has to be republished; 0 for other records.
     pub due: UnixTime,
-    /// The lifetime of a record that this node publishes, in whole seconds; `None` for records of
+    /// The TTL of a record that this node publishes, in whole seconds; `None` for records of
     /// other nodes.
-    pub own: Option<Duration>,
-    /// Whether a write without a pin was acknowledged for it. It then stays until its expiry, also
-    /// if a pin ends.
+    pub lease_ttl: Option<Duration>,
+    /// Whether a write without a lease was acknowledged for it. It then stays until its expiry,
+    /// also if a lease ends.
     pub is_held: bool,
     /// Whether it is [retained](crate::Store::retain).
     pub is_retained: bool,
@@ -130,22 +132,22 @@ pub struct Entry {
     pub length: u64,
     /// Its [`mark`](RawRecord::mark), a hash that reveals damage to the record.
     pub mark: u128,
-    /// The address group that stored or last renewed it; [`Source::UNKNOWN`] for own records.
+    /// The subnet that stored or last republished it; [`Source::UNKNOWN`] for leased records.
     pub source: Source,
 }
 
-/// The remaining lifetime of an immutable value whose recorded expiry is invalid.
-const FALLBACK_LIFETIME: Duration = Duration::from_secs(3600);
+/// The remaining TTL of an immutable value whose recorded expiry is invalid.
+const FALLBACK_TTL: Duration = Duration::from_secs(3600);
 
-/// The lifetime with which a [retained](crate::Store::retain) value is served: 24 h, or the longest
-/// lifetime of the network if that is shorter.
-pub const RETAINED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+/// The TTL with which a [retained](crate::Store::retain) value is served: 24 h, or the maximum
+/// TTL of the network if that is shorter.
+pub const RETAINED_TTL: Duration = Duration::from_secs(24 * 3600);
 
 impl Entry {
-    /// Whether the record stays until it is removed, whatever its expiry. A pinned tombstone does
+    /// Whether the record stays until it is removed, whatever its expiry. A leased tombstone does
     /// not.
     pub(crate) const fn is_permanent(&self) -> bool {
-        self.is_retained || self.is_pinned()
+        self.is_retained || self.is_leased()
     }
 
     /// Whether [`Store::expire`](crate::Store::expire) deletes the record after its expiry.
@@ -153,10 +155,10 @@ impl Entry {
         !self.is_permanent() && !self.is_protected
     }
 
-    /// Whether this node renews the record: it is pinned, and is not a tombstone.
+    /// Whether this node republishes the record: it is leased, and is not a tombstone.
     #[must_use]
-    pub const fn is_pinned(&self) -> bool {
-        self.own.is_some() && !self.is_tombstone
+    pub const fn is_leased(&self) -> bool {
+        self.lease_ttl.is_some() && !self.is_tombstone
     }
 
     /// Whether the record counts as absent at this time.
@@ -182,16 +184,16 @@ const MAX_RESERVE: u64 = 64_000_000;
 /// no record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of all records, each counted as at least [`MIN_COUNTED_BYTES`]. Pinned records count,
+    /// Bytes of all records, each counted as at least [`MIN_COUNTED_BYTES`]. Leased records count,
     /// and so do expired records until they are deleted. Default 1 GB. On disk, records of a few kB
     /// can take twice their size, and large values a few percent more.
     pub max_bytes: u64,
-    /// Unpinned records of one kind under one key: providers, or the subkeys of an application's
+    /// Unleased records of one kind under one key: providers, or the subkeys of an application's
     /// type. Default 256: readers need fewer, and a popular key must not fill the store.
     pub max_subkeys: u32,
-    /// Whether each address group gets only its [share](kad_core::limits::Shares) of both limits,
+    /// Whether each subnet gets only its [quota](kad_core::limits::Quotas) of both limits,
     /// as an open network requires. Default false: a sender may use the whole store.
-    pub has_shares: bool,
+    pub has_quotas: bool,
 }
 
 impl Limits {
@@ -209,7 +211,7 @@ impl Default for Limits {
         Self {
             max_bytes: 1_000_000_000,
             max_subkeys: 256,
-            has_shares: false,
+            has_quotas: false,
         }
     }
 }
@@ -240,8 +242,8 @@ pub struct Usage {
     pub bytes: u64,
     /// Their bytes as they count towards [`Limits::max_bytes`].
     pub counted_bytes: u64,
-    /// The part of `counted_bytes` that is pinned or retained.
-    pub pinned_bytes: u64,
+    /// The part of `counted_bytes` that is leased or retained.
+    pub leased_bytes: u64,
     /// The part of `counted_bytes` that is [unlisted](crate::Store::unlist).
     pub unlisted_bytes: u64,
 }
@@ -254,8 +256,8 @@ pub struct Refusals {
     pub full_store: u64,
     /// The disk was nearly full.
     pub full_disk: u64,
-    /// The address group had used its share.
+    /// The subnet had used its quota.
     pub full_source: u64,
-    /// The key had the most subkeys that it may have from this address group.
+    /// The key had the most subkeys that it may have from this subnet.
     pub full_key: u64,
 }

@@ -7,7 +7,7 @@
 //! - **Commits** first sync their large bodies, and then write a transaction with `quick_repair`,
 //!   so that a file of any size opens within milliseconds after a kill. That takes three syncs.
 //!   Opening frees bodies without a transaction.
-//! - **Space** of a removed body returns as a hole in its pack: at once, or in
+//! - **Space** of a removed body returns as a hole in its pack: immediately, or in
 //!   [`maintain`](Backend::maintain) if there are many. On file systems without holes, and on other
 //!   systems than Linux, `maintain` compacts packs that are more than half garbage.
 //! - **A full disk** has no space for the transaction of a removal. The removed bodies are erased

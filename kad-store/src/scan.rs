@@ -31,13 +31,13 @@ pub struct Scan {
     pub last: Slot,
     /// Start after this slot: [`Page::next`] of the previous page.
     pub after: Option<Slot>,
-    /// Only pinned records that are due at this time or earlier.
+    /// Only leased records that are due at this time or earlier.
     pub due_by: Option<UnixTime>,
     /// With [`due_by`](Self::due_by): also records that are due at this time or later, because the
     /// clock was wrong when they were written.
     pub or_due_from: Option<UnixTime>,
-    /// Only own records.
-    pub own: bool,
+    /// Only leased records.
+    pub leased: bool,
     /// Only records that have not [expired](crate::Entry::has_expired) at this time.
     pub unexpired_at: Option<UnixTime>,
     /// The most records of the page, from 1 to [`MAX_PAGE_RECORDS`]; other values are clamped.
@@ -81,7 +81,7 @@ impl Scan {
             after: None,
             due_by: None,
             or_due_from: None,
-            own: false,
+            leased: false,
             unexpired_at: None,
             limit,
         }
@@ -112,10 +112,10 @@ impl Scan {
         self
     }
 
-    /// Selects only own records.
+    /// Selects only leased records.
     #[must_use]
-    pub const fn own(mut self) -> Self {
-        self.own = true;
+    pub const fn leased(mut self) -> Self {
+        self.leased = true;
         self
     }
 
@@ -128,9 +128,9 @@ impl Scan {
 
     /// Whether a record in the range matches the other conditions.
     pub(crate) fn matches(&self, entry: &Entry) -> bool {
-        let is_due = entry.own.is_some() && self.is_due(entry.due);
+        let is_due = entry.lease_ttl.is_some() && self.is_due(entry.due);
         (is_due || self.due_by.is_none())
-            && (entry.own.is_some() || !self.own)
+            && (entry.lease_ttl.is_some() || !self.leased)
             && self.unexpired_at.is_none_or(|now| !entry.has_expired(now))
     }
 

@@ -2,10 +2,10 @@
 //! backend.
 //!
 //! Writes stay in memory until [`Store::flush`] commits them, so that records that arrive together
-//! share one commit. Later writes see them at once.
+//! share one commit. Later writes see them immediately.
 
 mod admission;
-mod pins;
+mod leases;
 mod prefetch;
 mod recovery;
 mod retention;
@@ -66,8 +66,8 @@ const CHECK_VALUE_BYTES: usize = 1_000_000;
 /// Its bytes count towards the [`Limits`] until [`expire`](Self::expire) deletes them; call that
 /// regularly.
 ///
-/// Pinned records never expire, except for tombstones, so that a node still has them after it was
-/// off for longer than their lifetime. Their expiry is that of the copies on other nodes, and
+/// Leased records never expire, except for tombstones, so that a node still has them after it was
+/// off for longer than their TTL. Their expiry is that of the replicas on other nodes, and
 /// changes whenever the node republishes them.
 pub struct Store {
     tables: Tables,
@@ -137,20 +137,20 @@ struct SlotWrite<'a> {
     origin: Origin,
     /// The time until which the writer wants the record to last.
     requested: UnixTime,
-    /// Whether the write ends a pin of the slot.
-    ends_pin: bool,
+    /// Whether the write ends a lease of the slot.
+    ends_lease: bool,
 }
 
 impl SlotWrite<'_> {
     /// A new expiry for a stored immutable value.
-    const fn renewal(slot: Slot, stored: Entry, origin: Origin, expiry: UnixTime) -> Self {
+    const fn extension(slot: Slot, stored: Entry, origin: Origin, expiry: UnixTime) -> Self {
         Self {
             slot,
             before: Some(stored),
             version: Version::Stored(stored, expiry),
             origin,
             requested: expiry,
-            ends_pin: false,
+            ends_lease: false,
         }
     }
 }
@@ -238,13 +238,13 @@ impl Store {
         self.disk = budget;
     }
 
-    /// Stores a record if [`put_status`] and the [`Limits`] allow it. Later puts see it at once,
-    /// readers after the next flush.
+    /// Stores a record if [`put_status`] and the [`Limits`] allow it. Later puts see it
+    /// immediately, readers after the next flush.
     ///
-    /// A `Stored` record counts for the address group that sent it, unless the slot is pinned. An
-    /// `Unchanged` record stays as it is, but [`Origin::Pin`] pins it, and both that and
-    /// [`Origin::Republished`] set its due time. The pin of a key-value pair ends with a version of
-    /// another writer.
+    /// A `Stored` record counts for the subnet that sent it, unless the slot is leased. An
+    /// `Unchanged` record stays as it is, but [`Origin::Lease`] leases it, and both that and
+    /// [`Origin::Republished`] set its due time. The lease of a key-value pair ends with a version
+    /// of another writer.
     ///
     /// # When a limit is reached
     /// The verdict is `Full` or `KeyFull`, and the slot does not change. No unexpired record is deleted for a
@@ -252,13 +252,13 @@ impl Store {
     ///
     /// | record | needs |
     /// |---|---|
-    /// | new, or larger than the stored version | free space outside of the [reserve](Limits::reserve), disk space, a [share](kad_core::limits::Shares::admits) |
+    /// | new, or larger than the stored version | free space outside of the [reserve](Limits::reserve), disk space, a [quota](kad_core::limits::Quotas::admits) |
     /// | new, signed, and at most 2 KiB | the same, but it may use the reserve |
-    /// | a later expiry, or a version that is not larger | a [share for renewals](kad_core::limits::Shares::admits_renewal) |
+    /// | a later expiry, or a version that is not larger | a [quota for republications](kad_core::limits::Quotas::admits_republication) |
     /// | a tombstone for a stored record | nothing |
     /// | an entry of the [shared set](Self::with_shared_set) | nothing |
     ///
-    /// Shares apply only with [`Limits::has_shares`], and not to this node.
+    /// Quotas apply only with [`Limits::has_quotas`], and not to this node.
     ///
     /// # Errors
     /// [`StoreError::BatchFull`] requires a flush first; other errors come from the backend. The
@@ -277,15 +277,15 @@ impl Store {
         let stored = self.content_of(&slot)?;
         let old = stored.as_ref().filter(|old| !old.entry.has_expired(now));
         if matches!(put.origin, Origin::Republished { .. })
-            && old.is_none_or(|old| old.entry.own.is_none())
+            && old.is_none_or(|old| old.entry.lease_ttl.is_none())
         {
             return Ok(Verdict::Unchanged);
         }
-        // A pinned version stops older versions of peers even after its expiry. The application
+        // A leased version stops older versions of peers even after its expiry. The application
         // cannot read it any more, so it must not stop the application.
         let is_local = matches!(
             put.origin,
-            Origin::Pin { .. } | Origin::Peer(Source::UNKNOWN)
+            Origin::Lease { .. } | Origin::Peer(Source::UNKNOWN)
         );
         let is_hidden =
             |raw: &&RawRecord| is_local && slot.kind != Kind::Immutable && raw.expiry() <= now;
@@ -302,7 +302,7 @@ impl Store {
                 Some(same) => Version::Stored(same.entry, expiry),
                 None => Version::New(put.record.as_raw()),
             },
-            (Verdict::Unchanged, Some(old), Origin::Pin { .. } | Origin::Republished { .. }) => {
+            (Verdict::Unchanged, Some(old), Origin::Lease { .. } | Origin::Republished { .. }) => {
                 Version::Stored(old.entry, old.entry.expiry)
             }
             (Verdict::Unchanged, Some(_), Origin::Peer(_)) => {
@@ -310,7 +310,8 @@ impl Store {
             }
             _ => return Ok(verdict),
         };
-        // The renewal of a pair ends with the first other version, unless that version is pinned too.
+        // The republication of a pair ends with the first other version, unless that version is
+        // leased too.
         let is_overwritten = slot.kind == Kind::KeyValue
             && matches!(put.origin, Origin::Peer(_))
             && old
@@ -322,11 +323,11 @@ impl Store {
             version,
             origin: put.origin,
             requested: put.record.end(),
-            ends_pin: is_overwritten,
+            ends_lease: is_overwritten,
         };
         let refusal = self.write(change)?;
         if refusal.is_some() && is_overwritten {
-            self.unpin(&slot, true)?;
+            self.stop_republishing(&slot, true)?;
         }
         if refusal.is_some() && slot.kind.has_subkeys() && !put.record.is_tombstone() {
             self.shared
@@ -337,7 +338,7 @@ impl Store {
         Ok(refusal.unwrap_or(verdict))
     }
 
-    /// Records that a pinned immutable value was republished with this expiry, like a
+    /// Records that a leased immutable value was republished with this expiry, like a
     /// [`put`](Self::put) with [`Origin::Republished`]. The bytes of the value are neither read nor
     /// written.
     ///
@@ -351,12 +352,12 @@ impl Store {
     ) -> Result<Verdict, StoreError> {
         let slot = Slot::new(key, Kind::Immutable);
         let origin = Origin::Republished { due };
-        let Some(old) = self.entry_of(&slot)?.filter(|old| old.own.is_some()) else {
+        let Some(old) = self.entry_of(&slot)?.filter(|old| old.lease_ttl.is_some()) else {
             return Ok(Verdict::Unchanged);
         };
         let change = SlotWrite {
             version: Version::Stored(old, old.expiry.max(expiry)),
-            ..SlotWrite::renewal(slot, old, origin, expiry)
+            ..SlotWrite::extension(slot, old, origin, expiry)
         };
         if let Some(refusal) = self.write(change)? {
             Ok(refusal)
@@ -367,14 +368,14 @@ impl Store {
         }
     }
 
-    /// Extends the lifetime of an immutable value, like a [`put`](Self::put) of the value with this
+    /// Extends the TTL of an immutable value, like a [`put`](Self::put) of the value with this
     /// expiry. The verdict is `Wanted` if the value is absent or expired, but `Full` if a large
     /// value would not fit then: a full node should fetch nothing. The bytes of the value are
-    /// neither read nor written, so a renewal does not detect damage.
+    /// neither read nor written, so a republication does not detect damage.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
-    pub fn renew(
+    pub fn extend_ttl(
         &mut self,
         key: Key,
         expiry: UnixTime,
@@ -388,16 +389,22 @@ impl Store {
                 .inspect_err(|full| self.count_refusal(*full));
             return Ok(admitted.map_or(Verdict::Full, |()| Verdict::Wanted));
         };
-        // This node renews only what it has put before, so its own renewal promises nothing new.
-        let is_own_pin = source.is_unknown() && !old.is_held;
-        if is_own_pin {
+        // This node republishes only what it has put before, so its own republication promises
+        // nothing new.
+        let is_local_lease = source.is_unknown() && !old.is_held;
+        if is_local_lease {
             return self.reschedule(key, expiry, old.due);
         }
         if old.expiry >= expiry {
             self.hold(slot)?;
             return Ok(Verdict::Unchanged);
         }
-        let refusal = self.write(SlotWrite::renewal(slot, old, Origin::Peer(source), expiry))?;
+        let refusal = self.write(SlotWrite::extension(
+            slot,
+            old,
+            Origin::Peer(source),
+            expiry,
+        ))?;
         Ok(refusal.unwrap_or(Verdict::Stored))
     }
 
@@ -409,37 +416,35 @@ impl Store {
             version,
             origin,
             requested,
-            ends_pin,
+            ends_lease,
         } = write;
         let now = self.totals.now();
         let old = before.filter(|old| !old.has_expired(now));
-        let pin = old
-            .filter(|_| !ends_pin)
-            .and_then(|old| old.own.map(|lifetime| (lifetime, old)));
-        let lifetime = Duration::from_secs(requested.secs_since(now).min(u32::MAX.into()));
-        let (own, due, source) = match (origin, pin) {
-            (Origin::Pin { due } | Origin::Republished { due }, _) => {
-                let longest = pin.map_or(lifetime, |(pinned, _)| pinned.max(lifetime));
+        let lease = old
+            .filter(|_| !ends_lease)
+            .and_then(|old| old.lease_ttl.map(|ttl| (ttl, old)));
+        let ttl = Duration::from_secs(requested.secs_since(now).min(u32::MAX.into()));
+        let (lease_ttl, due, source) = match (origin, lease) {
+            (Origin::Lease { due } | Origin::Republished { due }, _) => {
+                let longest = lease.map_or(ttl, |(leased, _)| leased.max(ttl));
                 (Some(longest), due, Source::UNKNOWN)
             }
-            // A peer never delays the republishing of a pin, and a version that expires sooner
+            // A peer never delays the republishing of a lease, and a version that expires sooner
             // advances it.
-            (Origin::Peer(_), Some((pinned, old))) if requested < old.expiry => (
-                Some(pinned),
-                old.due.min(now + lifetime / 2),
-                Source::UNKNOWN,
-            ),
-            (Origin::Peer(_), Some((pinned, old))) => (Some(pinned), old.due, Source::UNKNOWN),
+            (Origin::Peer(_), Some((leased, old))) if requested < old.expiry => {
+                (Some(leased), old.due.min(now + ttl / 2), Source::UNKNOWN)
+            }
+            (Origin::Peer(_), Some((leased, old))) => (Some(leased), old.due, Source::UNKNOWN),
             (Origin::Peer(source), None) => (None, UnixTime::default(), source),
         };
         let is_held = matches!(origin, Origin::Peer(_)) || old.is_some_and(|old| old.is_held);
-        let is_protected = own.is_none() && before.is_some_and(|before| before.is_protected);
+        let is_protected = lease_ttl.is_none() && before.is_some_and(|before| before.is_protected);
         let (entry, body) = match version {
             Version::New(raw) => {
                 let entry = Entry {
                     expiry: raw.expiry(),
                     due,
-                    own,
+                    lease_ttl,
                     is_held,
                     is_retained: raw.content() == Content::SHARED
                         || old.is_some_and(|old| old.is_retained),
@@ -458,7 +463,7 @@ impl Store {
                 Entry {
                     expiry,
                     due,
-                    own,
+                    lease_ttl,
                     is_held,
                     is_protected,
                     is_unlisted: false,
@@ -496,7 +501,7 @@ impl Store {
         match full {
             Full::Store => self.refusals.full_store += 1,
             Full::Disk => self.refusals.full_disk += 1,
-            Full::Share => self.refusals.full_source += 1,
+            Full::Quota => self.refusals.full_source += 1,
             Full::Key => self.refusals.full_key += 1,
         }
     }
@@ -529,8 +534,8 @@ impl Store {
     }
 
     /// Removes up to `limit` expired records, those that expired first before others, and returns
-    /// their number. Pinned and [protected](Self::protect) records stay. The cost depends only on the
-    /// number of removed records.
+    /// their number. Leased and [protected](Self::protect) records stay. The cost depends only on
+    /// the number of removed records.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -673,7 +678,7 @@ impl Store {
     /// The counted bytes of all records, including expired records that wait for their deletion.
     #[must_use]
     pub const fn stored_bytes(&self) -> u64 {
-        self.totals.shares().total()
+        self.totals.quotas().total()
     }
 
     /// Whether a slot has a record, also an expired record, with the changes since the last flush.
@@ -705,7 +710,7 @@ impl Store {
             let after = changed.after;
             let expiry = |entry: Entry| entry.is_deletable().then_some(entry.expiry);
             let due = |entry: Entry| {
-                (entry.own.is_some() || entry.due != UnixTime::default()).then_some(entry.due)
+                (entry.lease_ttl.is_some() || entry.due != UnixTime::default()).then_some(entry.due)
             };
             let times = [
                 (
@@ -782,7 +787,7 @@ impl Store {
             .and_then(|changed| changed.body.clone())
         {
             Some(body) => RawRecord::parse(body, entry.expiry).ok(),
-            // A renewal may have changed the expiry since the prefetch.
+            // A republication may have changed the expiry since the prefetch.
             None if let Some(raw) = self.prefetched.records.get(slot) => raw
                 .as_ref()
                 .and_then(|raw| RawRecord::parse(raw.as_bytes().clone(), entry.expiry).ok()),

@@ -195,7 +195,7 @@ impl SlotContent {
     pub(crate) fn into_stored(self, slot: Slot) -> Option<StoredRecord> {
         let Entry {
             due,
-            own,
+            lease_ttl,
             is_retained,
             source,
             ..
@@ -205,7 +205,7 @@ impl SlotContent {
             slot,
             raw,
             due,
-            own,
+            lease_ttl,
             is_retained,
             source,
         })

@@ -10,7 +10,7 @@ use kad_core::limits::Source;
 use kad_core::record::Slot;
 use kad_core::replication::summary::{Fingerprint, Prefix};
 use kad_core::{
-    Duration, Keypair, MutableVersion, NetworkId, Parameters, Record, Rules, StoreOp, StoreReply,
+    Duration, Keypair, NetworkId, Parameters, Record, Rules, SignedVersion, StoreOp, StoreReply,
     UnixTime, Verdict,
 };
 use kad_store::{
@@ -77,15 +77,15 @@ fn the_store_reads_which_changes_of_a_failed_commit_were_applied() {
 fn a_read_between_two_commits_is_repeated_and_not_taken_for_damage() {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("batch", &parameters), &parameters);
-    let version = |seq| {
-        let version = MutableVersion {
+    let record_at = |version| {
+        let draft = SignedVersion {
             salt: b"",
-            seq,
+            version,
             issued: NOW,
             expiry: NOW + Duration::from_secs(60),
             value: Some(b"value"),
         };
-        Record::mutable(&Keypair::from_secret(&[1; 32]), &version, &rules, NOW).unwrap()
+        Record::signed(&Keypair::from_secret(&[1; 32]), &draft, &rules, NOW).unwrap()
     };
     // Commits that come between reading an entry and reading its body.
     let commits: Arc<Mutex<VecDeque<Vec<Change>>>> = Arc::default();
@@ -106,18 +106,18 @@ fn a_read_between_two_commits_is_repeated_and_not_taken_for_damage() {
     };
     let backend = Arc::default();
     let mut store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
-    let slot = version(1).slot();
-    store.put(put(&version(1))).unwrap();
+    let slot = record_at(1).slot();
+    store.put(put(&record_at(1))).unwrap();
     store.flush().unwrap();
 
     is_delaying.store(true, Ordering::Relaxed);
-    for seq in [2, 3] {
-        store.put(put(&version(seq))).unwrap();
+    for version in [2, 3] {
+        store.put(put(&record_at(version))).unwrap();
         store.flush().unwrap_err();
     }
     is_delaying.store(false, Ordering::Relaxed);
     assert_eq!(commits.lock().unwrap().len(), 2);
-    assert_eq!(store.reader().get(&slot).unwrap().unwrap().raw.seq(), 3);
+    assert_eq!(store.reader().get(&slot).unwrap().unwrap().raw.version(), 3);
 
     is_delaying.store(true, Ordering::Relaxed);
     store.remove(&slot).unwrap();
@@ -149,12 +149,12 @@ fn opening_and_listing_read_no_record() {
 }
 
 #[test]
-fn renewal_rescheduling_expiry_and_removal_neither_read_nor_write_a_value() {
+fn ttl_extension_rescheduling_expiry_and_removal_neither_read_nor_write_a_value() {
     let backend = Arc::new(MemoryBackend::default());
     let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
-    let [held, pinned] = [1, 2].map(|number| record(number, 5000));
+    let [held, leased] = [1, 2].map(|number| record(number, 5000));
     store.put(put(&held)).unwrap();
-    store.put(Put::pinned(&pinned, NOW)).unwrap();
+    store.put(Put::leased(&leased, NOW)).unwrap();
     store.flush().unwrap();
     let plain = store.reader();
     let is_body = |change: &Change| change.table == Table::Bodies && change.value.is_some();
@@ -165,10 +165,10 @@ fn renewal_rescheduling_expiry_and_removal_neither_read_nor_write_a_value() {
     };
     let mut observed = Store::open(Observed { backend, before }, Limits::default()).unwrap();
     let later = NOW + Duration::from_secs(600);
-    let renewed = observed.renew(held.key(), later, Source::UNKNOWN);
-    assert_eq!(renewed.unwrap(), Verdict::Stored);
+    let extended = observed.extend_ttl(held.key(), later, Source::UNKNOWN);
+    assert_eq!(extended.unwrap(), Verdict::Stored);
     let republished = Put {
-        record: &pinned.with_expiry(later),
+        record: &leased.with_expiry(later),
         expected: None,
         origin: Origin::Republished { due: later },
     };
@@ -177,18 +177,18 @@ fn renewal_rescheduling_expiry_and_removal_neither_read_nor_write_a_value() {
     assert_eq!(
         observed
             .reader()
-            .entry(&pinned.slot())
+            .entry(&leased.slot())
             .unwrap()
             .unwrap()
             .due,
         later
     );
-    for record in [&held, &pinned] {
+    for record in [&held, &leased] {
         let stored = plain.get(&record.slot()).unwrap().unwrap();
         assert_eq!(stored.raw, record.as_raw().with_expiry(later));
     }
     assert_eq!(observed.expire(later, 9).unwrap(), 1);
-    assert!(observed.remove(&pinned.slot()).unwrap());
+    assert!(observed.remove(&leased.slot()).unwrap());
     observed.flush().unwrap();
 }
 
@@ -228,7 +228,7 @@ fn a_damaged_entry_costs_only_its_own_record() {
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A backend with pinned records of two sizes, and their slots in order.
+/// A backend with leased records of two sizes, and their slots in order.
 fn scrubbed_backend(records: u64) -> (Arc<MemoryBackend>, Vec<Slot>) {
     let backend = Arc::new(MemoryBackend::default());
     let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
@@ -236,7 +236,7 @@ fn scrubbed_backend(records: u64) -> (Arc<MemoryBackend>, Vec<Slot>) {
     store.set_time(NOW);
     for record in &records {
         store
-            .put(Put::pinned(&record.with_expiry(NOW + DAY), NOW))
+            .put(Put::leased(&record.with_expiry(NOW + DAY), NOW))
             .unwrap();
     }
     store.flush().unwrap();

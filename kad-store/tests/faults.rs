@@ -177,7 +177,7 @@ fn lost_commits_rebuild_the_index_and_fail_the_writes_that_relied_on_them() {
         .unwrap();
     write(&mut store, 100..300).unwrap();
     store
-        .renew(record(200).key(), NOW + 2 * HOUR, Source::UNKNOWN)
+        .extend_ttl(record(200).key(), NOW + 2 * HOUR, Source::UNKNOWN)
         .unwrap();
     database.state().database = standby;
     assert!(matches!(store.check(), Err(StoreError::Conflict)));
@@ -196,7 +196,7 @@ fn stale_rows_of_the_expiry_index_are_removed_and_delete_no_record() {
     stale.retain(|row| row.table == Table::ByExpiry);
     for number in 0..300 {
         store
-            .renew(record(number).key(), NOW + 9 * HOUR, Source::UNKNOWN)
+            .extend_ttl(record(number).key(), NOW + 9 * HOUR, Source::UNKNOWN)
             .unwrap();
         store.remove(&record(300 + number).slot()).unwrap();
     }
@@ -210,14 +210,14 @@ fn stale_rows_of_the_expiry_index_are_removed_and_delete_no_record() {
 }
 
 #[test]
-fn renewing_500_values_takes_two_calls_for_each_request_and_no_body() {
+fn republishing_500_values_takes_two_calls_for_each_request_and_no_body() {
     let database = Remote::default();
     let mut store = take_over(&database);
     write(&mut store, 0..500).unwrap();
     database.take_calls();
     let values = Vec::from_iter((0..500).map(|number| (record(number).key(), NOW + 2 * HOUR)));
     for request in values.chunks(64) {
-        let op = StoreOp::Renew {
+        let op = StoreOp::ExtendTtl {
             values: request.to_vec(),
             source: Source::UNKNOWN,
         };

@@ -1,5 +1,5 @@
-//! Floods of a store in an open network: nothing acknowledged is lost, and honest address groups
-//! still get their share.
+//! Floods of a store in an open network: nothing acknowledged is lost, and honest subnets
+//! still get their quota.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ fn attackers() -> impl Iterator<Item = Source> + Clone {
     (100..160).map(Source::new)
 }
 
-/// A store with shares, and what it has promised.
+/// A store with quotas, and what it has promised.
 struct Open {
     store: Store,
     now: UnixTime,
@@ -39,7 +39,7 @@ impl Open {
     fn new() -> Self {
         let limits = Limits {
             max_bytes: CAPACITY * MIN_COUNTED_BYTES,
-            has_shares: true,
+            has_quotas: true,
             ..Limits::default()
         };
         let mut store = Store::in_memory(limits);
@@ -56,7 +56,7 @@ impl Open {
         self.values += 1;
         Record::immutable(
             &self.values.to_be_bytes(),
-            self.now + rules().max_lifetime,
+            self.now + rules().max_ttl,
             &rules(),
             self.now,
         )
@@ -78,8 +78,8 @@ impl Open {
         self.put(&value, source).then_some(value)
     }
 
-    fn renew(&mut self, value: &Record, source: Source) -> bool {
-        self.put(&value.with_expiry(self.now + rules().max_lifetime), source)
+    fn extend_ttl(&mut self, value: &Record, source: Source) -> bool {
+        self.put(&value.with_expiry(self.now + rules().max_ttl), source)
     }
 
     /// Stores values until all attackers are refused: one attacker after another, or one value of
@@ -114,8 +114,8 @@ impl Open {
 }
 
 #[test]
-fn sixty_address_groups_displace_nothing_and_leave_space_for_renewals_and_new_senders() {
-    for (is_interleaved, renews_others) in
+fn sixty_subnets_displace_nothing_and_leave_space_for_republications_and_new_senders() {
+    for (is_interleaved, republishes_others) in
         [(false, false), (true, false), (false, true), (true, true)]
     {
         let mut open = Open::new();
@@ -142,11 +142,11 @@ fn sixty_address_groups_displace_nothing_and_leave_space_for_renewals_and_new_se
                     .unwrap()
                     .source;
                 let other = Source::new(100 + (turn as u64 + day) % 60);
-                open.renew(value, if renews_others { other } else { holder });
+                open.extend_ttl(value, if republishes_others { other } else { holder });
             }
             assert!(
-                honest.iter().all(|value| open.renew(value, HONEST)),
-                "renewals on day {day}"
+                honest.iter().all(|value| open.extend_ttl(value, HONEST)),
+                "republications on day {day}"
             );
         }
         open.wait(Duration::ZERO);
@@ -154,19 +154,19 @@ fn sixty_address_groups_displace_nothing_and_leave_space_for_renewals_and_new_se
 }
 
 #[test]
-fn two_groups_that_take_over_each_others_records_cannot_fill_the_store() {
+fn two_subnets_that_take_over_each_others_records_cannot_fill_the_store() {
     let mut open = Open::new();
     let first = Source::new(100);
     let second = Source::new(101);
     while let Some(value) = open.put_new(first) {
         open.now = open.now + Duration::from_secs(1);
-        open.renew(&value, second);
+        open.extend_ttl(&value, second);
     }
     assert!(open.store.space(HONEST) > CAPACITY * MIN_COUNTED_BYTES / 20);
 }
 
 #[test]
-fn a_group_that_sends_the_values_of_a_publisher_first_gains_nothing() {
+fn a_subnet_that_sends_the_values_of_a_publisher_first_gains_nothing() {
     let mut open = Open::new();
     let values: Vec<_> = (0..20)
         .map(|_| open.put_new(Source::new(100)).unwrap())
@@ -176,23 +176,23 @@ fn a_group_that_sends_the_values_of_a_publisher_first_gains_nothing() {
     open.wait(DAY);
     for value in &values {
         assert!(
-            !open.renew(value, Source::new(100)),
-            "the attacker is beyond its share"
+            !open.extend_ttl(value, Source::new(100)),
+            "the attacker is beyond its quota"
         );
-        assert!(open.renew(value, HONEST));
+        assert!(open.extend_ttl(value, HONEST));
     }
-    open.wait(rules().max_lifetime - Duration::from_secs(1));
+    open.wait(rules().max_ttl - Duration::from_secs(1));
     assert_eq!(open.store.usage().records, 20);
 }
 
 #[test]
-fn a_flood_of_providers_displaces_none_and_leaves_space_for_other_groups() {
+fn a_flood_of_providers_displaces_none_and_leaves_space_for_other_subnets() {
     let key = Key::from_limbs([7, 7, 7, 7]);
     let announcement = |number: u64, issued: UnixTime| {
         let mut secret = [1; 32];
         secret[..8].copy_from_slice(&number.to_be_bytes());
         let announcement = Announcement {
-            seq: issued.as_secs(),
+            version: issued.as_secs(),
             key,
             issued,
             expiry: issued + DAY,

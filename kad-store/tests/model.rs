@@ -7,10 +7,10 @@ use std::sync::{Arc, LazyLock};
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
 use kad_core::record::{Slot, put_status};
-use kad_core::replication::summary::{EXPIRING_LIFETIME, Position, Prefix, listed_mark};
+use kad_core::replication::summary::{EXPIRING_TTL, Position, Prefix, listed_mark};
 use kad_core::{
-    Announcement, Duration, Key, Keypair, Kind, MutableVersion, NetworkId, Parameters, Record,
-    Rules, UnixTime, Verdict,
+    Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules,
+    SignedVersion, UnixTime, Verdict,
 };
 use kad_store::{Limits, MemoryBackend, Put, Reader, Scan, Store, StoredRecord, Usage};
 use proptest::prelude::*;
@@ -19,11 +19,11 @@ use proptest::sample::Index;
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
 
-const fn limits(has_shares: bool) -> Limits {
+const fn limits(has_quotas: bool) -> Limits {
     Limits {
         max_bytes: 14 * 2048,
         max_subkeys: 3,
-        has_shares,
+        has_quotas,
     }
 }
 
@@ -32,7 +32,7 @@ static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("model", &parameters), &parameters);
     let keys = [1u8, 2, 3, 4, 5].map(|number| Keypair::from_secret(&[number; 32]));
-    let longest = parameters.max_lifetime;
+    let longest = parameters.max_ttl;
     let mut records = Vec::new();
     for number in 0..8u64 {
         for end in [100, 200, 4400] {
@@ -41,25 +41,25 @@ static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
                 Record::immutable(&value, NOW + Duration::from_secs(end), &rules, NOW).unwrap(),
             );
         }
-        for seq in 0..4u64 {
-            let value = vec![0; 1500 * (seq as usize ^ number as usize) % 3500];
-            let value = (seq != 2).then_some(value.as_slice());
+        for version in 0..4u64 {
+            let value = vec![0; 1500 * (version as usize ^ number as usize) % 3500];
+            let value = (version != 2).then_some(value.as_slice());
             let expiry = NOW + longest;
-            let version = MutableVersion {
+            let draft = SignedVersion {
                 salt: &[1, (number % 4) as u8],
-                seq,
+                version,
                 issued: NOW,
                 expiry,
                 value,
             };
-            records.push(Record::mutable(&keys[0], &version, &rules, NOW).unwrap());
+            records.push(Record::signed(&keys[0], &draft, &rules, NOW).unwrap());
         }
         for provider in &keys {
             let issued = NOW + Duration::from_secs(number / 2);
             let payload = (number != 5).then_some(b"here".as_slice());
             let key = Key::from_limbs([number % 2, 0, 0, 0]);
             let announcement = Announcement {
-                seq: issued.as_secs(),
+                version: issued.as_secs(),
                 key,
                 issued,
                 expiry: issued + longest,
@@ -101,7 +101,7 @@ fn operation() -> impl Strategy<Value = Operation> {
     let due = || (0..60u64).prop_map(|secs| NOW + Duration::from_secs(secs));
     let origin = prop_oneof![
         8 => (0..4u64).prop_map(|source| Origin::Peer(Source::new(source))),
-        1 => due().prop_map(|due| Origin::Pin { due }),
+        1 => due().prop_map(|due| Origin::Lease { due }),
         1 => due().prop_map(|due| Origin::Republished { due }),
     ];
     let expected = proptest::option::weighted(0.2, 0..4u64);
@@ -134,7 +134,7 @@ fn counted(record: &StoredRecord) -> u64 {
 }
 
 fn has_expired(record: &StoredRecord, time: UnixTime) -> bool {
-    record.raw.expiry() <= time && (record.own.is_none() || record.raw.is_tombstone())
+    record.raw.expiry() <= time && (record.lease_ttl.is_none() || record.raw.is_tombstone())
 }
 
 impl Model {
@@ -153,9 +153,9 @@ impl Model {
                 .map(|record| record.raw.as_bytes().len() as u64)
                 .sum(),
             counted_bytes: self.unexpired().map(counted).sum(),
-            pinned_bytes: self
+            leased_bytes: self
                 .unexpired()
-                .filter(|record| record.own.is_some())
+                .filter(|record| record.lease_ttl.is_some())
                 .map(counted)
                 .sum(),
         }
@@ -164,10 +164,10 @@ impl Model {
     fn put(&mut self, put: Put<'_>) -> Verdict {
         let slot = put.record.slot();
         let held = self.unexpired().find(|held| held.slot == slot).cloned();
-        let pin = held.as_ref().filter(|held| held.own.is_some());
+        let lease = held.as_ref().filter(|held| held.lease_ttl.is_some());
         let is_local = matches!(
             put.origin,
-            Origin::Pin { .. } | Origin::Peer(Source::UNKNOWN)
+            Origin::Lease { .. } | Origin::Peer(Source::UNKNOWN)
         );
         let is_visible = |held: &&StoredRecord| {
             !is_local || slot.kind == Kind::Immutable || held.raw.expiry() > self.time
@@ -177,19 +177,19 @@ impl Model {
             put.record,
             put.expected,
         );
-        let lifetime = Duration::from_secs(put.record.expiry().secs_since(self.time));
-        let (own, due, source) = match (put.origin, pin) {
+        let ttl = Duration::from_secs(put.record.expiry().secs_since(self.time));
+        let (lease_ttl, due, source) = match (put.origin, lease) {
             (Origin::Republished { .. }, None) => return Verdict::Unchanged,
             (Origin::Peer(_), _) if verdict == Verdict::Unchanged => return verdict,
             (Origin::Peer(source), None) => (None, UnixTime::default(), source),
-            (Origin::Peer(_), Some(pin)) if put.record.expiry() < pin.raw.expiry() => (
-                pin.own,
-                pin.due.min(self.time + lifetime / 2),
+            (Origin::Peer(_), Some(lease)) if put.record.expiry() < lease.raw.expiry() => (
+                lease.lease_ttl,
+                lease.due.min(self.time + ttl / 2),
                 Source::UNKNOWN,
             ),
-            (Origin::Peer(_), Some(pin)) => (pin.own, pin.due, Source::UNKNOWN),
-            (Origin::Pin { due } | Origin::Republished { due }, _) => (
-                pin.and_then(|pin| pin.own).max(Some(lifetime)),
+            (Origin::Peer(_), Some(lease)) => (lease.lease_ttl, lease.due, Source::UNKNOWN),
+            (Origin::Lease { due } | Origin::Republished { due }, _) => (
+                lease.and_then(|lease| lease.lease_ttl).max(Some(ttl)),
                 due,
                 Source::UNKNOWN,
             ),
@@ -204,7 +204,7 @@ impl Model {
             slot,
             raw,
             due,
-            own,
+            lease_ttl,
             source,
         };
         let is_removal =
@@ -220,13 +220,13 @@ impl Model {
         verdict
     }
 
-    /// The rules of shares, over a list of what the other records take.
-    fn is_within_share(
+    /// The rules of quotas, over a list of what the other records take.
+    fn is_within_quota(
         &self,
         others: &[(Source, u64)],
         (source, amount): (Source, u64),
         capacity: u64,
-        renewed: Option<&StoredRecord>,
+        extended: Option<&StoredRecord>,
     ) -> bool {
         let used: u64 = others.iter().map(|(_, amount)| amount).sum();
         let held: u64 = others
@@ -234,49 +234,54 @@ impl Model {
             .filter(|(of, _)| *of == source)
             .map(|(_, amount)| amount)
             .sum();
-        let groups = others
+        let subnets = others
             .iter()
             .map(|(of, _)| *of)
             .chain([source])
             .filter(|of| !of.is_unknown());
-        let groups = groups.collect::<BTreeSet<_>>().len() as u64;
-        let has_no_share = source.is_unknown() || !self.limits.has_shares;
+        let subnets = subnets.collect::<BTreeSet<_>>().len() as u64;
+        let has_no_quota = source.is_unknown() || !self.limits.has_quotas;
         let is_admitted = capacity.checked_sub(used + amount).is_some_and(|free| {
-            has_no_share || held == 0 || (held + amount) * capacity <= free * free
+            has_no_quota || held == 0 || (held + amount) * capacity <= free * free
         });
-        let is_within_equal_share = |old: &StoredRecord| {
-            held + amount <= capacity / (groups + u64::from(old.source != source))
+        let is_within_equal_quota = |old: &StoredRecord| {
+            held + amount <= capacity / (subnets + u64::from(old.source != source))
         };
-        is_admitted || renewed.is_some_and(|old| has_no_share || is_within_equal_share(old))
+        is_admitted || extended.is_some_and(|old| has_no_quota || is_within_equal_quota(old))
     }
 
     /// Expired records count until they are deleted.
     fn has_space(&self, new: &StoredRecord, held: Option<&StoredRecord>) -> bool {
         let others = self.now.values().filter(|other| other.slot != new.slot);
         let others: Vec<_> = others.map(|other| (other.source, counted(other))).collect();
-        let is_renewal = held.is_some_and(|held| counted(new) <= counted(held));
-        let capacity = if is_renewal || new.slot.kind != Kind::Immutable && counted(new) == 2048 {
-            self.limits.max_bytes
-        } else {
-            self.limits.max_bytes - self.limits.max_bytes / 100
-        };
-        self.is_within_share(
+        let is_republication = held.is_some_and(|held| counted(new) <= counted(held));
+        let capacity =
+            if is_republication || new.slot.kind != Kind::Immutable && counted(new) == 2048 {
+                self.limits.max_bytes
+            } else {
+                self.limits.max_bytes - self.limits.max_bytes / 100
+            };
+        self.is_within_quota(
             &others,
             (new.source, counted(new)),
             capacity,
-            held.filter(|_| is_renewal),
+            held.filter(|_| is_republication),
         )
     }
 
     /// Also deletes what gives way to an admitted provider.
     fn admit_provider(&mut self, new: &StoredRecord, held: Option<&StoredRecord>) -> bool {
-        let is_renewal = held.is_some_and(|held| held.raw.is_tombstone() == new.raw.is_tombstone());
-        let has_no_share = new.source.is_unknown() || !self.limits.has_shares;
-        if new.slot.kind != Kind::Provider || new.own.is_some() || is_renewal && has_no_share {
+        let is_republication =
+            held.is_some_and(|held| held.raw.is_tombstone() == new.raw.is_tombstone());
+        let has_no_quota = new.source.is_unknown() || !self.limits.has_quotas;
+        if new.slot.kind != Kind::Provider
+            || new.lease_ttl.is_some()
+            || is_republication && has_no_quota
+        {
             return true;
         }
         let is_sibling = |other: &&StoredRecord| {
-            other.slot.key == new.slot.key && other.slot != new.slot && other.own.is_none()
+            other.slot.key == new.slot.key && other.slot != new.slot && other.lease_ttl.is_none()
         };
         let siblings = self.now.values().filter(is_sibling).cloned();
         let (expired, others): (Vec<_>, Vec<_>) =
@@ -285,7 +290,12 @@ impl Model {
             .iter()
             .filter(|other| new.raw.is_tombstone() || !other.raw.is_tombstone());
         let rivals: Vec<_> = rivals.map(|other| (other.source, 1)).collect();
-        if !self.is_within_share(&rivals, (new.source, 1), 3, held.filter(|_| is_renewal)) {
+        if !self.is_within_quota(
+            &rivals,
+            (new.source, 1),
+            3,
+            held.filter(|_| is_republication),
+        ) {
             return false;
         }
         let withdrawals = others
@@ -318,12 +328,13 @@ impl Model {
         ended.len()
     }
 
-    fn list(&self, pinned_only: bool) -> Vec<Position> {
+    fn list(&self, leased_only: bool) -> Vec<Position> {
         let position = |record: &StoredRecord| {
             let served = record.clone().with_valid_expiry(LONGEST, self.time);
-            let is_expiring = record.slot.kind == Kind::Immutable
-                && served.expiry() <= self.time + EXPIRING_LIFETIME;
-            let is_listed = served.expiry() > self.time && (record.own.is_some() || !pinned_only);
+            let is_expiring =
+                record.slot.kind == Kind::Immutable && served.expiry() <= self.time + EXPIRING_TTL;
+            let is_listed =
+                served.expiry() > self.time && (record.lease_ttl.is_some() || !leased_only);
             is_listed.then(|| {
                 Position::new(
                     record.slot.key.to_limbs()[0],
@@ -342,7 +353,7 @@ impl Model {
                 && scan.after.is_none_or(|after| *slot > after)
                 && scan
                     .due_by
-                    .is_none_or(|due_by| record.own.is_some() && record.due <= due_by)
+                    .is_none_or(|due_by| record.lease_ttl.is_some() && record.due <= due_by)
         };
         self.flushed
             .iter()
@@ -439,13 +450,13 @@ fn compare(
         assert_eq!(store.usage(), model.usage(), "after {operation:?}");
         store.reader().set_time(model.time, LONGEST);
         if !matches!(operation, Operation::Put { .. }) {
-            for pinned_only in [false, true] {
+            for leased_only in [false, true] {
                 let listed = store
                     .reader()
-                    .list(Prefix::ALL.into(), pinned_only, usize::MAX);
+                    .list(Prefix::ALL.into(), leased_only, usize::MAX);
                 assert_eq!(
                     listed.unwrap(),
-                    model.list(pinned_only),
+                    model.list(leased_only),
                     "after {operation:?}"
                 );
             }
@@ -467,10 +478,10 @@ proptest! {
 
     #[test]
     fn memory_matches_the_model(
-        has_shares in any::<bool>(),
+        has_quotas in any::<bool>(),
         operations in proptest::collection::vec(operation(), 1..120),
     ) {
-        let limits = limits(has_shares);
+        let limits = limits(has_quotas);
         let backend = Arc::new(MemoryBackend::default());
         let open = || Store::open(backend.clone(), limits).unwrap();
         compare(&operations, limits, open(), |old| {
@@ -486,11 +497,11 @@ proptest! {
 
     #[test]
     fn redb_matches_the_model(
-        has_shares in any::<bool>(),
+        has_quotas in any::<bool>(),
         operations in proptest::collection::vec(operation(), 1..120),
     ) {
         let folder = tempfile::tempdir().unwrap();
-        let limits = limits(has_shares);
+        let limits = limits(has_quotas);
         let config = kad_store::RedbConfig { cache_bytes: 1 << 20, check_on_open: false };
         let open = || {
             let backend = kad_store::RedbBackend::open(folder.path().join("records.redb"), &config).unwrap();

@@ -36,10 +36,10 @@ fn filled_in(backend: &Arc<MemoryBackend>, count: u64, payload: usize) -> Store 
         let mut secret = [1; 32];
         secret[..8].copy_from_slice(&n.to_be_bytes());
         let announcement = Announcement {
-            seq: NOW.as_secs(),
+            version: NOW.as_secs(),
             key: KEY,
             issued: NOW,
-            expiry: NOW + rules().max_lifetime,
+            expiry: NOW + rules().max_ttl,
             payload: Some(&vec![0; payload]),
         };
         let record =
@@ -61,7 +61,7 @@ fn page_of(reader: &Reader, after: Option<Subkey>, now: UnixTime) -> (Vec<Subkey
     let ask = FindValue {
         key: KEY,
         kind: Kind::Provider,
-        min_seq: 0,
+        min_version: 0,
         after,
         want: Want::Record,
     };
@@ -179,7 +179,7 @@ fn a_page_without_valid_records_still_points_to_the_next_page() {
         .collect();
     ids.sort_unstable();
     // All have expired.
-    let end = NOW + rules().max_lifetime;
+    let end = NOW + rules().max_ttl;
     assert_eq!(page_of(&store.reader(), None, end), (vec![], None));
     assert_eq!(page_of(&store.reader(), Some(ids[63]), end), (vec![], None));
     // The first seventy are damaged.

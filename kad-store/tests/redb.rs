@@ -34,7 +34,7 @@ fn record(number: u64, size: usize) -> Record {
 }
 
 fn put(record: &Record) -> Put<'_> {
-    Put::pinned(record, NOW)
+    Put::leased(record, NOW)
 }
 
 #[test]
@@ -410,7 +410,7 @@ fn a_new_due_time_does_not_write_the_value_again() {
     for turn in 1..20 {
         for record in &records {
             store
-                .put(Put::pinned(record, NOW + Duration::from_secs(turn)))
+                .put(Put::leased(record, NOW + Duration::from_secs(turn)))
                 .unwrap();
         }
         store.flush().unwrap();

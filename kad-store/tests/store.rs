@@ -44,11 +44,11 @@ macro_rules! rules {
 rules! {
     ordering {
         an_immutable_record_keeps_its_latest_expiry: immutable,
-        the_greatest_version_of_a_mutable_record_is_kept: mutable,
+        the_greatest_version_of_a_signed_record_is_kept: signed,
         the_newest_record_of_a_provider_is_kept: provider,
         tombstones_are_kept_like_records: tombstones,
         an_expected_version_is_compared: expected,
-        an_own_record_stays_own_until_it_is_removed: own,
+        a_leased_record_stays_leased_until_it_is_removed: own,
         an_older_version_can_be_stored_after_a_removal: remove,
         records_of_all_sizes_round_trip: bytes,
         only_damaged_records_are_removed_as_damaged: remove_damaged,
@@ -56,8 +56,8 @@ rules! {
     timing {
         records_expire_in_order_up_to_a_limit: expiry,
         unflushed_records_expire_too: expiry_of_the_batch,
-        own_values_never_expire: expiry_of_own,
-        own_values_are_renewed_with_their_original_lifetime: renewal,
+        leased_values_never_expire: expiry_of_leased,
+        leased_values_are_republished_with_their_original_ttl: extension,
         due_records_are_found_by_their_latest_due_time: due,
     }
     paging {
@@ -83,14 +83,14 @@ rules! {
         a_store_refuses_bytes_beyond_its_limit: bytes,
         a_key_refuses_providers_beyond_its_limit: providers,
         lowered_limits_remove_no_records: lowered,
-        small_signed_records_renewals_and_removals_pass_a_full_store_and_a_full_disk: reserve,
+        small_signed_records_republications_and_removals_pass_a_full_store_and_a_full_disk: reserve,
         only_a_withdrawal_is_evicted_from_a_full_key: withdrawals,
     }
     expiry {
         an_expired_version_does_not_block_a_new_one: versions,
         an_expired_value_is_absent_everywhere_and_returns_with_the_clock: absent,
-        a_value_that_missed_its_renewal_differs_before_it_expires: expiring,
-        a_pinned_signed_record_outlives_a_long_downtime: pinned,
+        a_value_that_missed_its_republication_differs_before_it_expires: expiring,
+        a_leased_signed_record_outlives_a_long_downtime: leased,
         expired_records_count_towards_the_limit_until_they_are_deleted: bounded,
         a_protected_value_is_absent_after_its_expiry_but_can_return: protected,
     }
@@ -132,7 +132,7 @@ const fn unlimited() -> Limits {
     Limits {
         max_bytes: u64::MAX,
         max_subkeys: u32::MAX,
-        has_shares: false,
+        has_quotas: false,
     }
 }
 

@@ -11,7 +11,7 @@ from network import Network
 
 @pytest.fixture
 def work() -> Iterator[Path]:
-    """An empty directory. Unlike `tmp_path`, it is deleted at once, as it may hold gigabytes."""
+    """An empty directory. Unlike `tmp_path`, it is deleted immediately, as it may hold gigabytes."""
     with tempfile.TemporaryDirectory(prefix="kad-") as directory:
         yield Path(directory)
 

@@ -1,4 +1,4 @@
-"""A tab with the node's web page in Debian's Chromium, operated by keyboard."""
+"""A tab with the node's dashboard in Debian's Chromium, operated by keyboard."""
 
 from importlib.resources import files
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""`kad-node ui` and the web page. `--screenshot docs/images/page.png` saves the picture of docs/operating.md."""
+"""`kad-node ui` and the dashboard. `--screenshot docs/images/dashboard.png` saves the picture of docs/operating.md."""
 
 import json
 import os
@@ -73,9 +73,9 @@ def test_a_keyboard_user_moves_a_file_traces_it_and_sees_a_member_fail(
     assert other.page.context.cookies() == other.errors == []
     other.page.close()
 
-    key = laptop.command("file", "put", work / "recipes/baking/bread.txt", "--label", MARKUP, "--min-copies=3")["key"]
+    key = laptop.command("file", "put", work / "recipes/baking/bread.txt", "--label", MARKUP, "--min-replicas=3")["key"]
     tab.go("Files")
-    expect(tab.rows("Pins", MARKUP)).to_contain_text("3 copies")
+    expect(tab.rows("Pins", MARKUP)).to_contain_text("3 replicas")
     tab.audit(looks)
 
     tab.go("Lookup")
@@ -155,7 +155,7 @@ def test_codes_and_links_work_once_and_need_no_api_flag(network: Network) -> Non
         assert request(address, "POST", "/session", headers=with_code | foreign).status == 403
     session = {"Authorization": f"Bearer {request(address, 'POST', '/session', headers=with_code).json()['token']}"}
     assert request(address, "POST", "/session", headers=with_code).status == 401
-    assert request(address, "POST", "/v1/page", headers=session).status == 403
+    assert request(address, "POST", "/v1/dashboard", headers=session).status == 403
 
     stored = request(address, "POST", "/v1/files?encrypt=true", b"<script>", session).json()
     links = f"/v1/links/{stored['key']}"
@@ -254,5 +254,5 @@ def test_a_single_node_from_empty_to_thousands_of_pins(network: Network, chromiu
     tab.enter("Search pins", "-199")
     expect(tab.rows("Pins")).to_have_count(10)
     node.kill()
-    tab.sees("this page is out of date")
+    tab.sees("this dashboard is out of date")
     tab.audit(ALL_LOOKS)

@@ -43,7 +43,7 @@ def test_a_pair_that_the_command_writes_is_read_watched_and_overwritten_through_
     with events(reader, path.replace("/kv/", "/watch/kv/")) as stream:
         assert next(stream)[1]["writer"] == writer.id
         written = other.request("PUT", f"{path}?ttl=2s", b"two").json()
-        assert (written["previous"], written["renewed"]) == (version, False)
+        assert (written["previous"], written["republished"]) == (version, False)
         assert next(stream)[1]["value"] == "two"
         expiry = next(stream)[1]
         assert (expiry["expired"], expiry["version"]) == (True, written["version"])
@@ -61,7 +61,7 @@ def test_a_failed_write_of_a_pair_says_whether_its_value_may_spread(network: Net
         assert refused.problem() == problem and not json.loads(refused.body)["may_spread"]
     assert other.request("GET", path).problem() == (404, "not_found")
 
-    unconfirmed = node.request("PUT", f"{path}?min_copies=3", b"sent")
+    unconfirmed = node.request("PUT", f"{path}?min_replicas=3", b"sent")
     assert json.loads(unconfirmed.body)["may_spread"]
     assert other.request("GET", path).body == b"sent"
     assert node.get("/v1/pins")["pins"] == []
@@ -107,7 +107,7 @@ def test_a_watcher_resumes_after_its_last_event_and_sees_a_deletion(network: Net
 
 def test_a_watcher_sees_a_provider_come_and_go(network: Network) -> None:
     provider, watcher = network.servers(2)
-    assert provider.request("PUT", "/v1/providers/workers", b"gpu").json()["renewed"]
+    assert provider.request("PUT", "/v1/providers/workers", b"gpu").json()["republished"]
     with events(watcher, "/v1/providers/workers/watch") as stream:
         assert [(found["id"], found["value"]) for found in next(stream)[1]["providers"]] == [(provider.id, "gpu")]
         provider.request("DELETE", "/v1/providers/workers").json()

@@ -25,7 +25,7 @@ def test_curl_stores_a_file_or_a_pipe_and_resumes_a_download(network: Network, w
     (writer, _), reader = network.servers(2), network.start(*CLIENT)
     original, copy = random_file(work / "original", size), work / "copy"
     stored = json.loads(run(*writer.curl("/v1/files", "-T", original)).stdout)
-    assert (stored["bytes"], stored["copies"], stored["pinned"], stored["expires"]) == (size, 2, True, None)
+    assert (stored["bytes"], stored["replicas"], stored["pinned"], stored["expires"]) == (size, 2, True, None)
     with subprocess.Popen(["cat", original], stdout=subprocess.PIPE) as cat:
         piped = json.loads(run(*writer.curl("/v1/files", "-T", "-"), stdin=cat.stdout).stdout)
     assert stored["key"] == piped["key"] == writer.command("file", "put", original)["key"]
@@ -149,13 +149,13 @@ def test_a_node_without_peers_never_says_that_something_does_not_exist(network: 
 def test_an_upload_that_breaks_off_leaves_no_pin_and_changes_no_name(network: Network, is_chunked: bool) -> None:
     node, part = network.start(), os.urandom(12 * MB)
     first = node.put(b"first", "name=docs")
-    pins, pinned = node.get("/v1/pins"), node.get("/v1/alive")["storage_pinned_bytes"]
+    pins, pinned = node.get("/v1/pins"), node.get("/v1/alive")["storage_leased_bytes"]
     framing = "Transfer-Encoding: chunked" if is_chunked else f"Content-Length: {2 * len(part)}"
     with socket.create_connection(host_and_port(node.api)) as client:
         client.sendall(node.head_of("PUT", "/v1/files?name=docs", framing))
         client.sendall(b"%x\r\n%b\r\n" % (len(part), part) if is_chunked else part)
-        until("chunks are pinned", lambda: node.get("/v1/alive")["storage_pinned_bytes"] > MB)
-    until("the space is free", lambda: node.get("/v1/alive")["storage_pinned_bytes"] < pinned + CHUNK)
+        until("chunks are pinned", lambda: node.get("/v1/alive")["storage_leased_bytes"] > MB)
+    until("the space is free", lambda: node.get("/v1/alive")["storage_leased_bytes"] < pinned + CHUNK)
     assert node.get("/v1/pins") == pins and node.get("/v1/names/docs")["key"] == first
 
 

@@ -1,7 +1,7 @@
 //! The integration tests of `kad-node` that `cargo test` runs. They share one program, as each
 //! program is linked with the whole node.
 
-/// A smoke test of each common command. `command_main.rs` has all other tests of the command.
+/// A smoke test of each common command. `command_main.rs` has all other tests of the CLI.
 mod command {
     mod commands;
     #[allow(dead_code, reason = "the target `command` uses the rest")]

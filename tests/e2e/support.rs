@@ -37,7 +37,7 @@ fn with_small_chunks() -> Builder {
 
 /// A node with small chunks, whose peers may use its whole store.
 pub(crate) fn server() -> Builder {
-    with_small_chunks().network_kind(NetworkKind::Own)
+    with_small_chunks().network_kind(NetworkKind::Cluster)
 }
 
 /// A [`server`] in client mode, which has only what it pins.
@@ -72,8 +72,8 @@ pub(crate) async fn has_contact(node: &Node, peer: NodeId) -> bool {
 }
 
 /// The number of these nodes that have an immutable value in their stores.
-pub(crate) async fn copies(nodes: &[impl AsRef<Node>], key: Key) -> usize {
-    let mut copies = 0;
+pub(crate) async fn replicas(nodes: &[impl AsRef<Node>], key: Key) -> usize {
+    let mut replicas = 0;
     for node in nodes {
         let held: Vec<_> = node
             .as_ref()
@@ -81,9 +81,9 @@ pub(crate) async fn copies(nodes: &[impl AsRef<Node>], key: Key) -> usize {
             .try_collect()
             .await
             .unwrap();
-        copies += usize::from(held.iter().any(|record| record.entry.key == key));
+        replicas += usize::from(held.iter().any(|record| record.entry.key == key));
     }
-    copies
+    replicas
 }
 
 /// Starts a node over QUIC, and waits until it has joined through `first`.

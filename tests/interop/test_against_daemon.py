@@ -20,15 +20,15 @@ from attackers.peers import Peer
 from daemons import Daemons
 from nkad import files, records, transport, wire
 from nkad.lookup import Client, WasRejected, acknowledged
-from nkad.records import Content, Identity, Immutable, Mutable, Network, Pair, Provider, Refusal, Typed, distance
+from nkad.records import Content, Identity, Immutable, Network, Pair, Provider, Refusal, SignedRecord, Typed, distance
 from nkad.transport import Connection, NoAnswer, StreamWasReset, Unreachable
 from nkad.wire import Digest, Entry, FindValue, Reason, RecordKind, Verdict, Want
 
 NODES = 5
 NETWORK = Network()
 DAY = 86400
-# Nodes usually know each other at once. In about 1 % of runs, two nodes that join simultaneously find each other only
-# at their first refresh, about 5 s later.
+# Nodes usually know each other immediately. In about 1 % of runs, two nodes that join simultaneously find each other
+# only at their first refresh, about 5 s later.
 SETTLE_SECONDS = 60
 
 # Application error codes and alerts of section 2.
@@ -71,23 +71,23 @@ class AgainstDaemons:
             self.now = int(time.time())
             yield
 
-    def mutable(self, signer: Identity | None = None, network: Network = NETWORK, **changes) -> Mutable:
-        fields = dict(seq=1, issued=self.now, expiry=self.now + DAY, salt=b"salt", value=b"value") | changes
+    def signed_record(self, signer: Identity | None = None, network: Network = NETWORK, **changes) -> SignedRecord:
+        fields = dict(version=1, issued=self.now, expiry=self.now + DAY, salt=b"salt", value=b"value") | changes
         if fields.get("tombstone"):
-            fields |= dict(value=b"", expiry=changes.get("expiry", self.now + NETWORK.max_lifetime))
+            fields |= dict(value=b"", expiry=changes.get("expiry", self.now + NETWORK.max_ttl))
         owner = changes.pop("owner", self.identity.public_key)
-        return Mutable(owner=owner, **fields).signed(signer or self.identity, network)
+        return SignedRecord(owner=owner, **fields).signed(signer or self.identity, network)
 
     def provider(self, key: bytes, signer: Identity | None = None, **changes) -> Provider:
         signer = signer or self.identity
-        fields = dict(seq=1, issued=self.now, expiry=self.now + DAY, key=key, payload=b"here") | changes
+        fields = dict(version=1, issued=self.now, expiry=self.now + DAY, key=key, payload=b"here") | changes
         if fields.get("tombstone"):
-            fields |= dict(payload=b"", expiry=fields["issued"] + NETWORK.max_lifetime)
+            fields |= dict(payload=b"", expiry=fields["issued"] + NETWORK.max_ttl)
         return Provider(provider=signer.public_key, **fields).signed(signer, NETWORK)
 
     def pair(self, **changes) -> Pair:
-        fields = dict(seq=self.now * 10**6, issued=self.now, end=self.now + DAY, value=b"value") | changes
-        fields = dict(name=self.identity.id.hex().encode(), expiry=self.now + NETWORK.max_lifetime) | fields
+        fields = dict(version=self.now * 10**6, issued=self.now, end=self.now + DAY, value=b"value") | changes
+        fields = dict(name=self.identity.id.hex().encode(), expiry=self.now + NETWORK.max_ttl) | fields
         return Pair(writer=self.identity.public_key, **fields).signed(self.identity, NETWORK)
 
 
@@ -102,7 +102,7 @@ class TestHandshake(AgainstDaemons):
             await Connection.open(self.node.socket, self.identity, NETWORK, expected_id=bytes(32))
 
     async def test_a_node_of_another_network_ends_the_handshake(self):
-        for other in (Network(name="other"), Network(k=21), Network(max_value=1000), Network(max_lifetime=60)):
+        for other in (Network(name="other"), Network(k=21), Network(max_value=1000), Network(max_ttl=60)):
             with pytest.raises(Unreachable) as refused:
                 await Connection.open(self.node.socket, self.identity, other)
             assert refused.value.error_code == NO_APPLICATION_PROTOCOL
@@ -251,32 +251,32 @@ class TestStoring(AgainstDaemons):
         return (await self.client.store_at(self.node.contact, Entry(on_wire, expected)))[0]
 
     async def test_a_record_that_is_written_too_fast_is_refused_by_name(self):
-        versions = [Entry(self.mutable(seq=seq, salt=b"fast").on_wire()) for seq in range(1, 21)]
+        versions = [Entry(self.signed_record(version=version, salt=b"fast").on_wire()) for version in range(1, 21)]
         verdicts = await self.client.store_at(self.node.contact, *versions)
         assert [code for code, _ in verdicts] == [Verdict.STORED] * 16 + [Verdict.TOO_OFTEN] * 4
 
     async def test_each_invalid_record_gets_its_own_verdict(self):
-        good = self.mutable()
+        good = self.signed_record()
         forged = replace(good, value=b"other").on_wire()
         long_ago, ahead = self.now - DAY, self.now + 2 * records.MAX_CLOCK_AHEAD
         entries = [
             (good.on_wire(), (Verdict.STORED, 0)),
             (forged, Refusal.BAD_SIGNATURE),
-            (self.mutable(signer=Identity()).on_wire(), Refusal.BAD_SIGNATURE),
-            (self.mutable(network=Network(name="other")).on_wire(), Refusal.BAD_SIGNATURE),
-            (self.mutable(issued=long_ago, expiry=self.now - 1).on_wire(), Refusal.EXPIRED),
-            (self.mutable(expiry=self.now + NETWORK.max_lifetime + 1).on_wire(), Refusal.BAD_LIFETIME),
-            (self.mutable(tombstone=True, expiry=self.now + DAY).on_wire(), Refusal.BAD_LIFETIME),
-            (self.mutable(issued=ahead, expiry=ahead + DAY).on_wire(), Refusal.FROM_THE_FUTURE),
+            (self.signed_record(signer=Identity()).on_wire(), Refusal.BAD_SIGNATURE),
+            (self.signed_record(network=Network(name="other")).on_wire(), Refusal.BAD_SIGNATURE),
+            (self.signed_record(issued=long_ago, expiry=self.now - 1).on_wire(), Refusal.EXPIRED),
+            (self.signed_record(expiry=self.now + NETWORK.max_ttl + 1).on_wire(), Refusal.BAD_TTL),
+            (self.signed_record(tombstone=True, expiry=self.now + DAY).on_wire(), Refusal.BAD_TTL),
+            (self.signed_record(issued=ahead, expiry=ahead + DAY).on_wire(), Refusal.FROM_THE_FUTURE),
             (self.provider(bytes(32), payload=bytes(records.MAX_PAYLOAD + 1)).on_wire(), Refusal.TOO_LARGE),
-            (self.mutable(salt=bytes(records.MAX_SALT + 1)).on_wire(), Refusal.MALFORMED),
+            (self.signed_record(salt=bytes(records.MAX_SALT + 1)).on_wire(), Refusal.MALFORMED),
             (Immutable(b"none left").on_wire(0), Refusal.EXPIRED),
-            (Immutable(b"too long").on_wire(NETWORK.max_lifetime + 1), Refusal.BAD_LIFETIME),
+            (Immutable(b"too long").on_wire(NETWORK.max_ttl + 1), Refusal.BAD_TTL),
             (wire.WireRecord(DAY, b"\x02\x00\x00value"), Refusal.UNKNOWN_VERSION),
             (wire.WireRecord(DAY, b"\x01\x04\x00value"), Refusal.UNKNOWN_KIND),
             (Typed(16, bytes(32), 0, self.now + DAY, b"key", b"value").on_wire(), Refusal.UNKNOWN_KIND),
-            (self.pair(seq=ahead * 10**6).on_wire(), Refusal.FROM_THE_FUTURE),
-            (self.pair(expiry=self.now + DAY).on_wire(), Refusal.BAD_LIFETIME),
+            (self.pair(version=ahead * 10**6).on_wire(), Refusal.FROM_THE_FUTURE),
+            (self.pair(expiry=self.now + DAY).on_wire(), Refusal.BAD_TTL),
             (self.pair(name=bytes(records.MAX_KEY + 1)).on_wire(), Refusal.MALFORMED),
             (wire.WireRecord(DAY, b"\x01\x00\x04value"), Refusal.UNKNOWN_KIND),
             (wire.WireRecord(DAY, b"\x01\x00"), Refusal.MALFORMED),
@@ -289,7 +289,7 @@ class TestStoring(AgainstDaemons):
 
     async def test_a_value_that_is_too_large_is_refused_and_the_largest_is_not(self):
         largest = Immutable(self.identity.id * (records.MAX_VALUE // 32))
-        signed = self.mutable(value=bytes(records.MAX_MUTABLE_VALUE + 1))
+        signed = self.signed_record(value=bytes(records.MAX_SIGNED_VALUE + 1))
         assert await self.store(signed) == (Verdict.REFUSED, Refusal.TOO_LARGE)
         # The largest immutable value fills a message.
         with pytest.raises(WasRejected, match=f"reason {Reason.MALFORMED.value}"):
@@ -300,7 +300,7 @@ class TestStoring(AgainstDaemons):
 
     async def test_a_signature_by_a_small_order_key_is_refused(self):
         neutral = (1).to_bytes(32, "little")
-        forged = replace(self.mutable(), owner=neutral, signature=neutral + bytes(32))
+        forged = replace(self.signed_record(), owner=neutral, signature=neutral + bytes(32))
         assert await self.store(forged) == (Verdict.REFUSED, Refusal.BAD_SIGNATURE)
 
     async def test_an_expiring_value_is_listed_with_the_expiring_bit_and_fetched_without_it(self):
@@ -339,7 +339,7 @@ class TestStoring(AgainstDaemons):
         twice = await connection.request(wire.Compare([(segment, nothing), (segment, nothing)]))
         assert twice == wire.Rejected(Reason.MALFORMED)
 
-    async def test_an_immutable_value_keeps_its_longest_lifetime(self):
+    async def test_an_immutable_value_keeps_its_longest_ttl(self):
         value = Immutable(b"of " + self.identity.id)
         assert await self.store(value, remaining=1000) == (Verdict.STORED, 0)
         assert await self.store(value, remaining=500) == (Verdict.UNCHANGED, 0)
@@ -348,31 +348,31 @@ class TestStoring(AgainstDaemons):
         assert 1000 < values.found[0].remaining <= 2000
 
     async def test_versions_and_compare_and_swap(self):
-        first, second = self.mutable(seq=5), self.mutable(seq=6)
+        first, second = self.signed_record(version=5), self.signed_record(version=6)
         assert await self.store(first, expected=4) == (Verdict.STORED, 0), "a new holder catches up"
         assert await self.store(first) == (Verdict.UNCHANGED, 0)
         assert await self.store(second, expected=0) == (Verdict.CONFLICT, 5)
         assert await self.store(second, expected=5) == (Verdict.STORED, 0)
         assert await self.store(first) == (Verdict.STALE, 6)
-        rival = self.mutable(seq=6, value=b"z greater value")
+        rival = self.signed_record(version=6, value=b"z greater value")
         assert await self.store(rival) == (Verdict.STORED, 0)
-        assert await self.store(self.mutable(seq=6, tombstone=True)) == (Verdict.STORED, 0)
+        assert await self.store(self.signed_record(version=6, tombstone=True)) == (Verdict.STORED, 0)
         assert await self.store(rival) == (Verdict.STALE, 6)
 
     async def test_compare_and_swap_of_a_provider_uses_its_version(self):
         record = self.provider(self.identity.id)
         assert await self.store(record, expected=0) == (Verdict.STORED, 0)
-        later = self.provider(self.identity.id, seq=2)
+        later = self.provider(self.identity.id, version=2)
         assert await self.store(later, expected=0) == (Verdict.CONFLICT, 1)
         assert await self.store(later, expected=1) == (Verdict.STORED, 0)
 
     async def test_find_value_supports_digests_and_a_minimum_version(self):
-        record = self.mutable(seq=300)
+        record = self.signed_record(version=300)
         await self.store(record)
-        question = FindValue(record.key, RecordKind.MUTABLE, Want.DIGEST, min_seq=300)
+        question = FindValue(record.key, RecordKind.SIGNED, Want.DIGEST, min_version=300)
         found, _ = await self.client.find_at(self.node.contact, question)
         assert found == [Digest(300, records.record_digest(record))]
-        found, values = await self.client.find_at(self.node.contact, replace(question, min_seq=301))
+        found, values = await self.client.find_at(self.node.contact, replace(question, min_version=301))
         assert found == []
         assert values.contacts
 
@@ -423,7 +423,7 @@ class TestSpace:
                 self.daemons.stop()
 
     async def test_a_killed_node_counts_until_it_is_forgotten_and_a_running_one_counts_again(self, start):
-        first, second, third = await start((3, "--max-storage", "50MB", "--network-kind", "own"))
+        first, second, third = await start((3, "--max-storage", "50MB", "--network-kind", "cluster"))
         async with asyncio.timeout(SETTLE_SECONDS):
             while (space := await self.client.space_at(first)).storing_nodes < 3:
                 await asyncio.sleep(0.1)
@@ -458,7 +458,7 @@ class TestSpace:
 
 
 class TestBothWays(AgainstDaemons):
-    """The command reads records that Python stores, and vice versa, through the whole network."""
+    """The CLI reads records that Python stores, and vice versa, through the whole network."""
 
     async def fetched(self, *arguments: str) -> tuple[dict, bytes]:
         path = self.daemons.directory / f"fetched-{self.identity.id.hex()}"
@@ -485,7 +485,7 @@ class TestBothWays(AgainstDaemons):
 
     async def test_python_reads_a_file_from_the_command(self):
         data = self.identity.id * 10_000
-        plain = ("--copies", "2", "--parity", "none")
+        plain = ("--replication-factor", "2", "--parity", "none")
         for options in ((), plain):
             key = bytes.fromhex((await self.daemons.ask("file", "put", "-", *options, stdin=data))["key"])
             assert await self.client.get_file(key) == data
@@ -496,21 +496,23 @@ class TestBothWays(AgainstDaemons):
         with zipfile.ZipFile(archive, "w") as directory:
             directory.writestr("a/b", self.identity.id)
         file = Immutable(archive.getvalue())
-        for record in (file, self.mutable(salt=b"docs", value=f"kad:{file.key.hex()}".encode())):
+        for record in (file, self.signed_record(salt=b"docs", value=f"kad:{file.key.hex()}".encode())):
             assert acknowledged(await self.client.put(record)) == NODES
         assert (await self.fetched("file", "get", f"docs@{self.identity.id.hex()}/a/b"))[1] == self.identity.id
 
-    async def test_the_command_reads_a_mutable_record_from_python(self):
-        for seq, value in ((1, b"old"), (2, b"new")):
-            verdicts = await self.client.put(self.mutable(seq=seq, salt=b"blog", value=value), expected=seq - 1)
+    async def test_the_cli_reads_a_signed_record_from_python(self):
+        for version, value in ((1, b"old"), (2, b"new")):
+            verdicts = await self.client.put(
+                self.signed_record(version=version, salt=b"blog", value=value), expected=version - 1
+            )
             assert acknowledged(verdicts) == NODES
         question = ("record", "get", f"blog@{self.identity.id.hex()}")
         answer = await self.daemons.ask(*question)
         assert (answer["version"], answer["value"]) == (2, "new")
-        await self.client.put(self.mutable(seq=3, salt=b"blog", tombstone=True))
+        await self.client.put(self.signed_record(version=3, salt=b"blog", tombstone=True))
         assert (await self.daemons.ask(*question, status=1))["code"] == "deleted"
 
-    async def test_python_reads_a_mutable_record_from_the_command(self):
+    async def test_python_reads_a_signed_record_from_the_cli(self):
         key_file = str(self.daemons.directory / f"{self.identity.id.hex()}.key")
         owner = bytes.fromhex((await self.daemons.command("admin", "key", "new", "--out", key_file))["public_key"])
         arguments = ("blog", "--sign-with", key_file)
@@ -518,13 +520,13 @@ class TestBothWays(AgainstDaemons):
             answer = await self.daemons.ask("record", "put", *arguments, "-", stdin=value)
             assert self.now <= answer["version"] / 10**6 <= time.time()
         found = await self.client.get_mutable(owner, b"blog")
-        assert (found.seq, found.value, found.tombstone) == (answer["version"], b"new", False)
+        assert (found.version, found.value, found.tombstone) == (answer["version"], b"new", False)
         answer = await self.daemons.ask("record", "rm", *arguments)
         found = await self.client.get_mutable(owner, b"blog")
-        assert (found.seq, found.value, found.tombstone) == (answer["version"], b"", True)
+        assert (found.version, found.value, found.tombstone) == (answer["version"], b"", True)
 
     async def test_a_pair_from_python_with_the_greatest_version_is_overwritten_by_the_command(self):
-        pair = self.pair(seq=(self.now + records.MAX_CLOCK_AHEAD + 1) * 10**6 - 1)
+        pair = self.pair(version=(self.now + records.MAX_CLOCK_AHEAD + 1) * 10**6 - 1)
         key = pair.name.decode()
         assert acknowledged(await self.client.put(pair)) == NODES
         answer = await self.daemons.ask("get", key)
@@ -536,7 +538,7 @@ class TestBothWays(AgainstDaemons):
         assert (await self.client.get_pair(pair.name)).tombstone
 
     async def test_a_peer_record_is_kept_under_the_id_of_its_owner(self):
-        peer_record = self.mutable(salt=b"", value=b"card")
+        peer_record = self.signed_record(salt=b"", value=b"card")
         assert peer_record.key == self.identity.id
         assert acknowledged(await self.client.put(peer_record)) == NODES
         assert await self.client.get_mutable(self.identity.public_key, b"") == peer_record
@@ -549,7 +551,7 @@ class TestBothWays(AgainstDaemons):
         assert acknowledged(await self.client.put(self.provider(key))) == NODES
         (listed,) = (await self.daemons.ask("providers", key.hex()))["providers"]
         assert (listed["id"], listed["value"]) == (self.identity.id.hex(), "here")
-        await self.client.put(self.provider(key, seq=2, tombstone=True))
+        await self.client.put(self.provider(key, version=2, tombstone=True))
         await self.daemons.ask("providers", key.hex(), status=1)
         assert await self.client.providers(key) == {}
 
@@ -572,10 +574,10 @@ class TestBothWays(AgainstDaemons):
 
 class TestWatches(AgainstDaemons):
     async def test_a_waiting_request_is_answered_with_the_next_version_of_its_key_only(self):
-        record, holder = self.mutable(), self.node.contact
-        first = await self.client.watch_at(holder, None, RecordKind.MUTABLE, record.key)
-        waiting = asyncio.create_task(self.client.watch_at(holder, first.cursor, RecordKind.MUTABLE, record.key))
-        for stored in (self.mutable(salt=b"other"), self.provider(record.key), record):
+        record, holder = self.signed_record(), self.node.contact
+        first = await self.client.watch_at(holder, None, RecordKind.SIGNED, record.key)
+        waiting = asyncio.create_task(self.client.watch_at(holder, first.cursor, RecordKind.SIGNED, record.key))
+        for stored in (self.signed_record(salt=b"other"), self.provider(record.key), record):
             await self.client.store_at(holder, Entry(stored.on_wire()))
         changes = await waiting
         assert (first.records, changes.records) == ([], [record.on_wire().bytes])

@@ -8,7 +8,7 @@ import pytest
 
 from nkad import files, holders, records, wire
 from nkad.peer_record import CandidateKind, NatClass, PeerRecord
-from nkad.records import Content, Identity, Immutable, Mutable, Network, Pair, Provider, Refusal, Refused, Typed
+from nkad.records import Content, Identity, Immutable, Network, Pair, Provider, Refusal, Refused, SignedRecord, Typed
 from nkad.wire import (
     Compare,
     Compared,
@@ -48,7 +48,7 @@ NOW = 1800000000
 MICROS = NOW * 10**6
 TAGS = 16
 NETWORK = Network(types={TAGS: lambda key, value, now: (records.subkey_of(value), 0, now + 86400)})
-END = NOW + NETWORK.max_lifetime
+END = NOW + NETWORK.max_ttl
 
 
 def read_vectors(name: str = "vectors", document: Path = DOCUMENT) -> dict[str, bytes]:
@@ -61,26 +61,26 @@ VECTORS = read_vectors()
 ONE = Identity(bytes([1]) * 32)
 TWO = Identity(bytes([2]) * 32)
 HELLO = Immutable(b"hello")
-BLOG = Mutable(ONE.public_key, 7, NOW, END, b"blog", b"post")
+BLOG = SignedRecord(ONE.public_key, 7, NOW, END, b"blog", b"post")
 CITY = Pair(ONE.public_key, MICROS, NOW, END, NOW + 3600, b"city", b"Paris")
 DRAFT = Typed(TAGS, records.subkey_of(b"draft"), 0, NOW + 86400, b"report", b"draft")
 ZEROS = files.split(bytes(files.MAX_CHUNK + 1), NETWORK)
 RECORDS = {
     "immutable hello": HELLO,
     "file index": ZEROS[-1],
-    "mutable blog": BLOG.signed(ONE, NETWORK),
-    "mutable tombstone": Mutable(ONE.public_key, 8, NOW, END, b"blog", b"", tombstone=True).signed(ONE, NETWORK),
-    "peer record": Mutable(ONE.public_key, 3, NOW, END, b"", b"card").signed(ONE, NETWORK),
+    "signed blog": BLOG.signed(ONE, NETWORK),
+    "signed tombstone": SignedRecord(ONE.public_key, 8, NOW, END, b"blog", b"", tombstone=True).signed(ONE, NETWORK),
+    "peer record": SignedRecord(ONE.public_key, 3, NOW, END, b"", b"card").signed(ONE, NETWORK),
     "provider": Provider(TWO.public_key, MICROS, NOW, END, HELLO.key, b"here").signed(TWO, NETWORK),
     "provider withdrawal": Provider(TWO.public_key, MICROS, NOW, END, HELLO.key, b"", tombstone=True).signed(
         TWO, NETWORK
     ),
     "key-value pair": CITY.signed(ONE, NETWORK),
-    "key-value tombstone": replace(CITY, seq=MICROS + 1, value=b"", tombstone=True).signed(ONE, NETWORK),
+    "key-value tombstone": replace(CITY, version=MICROS + 1, value=b"", tombstone=True).signed(ONE, NETWORK),
     "typed": DRAFT,
 }
 HELLO_ON_WIRE = HELLO.on_wire(86400)
-BLOG_ON_WIRE = RECORDS["mutable blog"].on_wire()
+BLOG_ON_WIRE = RECORDS["signed blog"].on_wire()
 ALL_KEYS = Segment(0, 0)
 CONTACTS = [
     Contact(ONE.id, (Socket.of("192.0.2.1", 4000),)),
@@ -91,12 +91,12 @@ REQUESTS = {
     "find_node": FindNode(HELLO.key),
     "find_node with peer record": FindNode(ONE.id, wants_peer_record=True),
     "find_value, immutable": FindValue(HELLO.key, RecordKind.IMMUTABLE),
-    "find_value, mutable digest": FindValue(BLOG.key, RecordKind.MUTABLE, Want.DIGEST, min_seq=300),
+    "find_value, signed digest": FindValue(BLOG.key, RecordKind.SIGNED, Want.DIGEST, min_version=300),
     "find_value, providers": FindValue(HELLO.key, RecordKind.PROVIDER, after=ONE.id),
     "store": Store([Entry(HELLO_ON_WIRE), Entry(BLOG_ON_WIRE, expected=6)]),
     "offer": Offer([Offered(HELLO.key, 86400, [b"\x01" * 32, b"\x02" * 32]), Offered(Immutable(b"world").key, 86400)]),
     "compare": Compare(
-        [(Segment(0, 1), Fingerprint()), (Segment(0x9 << 60, 4), records.fingerprint([HELLO, RECORDS["mutable blog"]]))]
+        [(Segment(0, 1), Fingerprint()), (Segment(0x9 << 60, 4), records.fingerprint([HELLO, RECORDS["signed blog"]]))]
     ),
     "fetch": Fetch(ALL_KEYS, [records.mark(HELLO)]),
     "space": Space(),
@@ -113,7 +113,7 @@ ANSWERS = {
     "nodes": Nodes(CONTACTS),
     "nodes with peer record": Nodes(CONTACTS, RECORDS["peer record"].encode()),
     "values, immutable": Values([HELLO_ON_WIRE]),
-    "values, digest": Values([Digest(7, records.record_digest(RECORDS["mutable blog"]))], contacts=CONTACTS),
+    "values, digest": Values([Digest(7, records.record_digest(RECORDS["signed blog"]))], contacts=CONTACTS),
     "values, providers": Values([RECORDS["provider"].on_wire()], next=TWO.id),
     "values, partial": Values([DRAFT.on_wire()], is_partial=True),
     "values, none": Values([], contacts=CONTACTS),
@@ -171,7 +171,7 @@ HASHES = {
     "key of node id 1 and salt blog": BLOG.key,
     "key of the chosen key city": CITY.key,
     "subkey of draft": DRAFT.subkey,
-    "digest of record, mutable blog": records.record_digest(RECORDS["mutable blog"]),
+    "digest of record, signed blog": records.record_digest(RECORDS["signed blog"]),
     "value of a peer record": PEER_RECORD.encode(),
     "fingerprint of 100 values": records.fingerprint([Immutable(bytes([n])) for n in range(100)]).hash,
 }
@@ -282,14 +282,14 @@ class TestVerification:
             records.verify(record, network, now)
         assert refused.value.reason == reason
 
-    def mutable(self, **changes) -> wire.WireRecord:
-        fields = dict(owner=ONE.public_key, seq=1, issued=NOW, expiry=END, salt=b"s", value=b"v") | changes
-        return Mutable(**fields).signed(ONE, NETWORK).on_wire()
+    def signed_record(self, **changes) -> wire.WireRecord:
+        fields = dict(owner=ONE.public_key, version=1, issued=NOW, expiry=END, salt=b"s", value=b"v") | changes
+        return SignedRecord(**fields).signed(ONE, NETWORK).on_wire()
 
     def test_any_changed_byte_of_a_signed_record_is_refused(self):
         for name in (
-            "mutable blog",
-            "mutable tombstone",
+            "signed blog",
+            "signed tombstone",
             "peer record",
             "provider",
             "provider withdrawal",
@@ -308,57 +308,57 @@ class TestVerification:
     def test_a_signature_by_a_small_order_key_is_refused(self):
         # With the neutral element as key and as R, and S = 0, the equation of Ed25519 holds for every message.
         neutral = (1).to_bytes(32, "little")
-        forged = Mutable(neutral, 1, NOW, END, b"s", b"v", signature=neutral + bytes(32))
+        forged = SignedRecord(neutral, 1, NOW, END, b"s", b"v", signature=neutral + bytes(32))
         self.assert_refused(Refusal.BAD_SIGNATURE, forged.on_wire())
 
     def test_oversized_records_are_refused(self):
-        self.assert_refused(Refusal.TOO_LARGE, self.mutable(value=bytes(records.MAX_MUTABLE_VALUE + 1)))
+        self.assert_refused(Refusal.TOO_LARGE, self.signed_record(value=bytes(records.MAX_SIGNED_VALUE + 1)))
         self.assert_refused(Refusal.TOO_LARGE, Immutable(bytes(records.MAX_VALUE + 1)).on_wire(1))
         payload = Provider(ONE.public_key, 1, NOW, END, HELLO.key, bytes(records.MAX_PAYLOAD + 1))
         self.assert_refused(Refusal.TOO_LARGE, payload.signed(ONE, NETWORK).on_wire())
 
-    def test_invalid_times_and_lifetimes_are_refused(self):
+    def test_invalid_times_and_ttls_are_refused(self):
         self.assert_refused(Refusal.EXPIRED, BLOG_ON_WIRE, now=END)
         ahead = NOW + records.MAX_CLOCK_AHEAD
-        records.verify(self.mutable(issued=ahead, expiry=ahead + 1), NETWORK, NOW)
-        self.assert_refused(Refusal.FROM_THE_FUTURE, self.mutable(issued=ahead + 1, expiry=ahead + 2))
-        self.assert_refused(Refusal.BAD_LIFETIME, self.mutable(expiry=END + 1))
-        self.assert_refused(Refusal.BAD_LIFETIME, self.mutable(expiry=END - 1, tombstone=True, value=b""))
+        records.verify(self.signed_record(issued=ahead, expiry=ahead + 1), NETWORK, NOW)
+        self.assert_refused(Refusal.FROM_THE_FUTURE, self.signed_record(issued=ahead + 1, expiry=ahead + 2))
+        self.assert_refused(Refusal.BAD_TTL, self.signed_record(expiry=END + 1))
+        self.assert_refused(Refusal.BAD_TTL, self.signed_record(expiry=END - 1, tombstone=True, value=b""))
         self.assert_refused(Refusal.EXPIRED, HELLO.on_wire(0))
-        self.assert_refused(Refusal.BAD_LIFETIME, HELLO.on_wire(NETWORK.max_lifetime + 1))
+        self.assert_refused(Refusal.BAD_TTL, HELLO.on_wire(NETWORK.max_ttl + 1))
 
-    def test_the_version_lifetime_and_name_of_a_pair_are_validated(self):
+    def test_the_version_ttl_and_name_of_a_pair_are_validated(self):
         def pair(**changes) -> wire.WireRecord:
             return replace(CITY, **changes).signed(ONE, NETWORK).on_wire()
 
         too_great = MICROS + (records.MAX_CLOCK_AHEAD + 1) * 10**6
-        records.verify(pair(seq=too_great - 1), NETWORK, NOW)
-        self.assert_refused(Refusal.FROM_THE_FUTURE, pair(seq=too_great))
-        self.assert_refused(Refusal.BAD_LIFETIME, pair(expiry=END - 1))
+        records.verify(pair(version=too_great - 1), NETWORK, NOW)
+        self.assert_refused(Refusal.FROM_THE_FUTURE, pair(version=too_great))
+        self.assert_refused(Refusal.BAD_TTL, pair(expiry=END - 1))
         records.verify(pair(expiry=END + records.MAX_CLOCK_AHEAD), NETWORK, NOW)
-        self.assert_refused(Refusal.BAD_LIFETIME, pair(expiry=END + records.MAX_CLOCK_AHEAD + 1))
-        self.assert_refused(Refusal.BAD_LIFETIME, pair(end=END + 1))
+        self.assert_refused(Refusal.BAD_TTL, pair(expiry=END + records.MAX_CLOCK_AHEAD + 1))
+        self.assert_refused(Refusal.BAD_TTL, pair(end=END + 1))
         self.assert_refused(Refusal.MALFORMED, pair(name=b""))
 
     def test_the_header_of_a_typed_record_must_match_its_type(self):
         self.assert_refused(Refusal.UNKNOWN_KIND, DRAFT.on_wire(), Network())
-        self.assert_refused(Refusal.MALFORMED, replace(DRAFT, seq=1).on_wire())
+        self.assert_refused(Refusal.MALFORMED, replace(DRAFT, version=1).on_wire())
         self.assert_refused(Refusal.MALFORMED, replace(DRAFT, subkey=bytes(32)).on_wire())
-        self.assert_refused(Refusal.BAD_LIFETIME, replace(DRAFT, expiry=END).on_wire())
+        self.assert_refused(Refusal.BAD_TTL, replace(DRAFT, expiry=END).on_wire())
 
     def test_invalid_layouts_are_refused(self):
         self.assert_refused(Refusal.MALFORMED, wire.WireRecord(1, b"\x01\x00"))
         self.assert_refused(Refusal.UNKNOWN_VERSION, wire.WireRecord(1, b"\x02\x00\x00hello"))
         self.assert_refused(Refusal.UNKNOWN_KIND, wire.WireRecord(1, b"\x01\x04hello"))
         self.assert_refused(Refusal.UNKNOWN_KIND, wire.WireRecord(1, b"\x01\x00\x04hello"))
-        self.assert_refused(Refusal.MALFORMED, self.mutable(tombstone=True))
-        self.assert_refused(Refusal.MALFORMED, self.mutable(salt=bytes(records.MAX_SALT + 1)))
+        self.assert_refused(Refusal.MALFORMED, self.signed_record(tombstone=True))
+        self.assert_refused(Refusal.MALFORMED, self.signed_record(salt=bytes(records.MAX_SALT + 1)))
 
     def test_the_version_with_the_greater_rank_wins(self):
-        post, deleted = RECORDS["mutable blog"], RECORDS["mutable tombstone"]
+        post, deleted = RECORDS["signed blog"], RECORDS["signed tombstone"]
         assert deleted.rank > post.rank
-        same_seq = Mutable(ONE.public_key, 7, NOW, END, b"blog", b"", tombstone=True)
-        assert same_seq.rank > post.rank
+        same_version = SignedRecord(ONE.public_key, 7, NOW, END, b"blog", b"", tombstone=True)
+        assert same_version.rank > post.rank
 
 
 class TestFiles:

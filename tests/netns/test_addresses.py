@@ -33,11 +33,13 @@ def start(stack: ExitStack, where: Namespace, host: str, bootstrap: list[str], d
     return stack.enter_context(Daemon(where, bootstrap, "--data", str(data), *options, listen=f"{host}:{PORT}"))
 
 
-def wait_for_copies(where: Namespace, bootstrap: list[str], copies: int) -> None:
+def wait_for_replicas(where: Namespace, bootstrap: list[str], replicas: int) -> None:
     def put() -> bool:
-        return ask(where, bootstrap, "file", "put", "-", stdin=str(time.monotonic()).encode()).get("copies") == copies
+        return (
+            ask(where, bootstrap, "file", "put", "-", stdin=str(time.monotonic()).encode()).get("replicas") == replicas
+        )
 
-    until(f"a put makes {copies} copies", put, SECONDS)
+    until(f"a put makes {replicas} replicas", put, SECONDS)
 
 
 @pytest.mark.parametrize(("count", "per_subnet"), [(2, 1), (3, 1), (5, 1), (5, 5)])
@@ -50,7 +52,7 @@ def test_all_public_machines_of_a_small_network_become_servers(count: int, per_s
             "all are servers", lambda: all(status(tmp_path / host).get("mode") == "server" for host in hosts), SECONDS
         )
         assert {status(tmp_path / host)["network_kind"] for host in hosts} == {"open"}
-        wait_for_copies(lab.internet, seed, count)
+        wait_for_replicas(lab.internet, seed, count)
 
         # After a power cut, the first node has contacts, so no node starts as a server without a test.
         for daemon in daemons:
@@ -92,7 +94,7 @@ def test_a_container_is_reached_at_its_published_port(tmp_path: Path) -> None:
         )
         external = f"{home.public}:14000"
         node = start(stack, home.client.namespace, "0.0.0.0", seed, tmp_path / "node", "--external-address", external)
-        wait_for_copies(elsewhere, seed, 2)
+        wait_for_replicas(elsewhere, seed, 2)
         assert external in json.dumps(ask(elsewhere, seed, "lookup", node.id)["node"])
 
 
@@ -119,7 +121,7 @@ def test_a_bootstrap_name_that_resolves_later_works_like_its_address(is_public: 
 
         expected = ("client", 1) if is_public else ("server", 2)
         until(f"both are {expected}", lambda: all(state(client) == expected for client in others), SECONDS)
-        wait_for_copies(first.namespace, [f"{seed}:{PORT}"], 1 if is_public else 3)
+        wait_for_replicas(first.namespace, [f"{seed}:{PORT}"], 1 if is_public else 3)
         # These nodes could not know at their start that the network is public.
         assert all(("--network-kind open" in str(status(tmp_path / it.name))) == is_public for it in others)
 

@@ -1,7 +1,7 @@
 """Attacks on real daemons: measures the cost of each attack, and checks that honest nodes are unaffected.
 
 The tests run in isolated network namespaces, at public addresses: per-address limits are off on loopback, and private
-addresses have no address groups. Each test prints one line with its measurements.
+addresses have no subnets. Each test prints one line with its measurements.
 """
 
 import asyncio
@@ -64,7 +64,7 @@ async def seconds_to_put_and_get(internet: Internet, home: Home, within: float =
     """Stores and fetches a new file of 1 MB, and fails unless that works."""
     with random_file(1_000_000) as files:
         began = time.monotonic()
-        put = await internet.command(home, "file", "put", "--min-copies=1", str(files.sent), seconds=within)
+        put = await internet.command(home, "file", "put", "--min-replicas=1", str(files.sent), seconds=within)
         assert put["status"] == 0, put
         got = await internet.command(home, "file", "get", put["key"], "-o", str(files.received), seconds=within)
         assert got["status"] == 0 and files.are_alike(), got
@@ -174,8 +174,8 @@ async def test_forged_initial_packets_do_not_lock_an_address_out() -> None:
 
 
 async def junk_in_a_store(sources: list[str], family: str, repair: int = 0) -> None:
-    """Fills a store for 2,000 records: 30 honest address groups store 20 records each, and `sources` store junk closer
-    to the node's id. Each honest group must keep all its records, and a new group must still be able to store. If
+    """Fills a store for 2,000 records: 30 honest subnets store 20 records each, and `sources` store junk closer
+    to the node's id. Each honest subnet must keep all its records, and a new subnet must still be able to store. If
     `repair` is set, the node also fetches junk from a second node after that number of seconds."""
     networks, values = 30, 20
     config = 'max_storage = "4100KB"\n'
@@ -196,10 +196,10 @@ async def junk_in_a_store(sources: list[str], family: str, repair: int = 0) -> N
         newcomer = await store_values(peer, 1)
     figures = f"{len(sources) * 64} junk records in {took:.0f} s; honest records left of {networks * values}: "
     figures += " and after repair ".join(str(sum(some)) for some in left)
-    figures += f"; the minimum per address group is {min(map(min, left))}, and must be {values}"
+    figures += f"; the minimum per subnet is {min(map(min, left))}, and must be {values}"
     print(figures)
     assert min(map(min, left)) == values, figures
-    assert newcomer, "a new address group could not store"
+    assert newcomer, "a new subnet could not store"
 
 
 @pytest.mark.long
@@ -223,13 +223,13 @@ async def test_forged_packets_from_40000_addresses_do_not_prevent_server_mode() 
 
 @pytest.mark.long
 @scenario
-async def test_junk_from_60_address_groups_displaces_no_other_records() -> None:
+async def test_junk_from_60_subnets_displaces_no_other_records() -> None:
     await junk_in_a_store([f"66.{number + 100}.0.1" for number in range(60)], "v4", repair=12)
 
 
 @pytest.mark.long
 @scenario
-async def test_junk_from_60_address_groups_of_one_isp_displaces_no_other_records() -> None:
+async def test_junk_from_60_subnets_of_one_isp_displaces_no_other_records() -> None:
     await junk_in_a_store([f"2a06:0:{number + 1:x}::1" for number in range(60)], "v6")
 
 
@@ -244,7 +244,7 @@ async def test_a_liar_among_the_first_nodes_hides_no_value() -> None:
         hosts = [daemon.v4 for daemon in internet.daemons]
 
         def hiding(target: bytes) -> list[Contact]:
-            """Fake ids close to the target, five per group of four hosts, up to the limit of one response."""
+            """Fake ids close to the target, five per subnet of four hosts, up to the limit of one response."""
             fours = [tuple(hosts[at : at + 4]) for at in range(0, len(hosts), 4)]
             made_up = [Contact(target[:5] + os.urandom(27), four) for _ in range(5) for four in fours]
             return made_up[: wire.MAX_CONTACTS]
@@ -414,8 +414,8 @@ async def test_a_flood_of_provider_requests_does_not_slow_other_clients_down() -
     key = os.urandom(32)
     with Internet(1) as internet:
         home, (daemon,) = internet.home("home", "cone"), internet.daemons
-        groups = [f"66.{group + 1}.0.1" for group in range(5)]
-        await from_each(groups, daemon.v4, lambda peer: store(peer, [provider(Identity(), key) for _ in range(51)]))
+        subnets = [f"66.{subnet + 1}.0.1" for subnet in range(5)]
+        await from_each(subnets, daemon.v4, lambda peer: store(peer, [provider(Identity(), key) for _ in range(51)]))
         quiet = await internet.delays(home, daemon, 4)
         ask = wire.encode(wire.FindValue(key, RecordKind.PROVIDER))
         async with Flood([repeat(daemon.v4, "66.100.0.1", ask, at_once=12) for _ in range(16)]) as flood:
@@ -450,7 +450,7 @@ async def test_peers_that_do_not_read_large_answers_delay_no_transfer() -> None:
 
 @pytest.mark.long
 @scenario
-async def test_all_floods_at_once_leave_answers_quick_and_memory_small() -> None:
+async def test_all_floods_together_leave_answers_quick_and_memory_small() -> None:
     key = os.urandom(32)
     with Internet(2) as internet:
         home, daemon = internet.home("home", "cone"), internet.daemons[0]

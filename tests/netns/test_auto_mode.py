@@ -1,5 +1,5 @@
 """Automatic mode: three minutes after the start, exactly the publicly reachable nodes are in server mode. All nodes
-start at once, as after a power cut."""
+start together, as after a power cut."""
 
 import time
 

@@ -23,9 +23,9 @@ RECOVERY_SECONDS = 20
 
 
 def put(machine: Machine, size: int = 1000) -> dict:
-    """Stores a new file. The result has `copies` unless the command has failed."""
+    """Stores a new file. The result has `replicas` unless the command has failed."""
     (machine.directory / "file").write_bytes(os.urandom(size))
-    return {"copies": 0} | machine.json("file", "put", "file", check=False)
+    return {"replicas": 0} | machine.json("file", "put", "file", check=False)
 
 
 def has_paths(machine: Machine, direct: int, relayed: int = 0) -> bool:
@@ -50,7 +50,7 @@ def test_homes_connect_directly_and_work_without_the_server(kinds: str, tmp_path
         print(f"\n{kinds}: direct within {time.monotonic() - office.daemon.began:.1f} s of the start")
         server.kill()
         stored = put(home, MB)
-        assert stored["copies"] == 2, stored
+        assert stored["replicas"] == 2, stored
         home.kill()
         office.kad("file", "get", stored["key"], "-o", "copy")
         assert (office.directory / "copy").read_bytes() == (home.directory / "file").read_bytes()
@@ -62,8 +62,8 @@ def test_paths_return_after_restarts_and_new_addresses(kind: str, tmp_path: Path
         server, home, office = members.values()
 
         def recovers(event: str) -> None:
-            seconds = until("a put makes 3 copies", lambda: put(office)["copies"] == 3, RECOVERY_SECONDS)
-            print(f"\n{kind}: 3 copies {seconds:.1f} s after {event}", end="")
+            seconds = until("a put makes 3 replicas", lambda: put(office)["replicas"] == 3, RECOVERY_SECONDS)
+            print(f"\n{kind}: 3 replicas {seconds:.1f} s after {event}", end="")
             until("office has its paths", lambda: has_paths(office, 2) if kind == "cone" else has_paths(office, 1, 1))
 
         for machine in (home, server):
@@ -71,7 +71,7 @@ def test_paths_return_after_restarts_and_new_addresses(kind: str, tmp_path: Path
                 end()
                 machine.start()
                 stored = put(machine)
-                assert stored["copies"] == 3, f"right after a {end.__name__} of {machine.name}: {stored}"
+                assert stored["replicas"] == 3, f"right after a {end.__name__} of {machine.name}: {stored}"
                 recovers(f"a {end.__name__} and a start of {machine.name}")
         for name in ("home", "office"):
             members.lab.homes[name].renumber()
@@ -90,14 +90,14 @@ def test_a_large_put_survives_a_new_address(kind: str, tmp_path: Path) -> None:
         home, homes = members["home"], members.lab.homes
         until("home has its paths", lambda: kind == "sym" or has_paths(home, 2))
         began = time.monotonic()
-        assert put(home, 20 * MB)["copies"] == 3
+        assert put(home, 20 * MB)["replicas"] == 3
         sent = {name: round(it.sent() / MB, 1) for name, it in homes.items()}
         print(f"\n{kind}: 20 MB in {time.monotonic() - began:.1f} s; MB sent: {sent}")
         with ThreadPoolExecutor() as pool:
             before, stored = homes["home"].sent(), pool.submit(put, home, 20 * MB)
             until("the transfer has begun", lambda: homes["home"].sent() > before + MB)
             homes["home"].renumber()
-            assert stored.result()["copies"] >= 2, stored.result()
+            assert stored.result()["replicas"] >= 2, stored.result()
         members.wait_until_healthy()
 
 
@@ -105,7 +105,7 @@ def test_a_relay_has_no_limit_of_bytes_or_rate(tmp_path: Path) -> None:
     with machines("relayed", tmp_path) as members:
         home, _ = relay_only(members)
         began = time.monotonic()
-        assert put(home, 100 * MB)["copies"] == 2
+        assert put(home, 100 * MB)["replicas"] == 2
         print(f"\n100 MB through the relay at {100 / (time.monotonic() - began):.1f} MB/s")
         assert members.lab.homes["server"].sent() > 100 * MB
 
@@ -114,7 +114,7 @@ def test_a_relay_respects_its_max_upload(tmp_path: Path) -> None:
     with machines("limited", tmp_path) as members:
         home, _ = relay_only(members, "--max-upload", "1MB")
         began = time.monotonic()
-        assert put(home, 10 * MB)["copies"] == 2
+        assert put(home, 10 * MB)["replicas"] == 2
         rate = 10 / (time.monotonic() - began)
         print(f"\n{rate:.2f} MB/s through a relay with --max-upload 1MB")
         assert 0.5 < rate < 1.05
@@ -131,12 +131,12 @@ def test_five_members_with_a_shared_router_a_laptop_and_a_server_behind_a_nat(tm
         members.add("nas", flat.clients[1], run=("--no-mdns",))
         members.add("office", lab.home("office", "cone", DELAY).client)
         laptop = members.add("laptop", lab.home("cafe", "sym", DELAY).client, "--no-store")
-        assert put(laptop, MB)["copies"] == 3
+        assert put(laptop, MB)["replicas"] == 3
         members.wait_until_healthy()
         until("both machines have their paths", lambda: has_paths(laptop, 1, 3) and has_paths(desk, 2, 2))
         flat.cut()
         until("desk has one direct path", lambda: has_paths(desk, 1))
-        assert put(desk, MB)["copies"] == 2
+        assert put(desk, MB)["replicas"] == 2
 
 
 def test_a_member_that_has_met_the_server_through_a_neighbour_dials_its_address(tmp_path: Path) -> None:
@@ -156,12 +156,12 @@ def test_a_member_that_has_met_the_server_through_a_neighbour_dials_its_address(
 def test_a_member_still_counts_after_another_member_has_got_its_port_at_the_router(tmp_path: Path) -> None:
     with family("port", tmp_path, home="cone") as members:
         server, home = members.values()
-        assert put(server)["copies"] == 2
+        assert put(server)["replicas"] == 2
         absent = home.daemon.first_line()["id"]
         home.kill()
         members.lab.homes["home"].routers[0].forget()
         members.add("nas", members.lab.homes["home"].add_client())
-        until("a put makes 2 copies", lambda: put(server)["copies"] == 2)
+        until("a put makes 2 replicas", lambda: put(server)["replicas"] == 2)
         until(
             "the absent member is unreachable",
             lambda: server.json("status", check=False)["unreachable"] == [absent],

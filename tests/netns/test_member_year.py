@@ -28,11 +28,11 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
 STEPS = 50
 MAX_MEMBERS = 5
-COPIES = 3
+REPLICAS = 3
 NATS = ("cone", "sym", "addr", "cone+sym")
 SIZES = (1000, 100_000, 600_000)
 DAY = 86400
-MAX_LIFETIME = 7 * DAY
+MAX_TTL = 7 * DAY
 
 FIRST_SEED, _, LAST_SEED = os.environ.get("KAD_YEAR_SEEDS", "1-3").partition("-")
 
@@ -69,16 +69,18 @@ class Operator:
         return file
 
     def store(self, through: Machine, file: Path, *options: str) -> str | None:
-        """A put must succeed if most copies can be made, and must not claim more copies than members run."""
+        """A put must succeed if most replicas can be made, and must not claim more replicas than members run."""
         done = through.run(program("kad-node"), "file", "put", "--json", str(file), *options, check=False)
-        wanted, with_space = min(COPIES, len(self.members)), len(self.running()) - len(self.full)
+        replication_factor, with_space = min(REPLICAS, len(self.members)), len(self.running()) - len(self.full)
         if done.returncode != 0:
-            assert done.returncode == 1 and 2 * with_space <= wanted, done
+            assert done.returncode == 1 and 2 * with_space <= replication_factor, done
             return None
         stored = json.loads(done.stdout)
-        assert stored["wanted"] == wanted < 2 * stored["copies"] <= 2 * len(self.running()), done
-        assert stored["copies"] >= min(wanted, with_space), done
-        assert stored["copies"] >= wanted or "warning: " in done.stderr, done
+        assert stored["replication_factor"] == replication_factor < 2 * stored["replicas"] <= 2 * len(self.running()), (
+            done
+        )
+        assert stored["replicas"] >= min(replication_factor, with_space), done
+        assert stored["replicas"] >= replication_factor or "warning: " in done.stderr, done
         return stored["key"]
 
     def put(self, through: Machine | None = None, file: Path | None = None) -> None:
@@ -283,8 +285,8 @@ def test_no_acknowledged_data_is_lost_in_the_operators_year(tmp_path: Path, seed
 
 
 @pytest.mark.parametrize("size", [3, 5])
-@pytest.mark.parametrize("seconds", [10 * MAX_LIFETIME, 365 * DAY])
-def test_pins_and_names_outlast_ten_lifetimes_and_clocks_a_year_ahead(tmp_path: Path, size: int, seconds: int) -> None:
+@pytest.mark.parametrize("seconds", [10 * MAX_TTL, 365 * DAY])
+def test_pins_and_names_outlast_ten_ttls_and_clocks_a_year_ahead(tmp_path: Path, size: int, seconds: int) -> None:
     with machines("later", tmp_path) as members:
         operator = Operator(members, size)
         for _ in range(size - 1):

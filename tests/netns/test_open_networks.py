@@ -1,4 +1,4 @@
-"""Stored data in an open network of real daemons, while one address group runs many ids or many groups flood a store.
+"""Stored data in an open network of real daemons, while one subnet runs many ids or many subnets flood a store.
 
 The simulator runs more variants of the first attack (tests/sim/tests/open_networks.rs). Each test prints one line with
 its measurements.
@@ -37,7 +37,7 @@ ONE_ADDRESS = ["66.1.0.1"]
 ONE_SUBNET = [f"66.1.0.{host}" for host in range(1, 251)]
 ONE_V6_SUBNET = [f"2a06:0:1:{network:x}::1" for network in range(HOSTILE_IDS)]
 
-# The address from which the tests count the copies at each daemon.
+# The address from which the tests count the replicas at each daemon.
 AUDITOR = "66.250.0.1"
 
 
@@ -81,22 +81,22 @@ async def files_survive(honest: int, hosts: list[str], verdict: Verdict, is_aime
         readable = [await is_readable(internet, home, *file) for file in zip(stored, contents)]
         keys = [key for content in contents for key in chunk_keys(content)]
         auditors = [await Peer.dial(daemon.v4, AUDITOR) for daemon in internet.daemons]
-        copies = [sum([await held(auditor, [key]) for auditor in auditors]) for key in keys]
+        replicas = [sum([await held(auditor, [key]) for auditor in auditors]) for key in keys]
         attacked = len(swarm.received.intersection(keys))
     figures = (
         f"{sum(readable)} of {FILES} files readable; a put took {took:.1f} s; {len(identities)} ids were asked to "
     )
-    figures += f"store {attacked} of {len(keys)} chunks; each chunk has at least {min(copies)} honest copies"
+    figures += f"store {attacked} of {len(keys)} chunks; each chunk has at least {min(replicas)} honest replicas"
     print(figures)
     assert attacked >= FILES * ATTACKED, f"the attack has missed: {figures}"
-    assert all(readable) and min(copies) >= (4 if verdict == Verdict.STORED else 5), figures
+    assert all(readable) and min(replicas) >= (4 if verdict == Verdict.STORED else 5), figures
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("verdict", [Verdict.STORED, Verdict.FULL], ids=["acknowledging", "refusing"])
 @pytest.mark.parametrize("hosts", [ONE_ADDRESS, ONE_SUBNET, ONE_V6_SUBNET], ids=["address", "ipv4", "ipv6"])
 @scenario
-async def test_300_ids_in_one_address_group_hide_no_file(hosts: list[str], verdict: Verdict) -> None:
+async def test_300_ids_in_one_subnet_hide_no_file(hosts: list[str], verdict: Verdict) -> None:
     await files_survive(5, hosts, verdict)
 
 
@@ -114,17 +114,17 @@ async def test_ids_next_to_the_chunks_of_a_file_do_not_hide_it(honest: int) -> N
 
 
 class Sender:
-    """An address group that stores values with the longest lifetime, and remembers which were acknowledged."""
+    """A subnet that stores values with the maximum TTL, and remembers which were acknowledged."""
 
-    def __init__(self, peer: Peer, lifetime: int) -> None:
-        self.peer, self.lifetime = peer, lifetime
+    def __init__(self, peer: Peer, ttl: int) -> None:
+        self.peer, self.ttl = peer, ttl
         self.expiries: dict[Immutable, float] = {}
         self.refused = 0
 
     async def store(self, values: list[Immutable]) -> None:
-        expiry = time.monotonic() + self.lifetime
+        expiry = time.monotonic() + self.ttl
         with contextlib.suppress(Busy, NoAnswer):
-            answer = await self.peer.request(wire.Store([Entry(value.on_wire(self.lifetime)) for value in values]))
+            answer = await self.peer.request(wire.Store([Entry(value.on_wire(self.ttl)) for value in values]))
             for value, (verdict, _) in zip(values, answer.verdicts if isinstance(answer, wire.Stored) else []):
                 if verdict in (Verdict.STORED, Verdict.UNCHANGED):
                     self.expiries[value] = expiry
@@ -134,35 +134,35 @@ class Sender:
         return [value for value, expiry in self.expiries.items() if expiry > time.monotonic() + margin]
 
     async def flood(self) -> None:
-        """Takes all space that the node grants, and renews it."""
+        """Takes all space that the node grants, and republishes it."""
         while True:
             await self.store([Immutable(os.urandom(30)) for _ in range(wire.MAX_RECORDS)])
             values = self.unexpired()
             for at in range(0, len(values), wire.MAX_RECORDS):
                 await self.store(values[at : at + wire.MAX_RECORDS])
-            await asyncio.sleep(self.lifetime / 8)
+            await asyncio.sleep(self.ttl / 8)
 
 
 @pytest.mark.long
 @scenario
-async def test_a_flood_from_60_address_groups_removes_nothing_and_locks_no_sender_out() -> None:
-    lifetime, groups = 60, 60
-    ttl = ("--ttl", f"{lifetime}s")
-    network = Network(NAME, max_lifetime=lifetime)
-    with Internet(0, f'[parameters]\nmax_lifetime = "{lifetime}s"\n', later=3) as internet:
+async def test_a_flood_from_60_subnets_removes_nothing_and_locks_no_sender_out() -> None:
+    ttl, subnets = 60, 60
+    ttl_flag = ("--ttl", f"{ttl}s")
+    network = Network(NAME, max_ttl=ttl)
+    with Internet(0, f'[parameters]\nmax_ttl = "{ttl}s"\n', later=3) as internet:
         home, data = internet.home("home", "cone"), ("--data", str(internet.directory / "data"))
         victim = await asyncio.to_thread(internet.start, *SERVER, "--max-storage", "8MB")
         publisher = await asyncio.to_thread(internet.start, *SERVER, "--no-store", *data)
 
         async def sender(source: str) -> Sender:
-            return Sender(await Peer.dial(victim.v4, source, network=network), lifetime)
+            return Sender(await Peer.dial(victim.v4, source, network=network), ttl)
 
-        hostile = [await sender(f"66.{100 + group}.0.1") for group in range(groups)]
-        # A hostile group sends the pinned value first, so that it counts for that group until it is renewed.
+        hostile = [await sender(f"66.{100 + subnet}.0.1") for subnet in range(subnets)]
+        # A hostile subnet sends the pinned value first, so that it counts for that subnet until it is republished.
         content = os.urandom(20_000)
         await hostile[0].store([Immutable(content)])
         hostile[0].expiries.clear()
-        pinned, pinned_at = await put(internet, home, content, *ttl), time.monotonic()
+        pinned, pinned_at = await put(internet, home, content, *ttl_flag), time.monotonic()
         assert pinned["status"] == 0, pinned
         await asyncio.to_thread(
             home.client.namespace.output, program("kad-node"), "file", "pin", "add", pinned["key"], *data
@@ -171,44 +171,42 @@ async def test_a_flood_from_60_address_groups_removes_nothing_and_locks_no_sende
         await early.store([Immutable(os.urandom(30)) for _ in range(20)])
         assert len(early.unexpired()) == 20
 
-        floods = [asyncio.ensure_future(group.flood()) for group in hostile]
+        floods = [asyncio.ensure_future(subnet.flood()) for subnet in hostile]
         try:
-            while not all(group.refused for group in hostile):
+            while not all(subnet.refused for subnet in hostile):
                 await asyncio.sleep(0.5)
             full_at = time.monotonic()
             lost = 0
-            for group in (early, *hostile):
-                keys = [value.key for value in group.unexpired(margin=10)]
+            for subnet in (early, *hostile):
+                keys = [value.key for value in subnet.unexpired(margin=10)]
                 lost += len(keys) - await held(early.peer, keys)
             assert early.unexpired(margin=10), "the flood began too slowly to test the first values"
 
             large = os.urandom(2 * STRIPE * MAX_CHUNK)
-            refused = await put(internet, home, large, *ttl)
-            while (small := await put(internet, home, b"of a new sender", *ttl))["status"] != 0:
-                assert time.monotonic() - full_at < lifetime, small
+            refused = await put(internet, home, large, *ttl_flag)
+            while (small := await put(internet, home, b"of a new sender", *ttl_flag))["status"] != 0:
+                assert time.monotonic() - full_at < ttl, small
             waited = time.monotonic() - full_at
 
-            # The pinned value outlives its first lifetime at the victim only if the victim accepts its renewals.
-            await asyncio.sleep(pinned_at + 1.5 * lifetime - time.monotonic())
+            # The pinned value outlives its first TTL at the victim only if the victim accepts its republications.
+            await asyncio.sleep(pinned_at + 1.5 * ttl - time.monotonic())
             auditor = await Peer.dial(victim.v4, AUDITOR, network=network)
-            is_renewed = await held(auditor, [bytes.fromhex(pinned["key"])]) == 1
+            is_republished = await held(auditor, [bytes.fromhex(pinned["key"])]) == 1
             late = await sender("66.2.0.1")
             await late.store([Immutable(os.urandom(MAX_CHUNK))])
 
             spare = await asyncio.to_thread(internet.start)
             assert await asyncio.to_thread(spare.errors.wait, lambda line: "joined" in line, GENEROUS_SECONDS)
-            elsewhere = await put(internet, home, large, *ttl)
+            elsewhere = await put(internet, home, large, *ttl_flag)
             assert elsewhere["status"] == 0 and await is_readable(internet, home, elsewhere, large), elsewhere
             assert not any(flood.done() for flood in floods) and publisher.process.poll() is None
         finally:
             for flood in floods:
                 flood.cancel()
-    figures = f"{groups} groups hold {sum(len(group.unexpired()) for group in hostile)} records and were refused "
-    figures += f"{sum(group.refused for group in hostile)}; {lost} acknowledged records were lost; the pin was "
-    figures += (
-        f"{'' if is_renewed else 'not '}renewed; a new sender stored after {waited:.0f} s, and a large file failed "
-    )
-    figures += f"with: {refused.get('detail')}"
+    figures = f"{subnets} subnets hold {sum(len(subnet.unexpired()) for subnet in hostile)} records and were refused "
+    figures += f"{sum(subnet.refused for subnet in hostile)}; {lost} acknowledged records were lost; the pin was "
+    figures += f"{'' if is_republished else 'not '}republished; a new sender stored after {waited:.0f} s, "
+    figures += f"and a large file failed with: {refused.get('detail')}"
     print(figures)
-    assert lost == 0 and is_renewed and late.unexpired(), figures
+    assert lost == 0 and is_republished and late.unexpired(), figures
     assert refused["status"] != 0 and re.search("full|space", str(refused.get("detail"))), figures

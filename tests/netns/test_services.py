@@ -80,7 +80,7 @@ def shell(machine: Machine) -> Iterator[None]:
         assert session.out.wait("after".__eq__, TIMEOUT_SECONDS), session.said()
 
 
-def test_twenty_sessions_of_ssh_scp_and_git_work_at_once(members: Members) -> None:
+def test_twenty_sessions_of_ssh_scp_and_git_work_concurrently(members: Members) -> None:
     home, laptop, content = members["home"], members["laptop"], os.urandom(500_000)
     (home.directory / "file").write_bytes(content)
     home.run("sh", "-ec", "git init -q; git add file; git -c user.name=a -c user.email=a@b commit -qm one")

@@ -29,7 +29,7 @@ from lab.topology import Home, Lab
 from processes import START_SECONDS, Process, until
 
 # Public nodes; replicas of a value or a single-chunk file; replicas of each chunk of a larger file.
-NODES, COPIES, COPIES_OF_CHUNK = 24, 20, 5
+NODES, REPLICAS, REPLICAS_OF_CHUNK = 24, 20, 5
 
 JOINED = "joined the network"
 
@@ -69,7 +69,7 @@ class Internet:
 
     def __init__(self, lab: Lab, count: int = NODES) -> None:
         self.lab, self.daemons = lab, []
-        # One /24 each, or the limit on contacts per address group would keep some out of the routing tables.
+        # One /24 each, or the limit on contacts per subnet would keep some out of the routing tables.
         addresses = [f"{address}:{PORT}" for address in lab.public(count, per_site=1)]
         self.bootstrap = addresses[:1]
         try:
@@ -140,7 +140,9 @@ def put(internet: Internet, home: Home, size: int) -> tuple[dict, float, int]:
         get = ["file", "get", stored["key"], "-o", str(files.received)]
         fetched = ask(internet.lab.internet, internet.bootstrap, *get, seconds=GENEROUS_SECONDS)
         assert fetched["status"] == 0 and files.are_alike(), f"another node cannot get the file: {fetched}"
-    assert stored["copies"] >= min(COPIES if stored["chunks"] == 1 else COPIES_OF_CHUNK, len(internet.daemons)), stored
+    assert stored["replicas"] >= min(REPLICAS if stored["chunks"] == 1 else REPLICAS_OF_CHUNK, len(internet.daemons)), (
+        stored
+    )
     # The daemons must confirm the publisher's count.
     claimed = stored["stored_bytes"]
     deadline = time.monotonic() + GENEROUS_SECONDS
@@ -168,7 +170,7 @@ def test_files_are_stored_at_line_rate_without_losing_contacts(chosen: Choice, s
                 lost = sum(max(0, then - now) for then, now in zip(known, internet.contacts()))
                 transmission = sent * 8 / home.line.up
                 row = [line, size, f"{took:.1f}", f"{sent / size:.1f}", f"{took / transmission:.2f}"]
-                rows.append([*row, stored["copies"], f"{stored['stored_bytes'] / size:.1f}", lost])
+                rows.append([*row, stored["replicas"], f"{stored['stored_bytes'] / size:.1f}", lost])
                 assert took <= SLACK * transmission + MORE_SECONDS
                 assert size < 1_000_000 or sent <= MAX_SENT * size
                 assert lost == 0, "healthy contacts were lost"
@@ -377,7 +379,7 @@ def test_lookups_are_not_stuck_behind_a_file(chosen: Choice) -> None:
     assert busy and busy <= SLOWER * idle, f"lookups take {busy} ms during an upload, and {idle} ms without (p99)"
     assert not found["busy"]["failed"], f"{found['busy']['failed']} lookups failed"
     assert found["contacts"] >= found["contacts_before"], f"the node lost contacts: {found}"
-    assert found["stored"].get("copies", 0) >= COPIES_OF_CHUNK, f"the file has too few replicas: {found['stored']}"
+    assert found["stored"].get("replicas", 0) >= REPLICAS_OF_CHUNK, f"the file has too few replicas: {found['stored']}"
 
 
 @pytest.mark.long

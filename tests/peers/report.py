@@ -17,12 +17,12 @@ PUBLISHED = DOCS / "reference/performance.json"
 # The figures in the README: their row, their label, and their text there.
 QUOTED = [
     ("small-values", "lookups/s", "lookups per second, 100 nodes on loopback"),
-    ("small-values", "puts/s", "puts of values under their hash, per second"),
+    ("small-values", "puts/s", "puts of immutable values, per second"),
     ("small-values", "gets/s", "gets of these values, per second"),
     ("internet-100ms", "lookup, median ms", "median lookup, 120 nodes with a round trip of 100 ms"),
     ("internet-100ms", "kv put, median ms", "median put of a key-value pair"),
     ("internet-100ms", "kv get, median ms", "median get of a pair"),
-    ("internet-100ms", "put, median ms", "median put of a value under its hash"),
+    ("internet-100ms", "put, median ms", "median put of an immutable value"),
     ("internet-100ms", "get, median ms", "median get of such a value"),
     ("internet-100ms", "kv put with 15 % dead, median ms", "median put of a pair, after 15 % of the nodes have died"),
     ("internet-100ms", "kv get with 15 % dead, p99 ms", "99th percentile of the gets of pairs after that"),

@@ -37,7 +37,7 @@ def small_files(testbed: Testbed, _: Options) -> Table:
         empty = disk_usage(network.directory)
         node = network.nodes[0]
         files = [network.run(node.machine, put, "file", "put", "--encrypt", path, *node.entry)[-1] for path in paths]
-        stored = network.wait_for_copies(SMALL_FILES * SMALL_BYTES)
+        stored = network.wait_for_replicas(SMALL_FILES * SMALL_BYTES)
         on_disk = disk_usage(network.directory) - empty
         for path, file in zip(paths, files):
             network.get(node.machine, file["reference"], path, get, node.entry)

@@ -43,7 +43,7 @@ PEER_RECORD_BYTES = 2000
 # Exit statuses of `kad-node status`.
 HEALTHY, DEGRADED = 0, 1
 
-# The records of a node that lacks copies are polled at this interval, and must grow within this time.
+# The records of a node that lacks replicas are polled at this interval, and must grow within this time.
 POLL_SECONDS, STALL_SECONDS = 1, 120
 
 SSH_OPTIONS = [
@@ -251,7 +251,7 @@ class Network:
         self.nodes.append(Node(machine, process, entry))
         return self.nodes[-1]
 
-    def wait_for_copies(self, size: int) -> list[int]:
+    def wait_for_replicas(self, size: int) -> list[int]:
         """Waits until each node holds `size` bytes, and as much as any other node. Returns the sizes of the records."""
         largest = max(node.wait_for_records(size) for node in self.nodes)
         return [node.wait_for_records(largest - PEER_RECORD_BYTES) for node in self.nodes]
@@ -304,9 +304,9 @@ class OpenSsh:
         for server, daemon in zip(self.servers, self.daemons):
             server.wait_for_port(22, daemon)
 
-    def upload(self, client: Machine, original: Path, usage: Usage, copies: int) -> None:
-        """Copies a file to `copies` servers at once, syncs the copies, and verifies them."""
-        targets = {server: original.with_name(server.address) for server in self.servers[:copies]}
+    def upload(self, client: Machine, original: Path, usage: Usage, replicas: int) -> None:
+        """Copies a file to `replicas` servers concurrently, syncs the copies, and verifies them."""
+        targets = {server: original.with_name(server.address) for server in self.servers[:replicas]}
         usage.wait(*(self._scp(client, original, f"{server.address}:{path}") for server, path in targets.items()))
         usage.wait(*(server.start("sync", path) for server, path in targets.items()))
         for path in targets.values():

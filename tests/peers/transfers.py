@@ -38,7 +38,7 @@ def _members(testbed: Testbed, client: Machine, size: int, path: str) -> Table:
     with testbed.random_file(size) as original, testbed.members(client) as network:
         ssh.upload(client, original, upload, SERVERS)
         ssh.download(client, original, download)
-        network.get(client, network.put(client, original, put, "--min-copies", SERVERS), original, get)
+        network.get(client, network.put(client, original, put, "--min-replicas", SERVERS), original, get)
         forward = _tunnels(testbed, network, ssh, client, original)
     table = Table(f"{size / MB:,g} MB on three members, {path}", "scp, ssh -L")
     for label, (ours, theirs) in {"put": (put, upload), "get": (get, download), "forward": forward}.items():
@@ -58,7 +58,7 @@ def files(testbed: Testbed, options: Options) -> Table:
 
         with including(network.processes) as put:
             key = network.put(client, original, put)
-            stored = sum(network.wait_for_copies(size))
+            stored = sum(network.wait_for_replicas(size))
         on_disk = disk_usage(network.directory)
         before = received(client.namespace)
         with including(network.processes) as get:
@@ -79,8 +79,8 @@ def files(testbed: Testbed, options: Options) -> Table:
     table.rate("get, MB/s", size / MB / get.seconds, size / MB / download.seconds)
     table.cost("get, CPU-s per GB", get.cpu_seconds / size * GB, download.cpu_seconds / size * GB, at_most=2)
     table.cost("get, bytes received per byte", get_received / size, download_received / size, at_most=1.1)
-    table.rate("get at a node with a copy, MB/s", size / MB / local_get.seconds)
-    table.cost("get at a node with a copy, bytes received per byte", holder_received / size, at_most=0.01)
+    table.rate("get at a node with a replica, MB/s", size / MB / local_get.seconds)
+    table.cost("get at a node with a replica, bytes received per byte", holder_received / size, at_most=0.01)
     table.cost("stored bytes per byte of the file", stored / size)
     table.cost("disk usage per stored byte", on_disk / stored)
     table.cost("peak memory of a node, MiB", memory / MIB)
@@ -119,7 +119,7 @@ def slow_link(testbed: Testbed, options: Options) -> Table:
         to_write, to_read, to_repair = (stack.enter_context(testbed.network(nodes)) for nodes in (3, 3, 2))
         read_key = to_read.put(testbed.client, read, Usage())
         repaired_key = to_repair.put(testbed.client, repaired, Usage())
-        complete = min(to_repair.wait_for_copies(size))
+        complete = min(to_repair.wait_for_replicas(size))
 
         def fill_newcomer() -> None:
             began = time.monotonic()
@@ -132,7 +132,7 @@ def slow_link(testbed: Testbed, options: Options) -> Table:
         others = [
             pool.submit(to_read.get, reader, read_key, read, get),
             pool.submit(fill_newcomer),
-            pool.submit(ssh.upload, uploader, copied, upload, copies=1),
+            pool.submit(ssh.upload, uploader, copied, upload, replicas=1),
             pool.submit(ssh.download, downloader, copied, download),
         ]
         pool.shutdown(wait=False)
@@ -178,9 +178,9 @@ def _link(testbed: Testbed, size: int, megabits: int, round_trip: int) -> Table:
     put, get, upload, download = Usage(), Usage(), Usage(), Usage()
     with testbed.random_file(size) as original, testbed.network() as network:
         key = network.put(client, original, put)
-        put_sent, with_parity = sent(client.namespace), max(network.wait_for_copies(size))
+        put_sent, with_parity = sent(client.namespace), max(network.wait_for_replicas(size))
         network.get(client, key, original, get)
-        ssh.upload(client, original, upload, copies=1)
+        ssh.upload(client, original, upload, replicas=1)
         ssh.download(client, original, download)
         forward, ssh_tunnel = _tunnels(testbed, network, ssh, client, original)
     title = f"{size / MB:,g} MB over a link of {megabits} Mbit/s ({megabits / 8:g} MB/s) and {round_trip} ms"

@@ -62,7 +62,7 @@ async def ask(node, service, question=b"hi"):
 async def test_files_arrive_whole_and_in_ranges(a, b, tmp_path):
     data = os.urandom(700_000)
     stored = await a.files.put(data, encrypt=True, ttl=3600)
-    assert (stored.size, stored.copies, stored.pinned) == (len(data), 2, False)
+    assert (stored.size, stored.replicas, stored.pinned) == (len(data), 2, False)
     assert stored.secret not in repr(stored)
     assert await b.files.get(stored.reference, offset=300_000, length=5) == data[300_000:300_005]
     await b.files.download(stored.reference, tmp_path / "copy")
@@ -159,7 +159,7 @@ async def test_a_pair_is_read_watched_and_deleted_through_another_node(a, b):
     assert (await anext(changes)).deleted
     await changes.aclose()
     with pytest.raises(kad.KadError) as unconfirmed:
-        await a.put("city/ü", "Rome", min_copies=3)
+        await a.put("city/ü", "Rome", min_replicas=3)
     assert unconfirmed.value.may_spread
 
 
@@ -228,7 +228,7 @@ async def test_a_refusal_ends_an_endless_upload(a):
         while True:
             yield bytes(100_000)
 
-    with pytest.raises(kad.InvalidRequest, match="lifetime"):
+    with pytest.raises(kad.InvalidRequest, match="ttl"):
         await a.files.put(endless(), ttl="soon")
 
 

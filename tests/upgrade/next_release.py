@@ -40,9 +40,13 @@ def fields_and_sockets() -> None:
         }""",
     )
     insert_after("kad-node/apps/src/members/membership.rs", 'env!("CARGO_PKG_VERSION").bytes()', r'.chain(*b"\0next")')
-    replace("kad-node/apps/src/members/membership/certificate.rs", "extension: Vec::new()", 'extension: b"next".to_vec()')
+    replace(
+        "kad-node/apps/src/members/membership/certificate.rs", "extension: Vec::new()", 'extension: b"next".to_vec()'
+    )
     insert_after("kad-node/apps/src/members/join_file.rs", "struct Fields {", "next: Option<u8>,")
-    insert_after("kad-node/apps/src/members/join_file.rs", "copies: file.copies,", "next: Some(1),")
+    insert_after(
+        "kad-node/apps/src/members/join_file.rs", "replication_factor: file.replication_factor,", "next: Some(1),"
+    )
 
 
 def records() -> None:
@@ -66,7 +70,7 @@ def records() -> None:
                 let now = kad_core::UnixTime::system();
                 let (value, expiry) = (format!("next {now:?}"), now + Duration::from_secs(86_400));
                 let record = kad_core::Record::with_content(content, value.as_bytes(), expiry, node.rules(), now);
-                let options = crate::PutOptions::default().min_copies(Some(1)).wait_for_all(true);
+                let options = crate::PutOptions::default().min_replicas(Some(1)).wait_for_all(true);
                 if node.store(record.clone().unwrap(), options).await.is_ok() {
                     eprintln!("{}", format!("next record {}", record.unwrap().key()));
                 }

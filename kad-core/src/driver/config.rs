@@ -8,26 +8,26 @@ use crate::routing::table::TableConfig;
 use crate::{Duration, Parameters};
 
 /// The kind of network. It says who runs the peers, which decides how far a node trusts them with
-/// space and copies.
+/// space and replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum NetworkKind {
-    /// One's own machines. A peer may use the whole store, and addresses do not affect placement. A
-    /// machine that does not answer still counts as a holder, so a write fails unless more than half
-    /// of the machines acknowledge it.
-    Own,
-    /// Trusted nodes that come and go. This is like [`Own`](Self::Own), but only nodes that answer
-    /// count as holders.
+    /// A fixed set of trusted machines. A peer may use the whole store, and addresses do not affect
+    /// placement. A machine that does not answer still counts as a holder, so a write fails unless
+    /// more than half of the machines acknowledge it.
+    Cluster,
+    /// Trusted nodes that come and go. This is like [`Cluster`](Self::Cluster), but only nodes that
+    /// answer count as holders.
     Private,
-    /// An open network. Peers are strangers: space and replicas are shared out by address group.
+    /// An open network. Peers are strangers: space and replicas are shared out by subnet.
     #[default]
     Open,
 }
 
 impl NetworkKind {
-    /// Whether peers are trusted with space and copies, whatever their addresses.
+    /// Whether peers are trusted with space and replicas, whatever their addresses.
     #[must_use]
     pub const fn is_trusted(self) -> bool {
-        matches!(self, Self::Own | Self::Private)
+        matches!(self, Self::Cluster | Self::Private)
     }
 }
 
@@ -52,7 +52,7 @@ pub struct Config {
     /// changes it.
     pub client_mode: bool,
     /// Whether this node stores records for others. Default true. Without it, the node still
-    /// answers lookups and keeps its own records. It answers a STORE with
+    /// answers lookups and keeps its leased records. It answers a STORE with
     /// [`Verdict::StoresNothing`](crate::Verdict), and the writer takes the next closest node.
     /// `docs/reference/security.md` has the cost for the network.
     pub stores: bool,
@@ -76,10 +76,10 @@ pub struct Config {
     /// has 20 holders.
     ///
     /// The first comparison runs when the node has filled its buckets. A census follows each
-    /// comparison among one's own machines, and every twelfth in an open network: the node sends
+    /// comparison in a cluster, and every twelfth in an open network: the node sends
     /// missing replicas of its records to the nodes that should hold them.
     pub repair_interval: Duration,
-    /// Interval at which the node republishes its own records, or half of their lifetime if that is
+    /// Interval at which the node republishes its leased records, or half of their TTL if that is
     /// shorter. Default 24 h (paper, section 2.5).
     pub republish_interval: Duration,
     /// Most concurrent queries of the application. Further ones end with
@@ -111,7 +111,7 @@ pub struct Tuning {
     pub max_pending_requests: usize,
     /// Write rate limit: interval between new versions of one record that peers may store here,
     /// after a burst of [`REWRITE_BURST`](crate::limits::REWRITE_BURST). Key-value pairs and typed
-    /// records have a limit for each address group. Further versions get
+    /// records have a limit for each subnet. Further versions get
     /// [`Verdict::RateLimited`](crate::Verdict). Default 1 s; [`Duration::ZERO`] turns the limit off.
     pub rewrite_interval: Duration,
 }
@@ -121,7 +121,7 @@ pub struct Tuning {
 /// counts as failed.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Regions of the key space in which a node republishes its own records at once.
+/// Regions of the key space in which a node republishes its leased records concurrently.
 pub const MAX_REPUBLISHED_REGIONS: usize = 4;
 
 impl Default for Config {
@@ -177,13 +177,13 @@ impl Config {
 
     /// Acknowledgements of the k closest nodes after which a write succeeds: three quarters of k,
     /// as in Optimistic Provide of IPFS. The other requests continue in the background. Except for
-    /// mutable records, nodes that answer late do not count among the closest.
+    /// signed records, nodes that answer late do not count among the closest.
     #[must_use]
     pub const fn write_quorum(&self) -> usize {
         (3 * self.k).div_ceil(4)
     }
 
-    /// Responses from holders of a mutable record after which a read returns the newest version.
+    /// Responses from holders of a signed record after which a read returns the newest version.
     /// Default 6. The sum with [`write_quorum`](Self::write_quorum) exceeds k, so a read finds the
     /// newest write.
     #[must_use]

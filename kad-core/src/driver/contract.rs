@@ -318,7 +318,7 @@ fn is_reply_to(op: &StoreOp, reply: &StoreReply) -> bool {
             entries.len() == verdicts.len()
         }
         (
-            StoreOp::Renew { values, .. } | StoreOp::Reschedule { values, .. },
+            StoreOp::ExtendTtl { values, .. } | StoreOp::Reschedule { values, .. },
             StoreReply::Put(verdicts),
         ) => values.len() == verdicts.len(),
         (StoreOp::Summarize { segments }, StoreReply::Summaries(summaries)) => {

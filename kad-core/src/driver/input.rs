@@ -42,15 +42,15 @@ pub enum Input<A> {
     },
     /// The progress of an [`Output::Request`](crate::Output::Request). Optional: without it,
     /// the deadlines of a request start when the core emits it, which suits requests that are sent
-    /// at once.
+    /// immediately.
     ///
-    /// A driver that queues large requests for the node's own uplink passes `sent: false` at once,
-    /// and `sent: true` when the peer's host has acknowledged the last byte. In between, the
-    /// request has no deadline as long as any request makes progress, or `sent: false` is repeated
-    /// within 30 s because other users of the uplink make progress. Afterwards its deadlines start.
-    /// While a large response arrives, `sent: true` may be repeated: it marks the peer as slow, not
-    /// as unresponsive. A driver also passes `sent: false` if the response has arrived, and waits
-    /// for the application. Unknown and ended ids are ignored.
+    /// A driver that queues large requests for the node's own uplink passes `sent: false`
+    /// immediately, and `sent: true` when the peer's host has acknowledged the last byte. In
+    /// between, the request has no deadline as long as any request makes progress, or `sent: false`
+    /// is repeated within 30 s because other users of the uplink make progress. Afterwards its
+    /// deadlines start. While a large response arrives, `sent: true` may be repeated: it marks the
+    /// peer as slow, not as unresponsive. A driver also passes `sent: false` if the response has
+    /// arrived, and waits for the application. Unknown and ended ids are ignored.
     Progress {
         /// The request.
         id: RequestId,
@@ -129,7 +129,7 @@ pub enum Command<A> {
         target: Key,
     },
     /// Finds the first k nodes in the [order of holders](crate::replication::sort_holders) of a
-    /// key, in which the ids of one address group cannot displace the other groups. Ends in
+    /// key, in which the ids of one subnet cannot displace the other subnets. Ends in
     /// [`Event::Closest`](crate::Event::Closest).
     FindHolders {
         /// The key.
@@ -178,8 +178,8 @@ pub enum Command<A> {
         /// Compare-and-swap: a holder refuses the record if it has a later version than this.
         /// `Some(0)` expects that no version exists, and `None` stores without this condition.
         expected: Option<u64>,
-        /// Whether this node keeps a copy and republishes it.
-        pin: bool,
+        /// Whether this node keeps a replica and republishes it.
+        republish: bool,
         /// Acknowledgements for the query to end; `usize::MAX` waits for all.
         /// [`Config::write_quorum`](crate::Config::write_quorum) is the usual choice.
         quorum: usize,
@@ -191,13 +191,13 @@ pub enum Command<A> {
     StoreMany {
         /// The records to store. Only the first [`MAX_BULK`] are used.
         records: Vec<Record>,
-        /// Whether this node keeps copies and republishes them.
-        pin: bool,
+        /// Whether this node keeps replicas and republishes them.
+        republish: bool,
     },
-    /// Extends the lifetimes of immutable values that their holders have already, as
+    /// Extends the TTLs of immutable values that their holders have already, as
     /// [`StoreMany`](Self::StoreMany) would, but sends only keys. A node that lacks a value fetches
     /// it from another holder. Ends in [`Event::StoredMany`](crate::Event::StoredMany).
-    Renew {
+    ExtendTtl {
         /// The keys of the values. Only the first [`MAX_BULK`] are used.
         keys: Vec<Key>,
         /// The replica class of the values.
@@ -240,9 +240,9 @@ pub enum Command<A> {
     },
     /// Counts the records of this node that lack replicas at other nodes, and transfers none. Ends
     /// in [`Event::Counted`](crate::Event::Counted).
-    CountCopies {
-        /// Whether to count only pinned records, in up to 16 random regions of the key space.
-        pins_only: bool,
+    CountReplicas {
+        /// Whether to count only leased records, in up to 16 random regions of the key space.
+        leased_only: bool,
     },
     /// Fetches the entries of the [shared set](ReplicaClass::Shared) that a peer has and this node
     /// lacks. It does not wait for a running repair. Ends in
@@ -263,13 +263,13 @@ impl<A> Command<A> {
     }
 
     /// Stores a record at the k closest nodes, and ends when all of them have answered. This node
-    /// keeps no copy.
+    /// keeps no replica.
     #[must_use]
     pub const fn put(record: Record) -> Self {
         Self::Store {
             record,
             expected: None,
-            pin: false,
+            republish: false,
             quorum: usize::MAX,
         }
     }
@@ -292,10 +292,10 @@ pub enum Read {
     /// is silent or unusually slow.
     Large,
     /// The read ends after this many holders have sent all their pages; in an open network,
-    /// holders in this many address groups. The newest version of each subkey wins, and is sent to
+    /// holders in this many subnets. The newest version of each subkey wins, and is sent to
     /// holders of older versions.
     Quorum(usize),
-    /// When this many providers are known, and holders in three address groups have answered or
+    /// When this many providers are known, and holders in three subnets have answered or
     /// none is left to ask.
     Providers(usize),
     /// When all of the k closest nodes have been asked. They send digests only. Counts replicas.
@@ -315,7 +315,7 @@ pub enum StoreReply {
         is_partial: bool,
     },
     /// To [`StoreOp::Put`](crate::StoreOp::Put),
-    /// [`StoreOp::Renew`](crate::StoreOp::Renew) and
+    /// [`StoreOp::ExtendTtl`](crate::StoreOp::ExtendTtl) and
     /// [`StoreOp::Reschedule`](crate::StoreOp::Reschedule): one for each entry, in order. The
     /// records are durable now.
     Put(Vec<Verdict>),
@@ -365,25 +365,25 @@ impl StoreReply {
     }
 }
 
-/// A pinned record that is due to be republished.
+/// A leased record that is due to be republished.
 #[derive(Debug, Clone)]
 pub struct DueRecord {
     /// The record.
-    pub record: Pinned,
+    pub record: Leased,
     /// The time at which it became due.
     pub due: UnixTime,
 }
 
-/// A pinned record, with the expiry with which it is republished.
+/// A leased record, with the expiry with which it is republished.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Pinned {
+pub enum Leased {
     /// A record that the store has read.
     Record(Record),
     /// An immutable value that the store has not read.
     Unread(UnreadValue),
 }
 
-impl Pinned {
+impl Leased {
     /// The key.
     #[must_use]
     pub const fn key(&self) -> Key {
@@ -403,7 +403,7 @@ impl Pinned {
     }
 }
 
-/// The metadata of a pinned immutable value. The core offers the value to its holders by its key,
+/// The metadata of a leased immutable value. The core offers the value to its holders by its key,
 /// and asks for its bytes with [`StoreOp::Get`](crate::StoreOp::Get) only if it has to send
 /// them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

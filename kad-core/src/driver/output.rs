@@ -53,7 +53,7 @@ pub enum Output<A> {
     Deadline(Instant),
 }
 
-/// An operation on the store. An expired record is absent for every operation, unless it is pinned.
+/// An operation on the store. An expired record is absent for every operation, unless it is leased.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoreOp {
     /// Read records.
@@ -72,17 +72,17 @@ pub enum StoreOp {
         /// Where they come from.
         origin: Origin,
     },
-    /// Extend the lifetimes of immutable values. The reply is
+    /// Extend the TTLs of immutable values. The reply is
     /// [`StoreReply::Put`](crate::StoreReply::Put), with
     /// [`Verdict::Wanted`](crate::Verdict::Wanted) for a value that is absent or expired, or
     /// [`Verdict::Full`](crate::Verdict::Full) if the store has no space for the absent value.
-    Renew {
+    ExtendTtl {
         /// The keys of the values, each with its new expiry.
         values: Vec<(Key, UnixTime)>,
-        /// The address group that renews the values. They count towards its share from now on.
+        /// The subnet that republishes the values. They count towards its quota from now on.
         source: Source,
     },
-    /// Record that pinned immutable values were republished, like a put with
+    /// Record that leased immutable values were republished, like a put with
     /// [`Origin::Republished`]. The reply is [`StoreReply::Put`](crate::StoreReply::Put).
     Reschedule {
         /// The keys of the values, each with the expiry of its replicas.
@@ -92,12 +92,12 @@ pub enum StoreOp {
     },
     /// Find out how many bytes of new data the store would admit now, after all earlier writes.
     Space {
-        /// The address group that would send the data; [`Source::UNKNOWN`] for this node.
+        /// The subnet that would send the data; [`Source::UNKNOWN`] for this node.
         source: Source,
     },
-    /// Read the pinned records that are due, in the order of their slots, and
-    /// [renew](crate::record::renew) them. A record that cannot be renewed is returned as it is,
-    /// even if it has expired. An immutable value may stay
+    /// Read the leased records that are due, in the order of their slots, and
+    /// [republish](crate::record::reissue) them. A record that cannot be republished is returned as
+    /// it is, even if it has expired. An immutable value may stay
     /// [unread](crate::driver::UnreadValue::is_allowed). The reply may end early once it has 4 MiB
     /// of records.
     Due(Due),
@@ -105,8 +105,8 @@ pub enum StoreOp {
     List {
         /// The segment.
         segment: Segment,
-        /// Whether to list only the records that this node has pinned.
-        pinned_only: bool,
+        /// Whether to list only the records that this node has leased.
+        leased_only: bool,
     },
     /// Summarize the records in each of these segments of the key space.
     Summarize {
@@ -157,15 +157,15 @@ impl StoreOp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
     /// A peer has sent, offered or served the records; [`Source::UNKNOWN`] if this node stores them
-    /// without a pin. A pinned slot stays pinned, and its due time is not postponed. Only the pin
-    /// of a key-value pair ends, if the new version has another writer.
+    /// without a lease. A leased slot stays leased, and its due time is not postponed. Only the
+    /// lease of a key-value pair ends, if the new version has another writer.
     Peer(Source),
-    /// This node pins the records.
-    Pin {
+    /// This node leases the records.
+    Lease {
         /// When they are due to be republished.
         due: UnixTime,
     },
-    /// This node has republished the records. If a slot is no longer pinned, nothing changes, and
+    /// This node has republished the records. If a slot is no longer leased, nothing changes, and
     /// the verdict is [`Verdict::Unchanged`](crate::Verdict::Unchanged).
     Republished {
         /// When they are due next.
@@ -173,7 +173,7 @@ pub enum Origin {
     },
 }
 
-/// Selects pinned records that are due.
+/// Selects leased records that are due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Due {
     /// Only keys with this prefix.
@@ -215,7 +215,7 @@ pub enum Event<A> {
     /// A [`Command::Store`](crate::Command::Store) has ended.
     Stored(Finished<outcome::Stored<A>>),
     /// A [`Command::StoreMany`](crate::Command::StoreMany) or
-    /// [`Command::Renew`](crate::Command::Renew) has ended.
+    /// [`Command::ExtendTtl`](crate::Command::ExtendTtl) has ended.
     StoredMany(Finished<outcome::StoredMany<A>>),
     /// A [`Command::Bootstrap`](crate::Command::Bootstrap) has ended.
     Bootstrapped(Finished<outcome::Bootstrapped>),
@@ -226,8 +226,8 @@ pub enum Event<A> {
     /// A [`Command::QuerySpace`](crate::Command::QuerySpace) or
     /// [`Command::Forget`](crate::Command::Forget) has ended.
     Space(Finished<crate::protocol::message::Space>),
-    /// A [`Command::CountCopies`](crate::Command::CountCopies) has ended.
-    Counted(Finished<outcome::Copies>),
+    /// A [`Command::CountReplicas`](crate::Command::CountReplicas) has ended.
+    Counted(Finished<outcome::ReplicaCensus>),
     /// A [`Command::Synchronize`](crate::Command::Synchronize) has ended.
     Synchronized(Finished<outcome::Synchronized>),
     /// A peer has sent the fingerprint of its [shared set](crate::record::ReplicaClass::Shared). If
@@ -321,7 +321,7 @@ outcomes! {
     Pong: outcome::Pong<A>,
     Contacts: outcome::Contacts<A>,
     Space: crate::protocol::message::Space,
-    Counted: outcome::Copies,
+    Counted: outcome::ReplicaCensus,
     Synchronized: outcome::Synchronized
 }
 

@@ -60,12 +60,12 @@ pub struct Stats {
     pub proximity_swaps: u64,
     /// Removed contacts that were replaced to fill a gap in their bucket.
     pub gap_swaps: u64,
-    /// Own records that were republished one by one, as their closest nodes looked like a Sybil
+    /// Leased records that were republished one by one, as their closest nodes looked like a Sybil
     /// cluster.
     pub replications: u64,
-    /// Regions of the key space in which own records were republished.
+    /// Regions of the key space in which leased records were republished.
     pub regions_republished: u64,
-    /// Own records that were republished in these.
+    /// Leased records that were republished in these.
     pub records_republished: u64,
     /// Delay of the most overdue record in the last of these.
     pub republish_lag: Duration,
@@ -96,9 +96,9 @@ pub struct Refused {
     pub forged: u64,
     /// Expired.
     pub expired: u64,
-    /// A lifetime longer than the network allows, or a tombstone with a shorter one than the
+    /// A TTL longer than the network allows, or a tombstone with a shorter one than the
     /// longest.
-    pub bad_lifetime: u64,
+    pub bad_ttl: u64,
     /// Issued more than [`MAX_CLOCK_SKEW`](crate::record::MAX_CLOCK_SKEW) ahead of this node's
     /// clock.
     pub future: u64,
@@ -132,7 +132,7 @@ impl Refused {
             ("wrong_key", self.wrong_key),
             ("forged", self.forged),
             ("expired", self.expired),
-            ("bad_lifetime", self.bad_lifetime),
+            ("bad_ttl", self.bad_ttl),
             ("future", self.future),
             ("denied", self.denied),
             ("postponed", self.postponed),
@@ -159,7 +159,7 @@ impl Refused {
                 RecordError::WrongKey => &mut self.wrong_key,
                 RecordError::BadSignature | RecordError::Invalid(_) => &mut self.forged,
                 RecordError::Expired => &mut self.expired,
-                RecordError::BadLifetime => &mut self.bad_lifetime,
+                RecordError::BadTtl => &mut self.bad_ttl,
                 RecordError::FromTheFuture => &mut self.future,
                 RecordError::Denied => &mut self.denied,
                 RecordError::Postponed => &mut self.postponed,
@@ -188,7 +188,7 @@ mod tests {
             Verdict::Refused(RecordError::WrongKey),
             Verdict::Refused(RecordError::BadSignature),
             Verdict::Refused(RecordError::Expired),
-            Verdict::Refused(RecordError::BadLifetime),
+            Verdict::Refused(RecordError::BadTtl),
             Verdict::Refused(RecordError::FromTheFuture),
             Verdict::Refused(RecordError::Denied),
             Verdict::Refused(RecordError::Postponed),

@@ -76,7 +76,8 @@ impl UnixTime {
         self.0
     }
 
-    /// From microseconds since the epoch, such as a [version](crate::record::next_seq). Rounds down.
+    /// From microseconds since the epoch, such as a [version](crate::record::next_version_number).
+    /// Rounds down.
     #[must_use]
     pub const fn from_micros(micros: u64) -> Self {
         Self(micros / 1_000_000)

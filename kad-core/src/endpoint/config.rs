@@ -6,7 +6,7 @@ use core::ops::RangeInclusive;
 
 use super::packet;
 use crate::protocol::message::MAX_CLOSER;
-use crate::record::{MAX_RECORD_OVERHEAD, MIN_PINNED_LIFETIME, RecordTypes};
+use crate::record::{MAX_RECORD_OVERHEAD, MIN_REPUBLISH_TTL, RecordTypes};
 use crate::wire::{Codec, Scope};
 use crate::{
     Config as RawConfig, Duration, NetworkId, Parameters, RecordType, RecordTypeId, Rules,
@@ -17,7 +17,7 @@ use crate::{
 const FRAME_SIZES: RangeInclusive<usize> = 1024..=65_507;
 
 /// Most bytes of a frame around a single record. VALUES has the most: header 3, two counts 2, form
-/// 1, lifetime 9, length 5, next subkey 33, extensions 1.
+/// 1, TTL 9, length 5, next subkey 33, extensions 1.
 const RECORD_FRAMING: usize = 54;
 
 /// The longest duration of a setting, far from where times overflow.
@@ -38,13 +38,11 @@ impl Config {
     /// The default settings for the network with this name. The name is not a secret: any node can
     /// join.
     pub fn builder(network: &str) -> ConfigBuilder {
-        let Parameters {
-            k, max_lifetime, ..
-        } = Parameters::default();
+        let Parameters { k, max_ttl, .. } = Parameters::default();
         ConfigBuilder {
             network: network.into(),
             k,
-            max_lifetime,
+            max_ttl,
             max_frame: 1200,
             max_value: None,
             scope: Scope::Global,
@@ -76,14 +74,14 @@ impl Config {
 /// Builds a [`Config`].
 ///
 /// All nodes of a network need the same name, [`k`](Self::k), [`max_frame`](Self::max_frame),
-/// [`max_value`](Self::max_value) and [`max_lifetime`](Self::max_lifetime), or they ignore each
+/// [`max_value`](Self::max_value) and [`max_ttl`](Self::max_ttl), or they ignore each
 /// other's messages.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct ConfigBuilder {
     network: String,
     k: u16,
-    max_lifetime: Duration,
+    max_ttl: Duration,
     max_frame: usize,
     max_value: Option<usize>,
     scope: Scope,
@@ -121,12 +119,9 @@ impl ConfigBuilder {
         Self { k, ..self }
     }
 
-    /// The longest lifetime of a record: 10 s to 365 days. Default 7 days.
-    pub fn max_lifetime(self, max_lifetime: Duration) -> Self {
-        Self {
-            max_lifetime,
-            ..self
-        }
+    /// The maximum TTL of a record: 10 s to 365 days. Default 7 days.
+    pub fn max_ttl(self, max_ttl: Duration) -> Self {
+        Self { max_ttl, ..self }
     }
 
     /// The IP addresses that this node accepts from peers. Default [`Scope::Global`]; loopback and
@@ -179,7 +174,7 @@ impl ConfigBuilder {
     pub fn build(self) -> Result<Config, ConfigError> {
         let Self {
             k,
-            max_lifetime,
+            max_ttl,
             max_frame,
             ..
         } = self;
@@ -194,8 +189,8 @@ impl ConfigBuilder {
         if !(1..=MAX_CLOSER).contains(&k.into()) {
             return Err(ConfigError::K);
         }
-        if !(MIN_PINNED_LIFETIME..=YEAR).contains(&max_lifetime) {
-            return Err(ConfigError::MaxLifetime);
+        if !(MIN_REPUBLISH_TTL..=YEAR).contains(&max_ttl) {
+            return Err(ConfigError::MaxTtl);
         }
         if !(MIN_REPAIR_INTERVAL..=YEAR).contains(&self.repair_interval) {
             return Err(ConfigError::RepairInterval);
@@ -205,7 +200,7 @@ impl ConfigBuilder {
         }
         let parameters = Parameters {
             k,
-            max_lifetime,
+            max_ttl,
             max_value: max_value as u32,
         };
         let rules = Rules {
@@ -242,9 +237,9 @@ pub enum ConfigError {
     /// [`ConfigBuilder::k`] is out of range.
     #[error("k must be between 1 and {MAX_CLOSER}")]
     K,
-    /// [`ConfigBuilder::max_lifetime`] is out of range.
-    #[error("max_lifetime must be between 10 s and 365 days")]
-    MaxLifetime,
+    /// [`ConfigBuilder::max_ttl`] is out of range.
+    #[error("max_ttl must be between 10 s and 365 days")]
+    MaxTtl,
     /// [`ConfigBuilder::repair_interval`] is out of range.
     #[error("repair_interval must be between 1 min and 365 days")]
     RepairInterval,

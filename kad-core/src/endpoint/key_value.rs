@@ -12,7 +12,7 @@ pub(super) struct PairWrite {
     pub(super) key: Vec<u8>,
     /// `None` deletes the pair.
     pub(super) value: Option<Vec<u8>>,
-    /// `None` renews the pair.
+    /// `None` republishes the pair.
     pub(super) ttl: Option<Duration>,
 }
 
@@ -25,17 +25,10 @@ impl PairWrite {
         rules: &Rules,
         now: UnixTime,
     ) -> Result<(Put<A>, Command<A>), PutError> {
-        let lifetime = self.ttl.unwrap_or(rules.max_lifetime);
-        let version = next_key_value(
-            previous,
-            &self.key,
-            self.value.as_deref(),
-            lifetime,
-            rules,
-            now,
-        );
-        let record = Record::key_value(writer, &version, rules, now)?;
-        let options = PutOptions::default().pin(self.ttl.is_none());
+        let ttl = self.ttl.unwrap_or(rules.max_ttl);
+        let draft = next_key_value(previous, &self.key, self.value.as_deref(), ttl, rules, now);
+        let record = Record::key_value(writer, &draft, rules, now)?;
+        let options = PutOptions::default().republish(self.ttl.is_none());
         Put::start(record, options, writer, rules, now)
     }
 }

@@ -43,7 +43,7 @@ impl<A> Pages<A> {
     pub(super) fn new(request: Request, config: &Config, now: UnixTime) -> Self {
         let (read, window) = match request {
             Request::FindValue(query) => (Some(query), WINDOW),
-            // A receiver limits the offers for which it fetches values at once.
+            // A receiver limits the offers for which it fetches values concurrently.
             Request::Offer { .. } => (None, 1),
             _ => (None, WINDOW),
         };
@@ -288,12 +288,10 @@ mod tests {
     fn contacts_that_do_not_fit_beside_a_record_come_with_a_second_page() {
         let config = Config::builder("test").build().unwrap();
         let rules = config.rules();
-        let lifetime = Duration::from_secs(60);
-        let version =
-            crate::record::next_version(None, b"salt", Some(&[0; 800]), lifetime, rules, NOW);
-        let record =
-            Record::mutable(&Keypair::from_secret(&[1; 32]), &version, rules, NOW).unwrap();
-        let read = crate::query::task::record_query(record.key(), Kind::Mutable);
+        let ttl = Duration::from_secs(60);
+        let version = crate::record::next_version(None, b"salt", Some(&[0; 800]), ttl, rules, NOW);
+        let record = Record::signed(&Keypair::from_secret(&[1; 32]), &version, rules, NOW).unwrap();
+        let read = crate::query::task::record_query(record.key(), Kind::Signed);
         let closer = vec![Contact::new(crate::NodeId::default(), 1_u32); 20];
         let whole = Response::Values {
             is_partial: false,

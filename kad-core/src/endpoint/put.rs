@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use core::slice;
 
 use crate::query::outcome::{self, Votes};
-use crate::record::{MIN_PINNED_LIFETIME, Slot, is_renewable, precedence};
+use crate::record::{MIN_REPUBLISH_TTL, Slot, is_republishable, precedence};
 use crate::{
     Command, Contact, Keypair, Kind, QueryError, Read, Record, RecordError, Rules, UnixTime,
     Verdict,
@@ -20,38 +20,39 @@ use crate::{
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[must_use]
 pub struct PutOptions {
-    pin: bool,
+    republish: bool,
     expected: Option<u64>,
 }
 
 impl PutOptions {
-    /// Whether this node keeps a copy and republishes it, until the pin is
+    /// Whether this node keeps a replica and republishes it, until the lease is
     /// [ended](super::Endpoint::store_mut). The record must live for at least 10 s.
     ///
     /// Immutable values, records signed with the key of this node, and records whose
-    /// [type](crate::RecordType::renew) returns fresh values are renewed before they expire. A put
-    /// of another record fails with [`PutError::NotRenewable`]. A tombstone is always pinned, so that it replaces a
-    /// pinned version. A new version of a pinned record stays pinned, also without this option.
-    pub const fn pin(self, pin: bool) -> Self {
-        Self { pin, ..self }
+    /// [type](crate::RecordType::republish) returns fresh values are republished before they
+    /// expire. A put of another record fails with [`PutError::NotRepublishable`]. A tombstone is
+    /// always leased, so that it replaces a leased version. A new version of a leased record stays
+    /// leased, also without this option.
+    pub const fn republish(self, republish: bool) -> Self {
+        Self { republish, ..self }
     }
 
-    /// Compare-and-swap: writes a mutable record only if `seq` is its newest version; 0 if there is
-    /// no version.
+    /// Compare-and-swap: writes a signed record only if `version` is its newest version; 0 if there
+    /// is no version.
     ///
     /// The put succeeds if three quarters of the holders that answer store it, and no holder has a
     /// newer version afterwards. That detects concurrent writers that reach the same holders, but
     /// elects no winner: all writers may get [`PutError::Conflict`], and the value of such a writer
     /// may prevail. Repeating a successful put is a conflict too.
-    pub const fn expected(self, seq: u64) -> Self {
+    pub const fn expected(self, version: u64) -> Self {
         Self {
-            expected: Some(seq),
+            expected: Some(version),
             ..self
         }
     }
 }
 
-/// A successful put: more than half of the wanted replicas exist, and at least one is on a peer.
+/// A successful put: a majority of the replica set has the record, and at least one is on a peer.
 /// Without a peer every put fails, although this node may keep the record.
 ///
 /// A put wants k replicas, or a replica on each node that answers and has space if there are fewer
@@ -66,23 +67,23 @@ pub struct Stored<A> {
 }
 
 /// Why a put failed. After an error in [`Event::Put`](super::Event::Put), some nodes may have the
-/// record, and it may still spread. A record that was not pinned before is not renewed then.
+/// record, and it may still spread. A record that was not leased before is not republished then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PutError {
     /// The record breaks the rules of this network: for example, it is too large or has expired.
     #[error(transparent)]
     Record(#[from] RecordError),
-    /// A pinned record would expire before it is renewed.
-    #[error("a pinned record must live for at least {} s", MIN_PINNED_LIFETIME.as_secs())]
-    LifetimeTooShort,
-    /// This node could not renew the record, because another key has signed it, or its type returns
-    /// no fresh value.
-    #[error("this node cannot renew the record; put it without a pin")]
-    NotRenewable,
+    /// A leased record would expire before it is republished.
+    #[error("a republished record needs a TTL of at least {} s", MIN_REPUBLISH_TTL.as_secs())]
+    TtlTooShort,
+    /// This node could not republish the record, because another key has signed it, or its type
+    /// returns no fresh value.
+    #[error("this node cannot republish the record; put it without a lease")]
+    NotRepublishable,
     /// The record of a compare-and-swap cannot follow the expected version.
     #[error(
-        "compare-and-swap needs a mutable record with a later version than the expected version"
+        "compare-and-swap needs a signed record with a later version than the expected version"
     )]
     NotASuccessor,
     /// A lookup failed.
@@ -95,21 +96,21 @@ pub enum PutError {
         /// The version that holders report; 0 if they have no version.
         current: u64,
     },
-    /// An endpoint writes 14 versions of a record at once, and then one version a second. As the
+    /// An endpoint is limited to 1 write/s per key, with a burst of 14. As the
     /// error of an event, it means that holders have refused the version because of other writers.
-    #[error("the record is written too often; try again in a second")]
+    #[error("rate limit exceeded: 1 write/s per key")]
     RateLimited,
     /// This endpoint is still writing the same key-value pair.
     #[error("an earlier write of this key has not ended; wait for its event")]
     InProgress,
-    /// The store of this node has refused the pinned copy with this verdict.
-    #[error("the local store did not pin the record: {0:?}")]
-    NotPinned(Verdict),
+    /// The store of this node has refused the leased replica with this verdict.
+    #[error("the local store did not lease the record: {0:?}")]
+    NotLeased(Verdict),
     /// Too many nodes are full, failing or unreachable.
-    #[error("quorum not met: {copies} of {needed} acknowledgements")]
-    TooFewCopies {
+    #[error("quorum not met: {replicas} of {needed} acknowledgements")]
+    TooFewReplicas {
         /// The replicas that count.
-        copies: usize,
+        replicas: usize,
         /// The replicas that a success needs.
         needed: usize,
     },
@@ -141,14 +142,14 @@ impl<A> Put<A> {
     ) -> Result<(Self, Command<A>), PutError> {
         // The record may have been created with other rules.
         Record::verify(record.as_raw().clone(), rules, now)?;
-        if options.pin
+        if options.republish
             && record.end()
-                < record.issued().map_or(now, |issued| issued.min(now)) + MIN_PINNED_LIFETIME
+                < record.issued().map_or(now, |issued| issued.min(now)) + MIN_REPUBLISH_TTL
         {
-            return Err(PutError::LifetimeTooShort);
+            return Err(PutError::TtlTooShort);
         }
-        if options.pin && !is_renewable(&record, slice::from_ref(signer), rules, now) {
-            return Err(PutError::NotRenewable);
+        if options.republish && !is_republishable(&record, slice::from_ref(signer), rules, now) {
+            return Err(PutError::NotRepublishable);
         }
         let put = Self {
             record,
@@ -157,7 +158,11 @@ impl<A> Put<A> {
         };
         let command = match options.expected {
             None => put.write(),
-            Some(seq) if put.record.kind() == Kind::Mutable && put.record.seq() > seq => put.read(),
+            Some(version)
+                if put.record.kind() == Kind::Signed && put.record.version() > version =>
+            {
+                put.read()
+            }
             Some(_) => return Err(PutError::NotASuccessor),
         };
         Ok((put, command))
@@ -167,9 +172,9 @@ impl<A> Put<A> {
         self.record.slot()
     }
 
-    /// Whether the record is to be renewed.
-    pub(super) fn renews(&self) -> bool {
-        self.options.pin && !self.record.is_tombstone()
+    /// Whether the record is to be republished.
+    pub(super) fn republishes(&self) -> bool {
+        self.options.republish && !self.record.is_tombstone()
     }
 
     pub(super) fn on_read(
@@ -177,7 +182,7 @@ impl<A> Put<A> {
         result: Result<outcome::Found<A>, QueryError>,
     ) -> Result<Step<A>, PutError> {
         let newest = result?.records.pop();
-        let current = newest.as_ref().map_or(0, |newest| newest.seq());
+        let current = newest.as_ref().map_or(0, |newest| newest.version());
         let is_superseded = newest.is_some_and(|newest| precedence(&self.record, &newest).is_lt());
         match self.written.take() {
             None if self.options.expected == Some(current) => Ok(self.continue_with(Self::write)),
@@ -206,25 +211,25 @@ impl<A> Put<A> {
         if votes.is_rate_limited() {
             return Err(PutError::RateLimited);
         }
-        match outcome.pinned {
+        match outcome.leased {
             Some(Verdict::Stale { current } | Verdict::Conflict { current }) => {
                 return Err(PutError::Conflict { current });
             }
             Some(verdict) if !verdict.is_acknowledgement() => {
-                return Err(PutError::NotPinned(verdict));
+                return Err(PutError::NotLeased(verdict));
             }
             _ => {}
         }
-        let too_few = |copies, needed| match votes.reported_version {
+        let too_few = |replicas, needed| match votes.reported_version {
             Some(current) => PutError::Conflict { current },
-            None => PutError::TooFewCopies { copies, needed },
+            None => PutError::TooFewReplicas { replicas, needed },
         };
         // A node that is cut off wants only its own replica, which no peer can read.
         if outcome.holders.is_empty() {
             return Err(too_few(0, 1));
         }
         if !outcome.is_success() {
-            return Err(too_few(outcome.counted, outcome.wanted / 2 + 1));
+            return Err(too_few(outcome.counted, outcome.replication_factor / 2 + 1));
         }
         if self.options.expected.is_some() && votes.acknowledged < votes.swap_quorum() {
             return Err(too_few(votes.acknowledged, votes.swap_quorum()));
@@ -244,7 +249,7 @@ impl<A> Put<A> {
     const fn read(&self) -> Command<A> {
         Command::FindValue {
             key: self.record.key(),
-            kind: Kind::Mutable,
+            kind: Kind::Signed,
             read: Read::Quorum(usize::MAX),
         }
     }
@@ -253,7 +258,7 @@ impl<A> Put<A> {
         Command::Store {
             record: self.record.clone(),
             expected: self.options.expected,
-            pin: self.options.pin || self.record.is_tombstone(),
+            republish: self.options.republish || self.record.is_tombstone(),
             quorum: usize::MAX,
         }
     }

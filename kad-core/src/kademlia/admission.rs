@@ -15,7 +15,7 @@
 //!    too many versions of the record lately (`limits/write_limits.rs`);
 //! 3. the driver's writer thread: the disk has failed, or the deny list has changed meanwhile
 //!    (`kad-node/dht/src/storage/writer.rs`);
-//! 4. the store: the order of versions (`record/precedence.rs`), then space and shares
+//! 4. the store: the order of versions (`record/precedence.rs`), then space and quotas
 //!    (`kad-store/src/store/admission.rs`).
 //!
 //! If the queue of the writer thread is full, or the store fails or does not reply in time,
@@ -26,7 +26,7 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::store::{Deferred, PendingStore, Purpose};
-use crate::limits::shares::is_within_share;
+use crate::limits::quotas::is_within_quota;
 use crate::limits::source::Source;
 use crate::protocol::message::{
     MAX_OFFER_HOLDERS, MAX_RECORDS, Offered, Rejection, Request, Response, StoreEntry,
@@ -127,12 +127,12 @@ impl<A: Address> Kademlia<A> {
             return self.respond(reply_to, response);
         }
         let purpose = Purpose::Serve(from.clone(), reply_to, Deferred::Store(pending));
-        let share = if is_passed_on {
+        let quota = if is_passed_on {
             Source::passed_on_by(from)
         } else {
             source
         };
-        self.put_others(purpose, writes, share);
+        self.put_others(purpose, writes, quota);
     }
 
     /// Decides whether an entry of a STORE goes to the store. The entries that were `admitted`
@@ -189,7 +189,7 @@ impl<A: Address> Kademlia<A> {
     ///   of fewer nodes refuses nothing, and neither does a node without samples of the size. A
     ///   writer that defends a key against Sybil nodes (`routing/density/sybil_defence.rs`) is
     ///   refused only if its own estimate is an eighth of `size`.
-    /// - This node knows k live contacts that are closer, in an open network in k address groups.
+    /// - This node knows k live contacts that are closer, in an open network in k subnets.
     ///   So a network that has shrunk keeps its holders.
     fn is_far_from(&mut self, key: Key, size: NetworkSize) -> bool {
         let own = self.local_id().distance(key);
@@ -220,7 +220,7 @@ impl<A: Address> Kademlia<A> {
     ) -> Response<A> {
         for ((index, slot), verdict) in pending.admitted.into_iter().zip(reply.verdicts()) {
             pending.verdicts[index] = verdict;
-            // Immutable values have one version, and any number of peers may extend their lifetime.
+            // Immutable values have one version, and any number of peers may extend their TTL.
             if verdict == Verdict::Stored && slot.kind != Kind::Immutable {
                 self.write_limits
                     .record(slot, Source::of(from), self.now.monotonic);
@@ -232,7 +232,7 @@ impl<A: Address> Kademlia<A> {
     /// Starts the query that stores the offered values (`replication/offer.rs`).
     pub(super) fn on_offer(&mut self, from: Contact<A>, reply_to: ReplyId, entries: Vec<Offered>) {
         if !self.may_start_offer(&from) {
-            return self.renew_offered(from, reply_to, &entries);
+            return self.extend_offered(from, reply_to, &entries);
         }
         let size = self.density().lower_bound();
         let mut values = Vec::with_capacity(entries.len());
@@ -259,8 +259,8 @@ impl<A: Address> Kademlia<A> {
 
     /// Answers an OFFER without fetching: values that this node lacks are wanted. After a rejection
     /// the publisher would choose a node that is not one of the closest, and a publisher that only
-    /// renews has no bytes to send.
-    fn renew_offered(&mut self, from: Contact<A>, reply_to: ReplyId, entries: &[Offered]) {
+    /// republishes has no bytes to send.
+    fn extend_offered(&mut self, from: Contact<A>, reply_to: ReplyId, entries: &[Offered]) {
         let size = self.density().lower_bound();
         let mut pending = PendingStore {
             verdicts: vec![Verdict::Failed; entries.len()],
@@ -280,7 +280,7 @@ impl<A: Address> Kademlia<A> {
         }
         let source = Source::of(&from);
         let purpose = Purpose::Serve(from, reply_to, Deferred::Store(pending));
-        self.ask_store(purpose, StoreOp::Renew { values, source });
+        self.ask_store(purpose, StoreOp::ExtendTtl { values, source });
     }
 
     fn may_start_offer(&self, from: &Contact<A>) -> bool {
@@ -291,7 +291,7 @@ impl<A: Address> Kademlia<A> {
             })
         };
         senders().filter(|sender| sender.id == from.id).count() < MAX_OFFERS_PER_PEER
-            && is_within_share(senders().map(Source::of), Source::of(from), MAX_OFFERS)
+            && is_within_quota(senders().map(Source::of), Source::of(from), MAX_OFFERS)
     }
 
     /// Answers an OFFER with the verdicts known by now.

@@ -1,13 +1,13 @@
 //! Estimates from the clocks of peers how wrong the wall clock of this node is.
 //!
 //! Every PONG has the wall clock of its sender. Its difference to the *monotonic* clock of this
-//! node is stored, so that a change of this node's wall clock has its full effect at once. If the
-//! wall clock jumps ahead, the machine may have slept while its monotonic clock stood still: then
-//! all differences are dropped, and some contacts are pinged again.
+//! node is stored, so that a change of this node's wall clock has its full effect immediately. If
+//! the wall clock jumps ahead, the machine may have slept while its monotonic clock stood still:
+//! then all differences are dropped, and some contacts are pinged again.
 //!
 //! The offset is the median over the 32 contacts of the table that answered a PING last: it is
 //! between two honest ones while fewer than half of these lie. Peers that are pinged more often,
-//! because they are new or idle, are overrepresented. Each address group (IPv4 /24, IPv6 /48)
+//! because they are new or idle, are overrepresented. Each subnet (IPv4 /24, IPv6 /48)
 //! counts once, with its latest reading.
 //!
 //! The offset is reported and can only delay the removal of records: they are removed once they
@@ -45,8 +45,8 @@ const JUMP_THRESHOLD: i64 = WARNING_OFFSET.cast_signed();
 /// or with a wrong time server, it may be years ahead until it is set.
 const DISTRUST_PERIOD: Duration = Duration::from_secs(3600);
 
-/// Contacts that are pinged at once after all clocks were dropped. The network of a machine that
-/// has just resumed may still be down, and contacts that fail twice leave the table.
+/// Contacts that are pinged concurrently after all clocks were dropped. The network of a machine
+/// that has just resumed may still be down, and contacts that fail twice leave the table.
 const PINGS_AT_ONCE: usize = 8;
 
 /// The clock of one contact, in 24 bytes.
@@ -54,7 +54,7 @@ const PINGS_AT_ONCE: usize = 8;
 struct Reading {
     /// The first 64 bits of its id.
     peer: u64,
-    /// Its address group; zero if it has none.
+    /// Its subnet; zero if it has none.
     subnet: u64,
     /// Its wall clock minus the monotonic clock of this node, in milliseconds.
     skew: i64,
@@ -141,7 +141,7 @@ impl Clocks {
     ///
     /// Also `None` in the [`DISTRUST_PERIOD`], unless the clocks of the contacts agree: a machine that
     /// runs for half an hour each night has to free space too. After a jump, only the agreement of
-    /// one's own machines counts, as the first contacts of a large network may share a wrong time
+    /// a cluster counts, as the first contacts of a large network may share a wrong time
     /// server.
     pub(crate) fn earliest(
         &self,
@@ -151,7 +151,7 @@ impl Clocks {
     ) -> Option<UnixTime> {
         let median = self.median(now);
         let is_confirmed = median.is_some_and(|offset| offset.unsigned_abs() <= WARNING_OFFSET)
-            && (!self.has_jumped || kind == NetworkKind::Own);
+            && (!self.has_jumped || kind == NetworkKind::Cluster);
         if now.monotonic < self.trusted_from && !is_confirmed {
             return None;
         }
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_clock_jump_deletion_waits_an_hour_unless_own_machines_agree() {
+    fn after_a_clock_jump_deletion_waits_an_hour_unless_the_cluster_agrees() {
         let mut clocks = read([0; 7]);
         clocks.on_input(now(5_000, 0), now(5_000, 300_000_000));
         // The contacts share its time server.
@@ -327,7 +327,7 @@ mod tests {
         let at = |secs, kind| clocks.earliest(now(secs, 300_000_000), 3, kind);
         assert_eq!(at(8_599, NetworkKind::Open), None);
         assert!(at(8_600, NetworkKind::Open).is_some());
-        assert!(at(5_002, NetworkKind::Own).is_some());
+        assert!(at(5_002, NetworkKind::Cluster).is_some());
     }
 
     #[test]
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn each_contact_and_each_address_group_counts_once() {
+    fn each_contact_and_each_subnet_counts_once() {
         let mut clocks = read([0; 5]);
         for lie in 0..100 {
             let at = now(lie, 0).monotonic;

@@ -108,8 +108,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A peer could not be reached. The second attempt follows at once, so that dead contacts do
-    /// not wait for the next lookup that passes.
+    /// A peer could not be reached. The second attempt follows immediately, so that dead contacts
+    /// do not wait for the next lookup that passes.
     pub(super) fn peer_failed(&mut self, contact: &Contact<A>, referrers: Referrers) {
         let until = if self.now.monotonic < self.recovered_at {
             self.recovered_at

@@ -1,46 +1,46 @@
 //! Limits for dialling contacts at addresses that other peers have named.
 //!
 //! A response can name made-up ids at the address of a victim, or at that of a node that is to be
-//! hidden. So the limits count for each *referrer*, the address group of a peer that named a
+//! hidden. So the limits count for each *referrer*, the subnet of a peer that named a
 //! contact: few of its contacts at one host are dialled at a time, and none for a while after
 //! several that did not answer there or had another id. Contacts that other peers name at the same
 //! host are dialled nevertheless.
 //!
-//! In addition, few contacts of one address group are dialled at a time, whichever peers named
+//! In addition, few contacts of one subnet are dialled at a time, whichever peers named
 //! them; further ones wait. Contacts of the routing table have proven their address and are not
 //! limited. If an address has several hosts, for example of both families, each counts. Addresses
-//! outside of global scope have no groups and no limits.
+//! outside of global scope have no subnets and no limits.
 
 use core::num::NonZeroU64;
 
 use super::Kademlia;
 use crate::lookup::Referrers;
-use crate::routing::contact::AddressGroups;
+use crate::routing::contact::Subnets;
 use crate::{Address, Contact};
 
 /// Contacts of one host that are dialled at a time for one referrer: people run a few nodes on one
 /// machine.
 const MAX_DIALS_PER_HOST: usize = 4;
-/// Contacts of one address group (IPv4 /24, IPv6 /48) that are dialled at a time.
+/// Contacts of one subnet (IPv4 /24, IPv6 /48) that are dialled at a time.
 const MAX_DIALS_PER_SUBNET: usize = 16;
 /// Failed contacts of one host, within
 /// [`Tuning::failed_peer_timeout`](crate::driver::Tuning::failed_peer_timeout), after which it is
 /// not dialled for one referrer.
 const MAX_FAILURES_PER_HOST: usize = 5;
-/// Failed contacts of one address group, within the same time, after which the group is not dialled
+/// Failed contacts of one subnet, within the same time, after which the subnet is not dialled
 /// for one referrer.
 const MAX_FAILURES_PER_SUBNET: usize = 20;
 
-/// One of the groups of an address.
-type Group = fn(&AddressGroups) -> u64;
-const HOST: Group = |groups| groups.host;
-const SUBNET: Group = |groups| groups.narrow;
+/// One of the subnets of an address.
+type Prefix = fn(&Subnets) -> u64;
+const HOST: Prefix = |subnets| subnets.host;
+const SUBNET: Prefix = |subnets| subnets.narrow;
 
 /// Whether a contact may be dialled, from the best to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Dial {
     Now,
-    /// When others of the same host or address group have answered or failed.
+    /// When others of the same host or subnet have answered or failed.
     Later,
     /// Not at this address, unless further peers name it.
     Never,
@@ -53,11 +53,11 @@ impl<A: Address> Kademlia<A> {
         if self.is_in_table(contact) {
             return Dial::Now;
         }
-        let hosts = contact.address.all_groups();
+        let hosts = contact.address.all_subnets();
         let for_referrer = |referrer| {
             let hosts = hosts.iter().flatten();
             hosts
-                .map(|groups| self.may_dial_host(groups, referrer))
+                .map(|subnets| self.may_dial_host(subnets, referrer))
                 .max()
         };
         referrers
@@ -69,27 +69,27 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Whether one host may be dialled for one referrer; the referrer `None` is this node itself.
-    fn may_dial_host(&self, groups: &AddressGroups, referrer: Option<NonZeroU64>) -> Dial {
-        let is_at = |address: &A, group: Group| {
-            let mut others = address.all_groups().into_iter().flatten();
-            others.any(|other| group(&other) == group(groups))
+    fn may_dial_host(&self, subnets: &Subnets, referrer: Option<NonZeroU64>) -> Dial {
+        let is_at = |address: &A, subnet: Prefix| {
+            let mut others = address.all_subnets().into_iter().flatten();
+            others.any(|other| subnet(&other) == subnet(subnets))
         };
         let is_referred = |referrers: Referrers| {
             referrer.map_or(referrers.is_empty(), |referrer| {
                 referrers.includes(referrer)
             })
         };
-        let failures = |group| {
+        let failures = |subnet| {
             let down = self.liveness.down(self.now.monotonic);
             down.filter(|&(address, referrers)| {
-                referrer.is_some() && is_referred(referrers) && is_at(address, group)
+                referrer.is_some() && is_referred(referrers) && is_at(address, subnet)
             })
             .count()
         };
-        let dials = |group, of_any_referrer: bool| {
+        let dials = |subnet, of_any_referrer: bool| {
             let dials = self.requests.values().filter(|request| {
                 (of_any_referrer || is_referred(request.referrers))
-                    && is_at(&request.contact.address, group)
+                    && is_at(&request.contact.address, subnet)
                     && !self.is_in_table(&request.contact)
             });
             dials.count()
@@ -244,12 +244,12 @@ mod tests {
     struct Both(SocketAddr, SocketAddr);
 
     impl Address for Both {
-        fn groups(&self) -> Option<AddressGroups> {
-            self.0.groups()
+        fn subnets(&self) -> Option<Subnets> {
+            self.0.subnets()
         }
 
-        fn all_groups(&self) -> [Option<AddressGroups>; crate::routing::contact::MAX_HOSTS] {
-            [self.0.groups(), self.1.groups(), None, None]
+        fn all_subnets(&self) -> [Option<Subnets>; crate::routing::contact::MAX_HOSTS] {
+            [self.0.subnets(), self.1.subnets(), None, None]
         }
     }
 
@@ -372,8 +372,8 @@ mod tests {
         assert_eq!(asked.len(), 20);
     }
 
-    /// Two lookups at once, of 20 nodes on one public host of which the first four that are asked
-    /// answer after `late`.
+    /// Two concurrent lookups, of 20 nodes on one public host of which the first four that are
+    /// asked answer after `late`.
     fn two_lookups_find_all_of_one_host(late: Duration) {
         let there = |n: u16| contact(n.into(), (VICTIM, 2000 + n));
         let there: Vec<_> = (1..=20).map(there).collect();
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn two_lookups_at_once_find_all_nodes_of_one_public_host() {
+    fn two_concurrent_lookups_find_all_nodes_of_one_public_host() {
         two_lookups_find_all_of_one_host(Duration::from_millis(20));
     }
 

@@ -28,7 +28,7 @@ impl<A: Address> Kademlia<A> {
     /// A lookup of the k nodes closest to a key by distance alone.
     pub(super) fn node_lookup(&mut self, target: Key, parallelism: usize) -> Lookup<A> {
         let config = LookupConfig {
-            order: NetworkKind::Own,
+            order: NetworkKind::Cluster,
             ..self.lookup_config(self.config.k, parallelism)
         };
         self.lookup_with(target, config, Vec::new())
@@ -66,7 +66,7 @@ impl<A: Address> Kademlia<A> {
     /// A lookup of this node's id.
     pub(super) fn own_lookup(&mut self, parallelism: usize, seeds: Vec<Contact<A>>) -> Lookup<A> {
         let config = LookupConfig {
-            order: NetworkKind::Own,
+            order: NetworkKind::Cluster,
             ..self.lookup_config(self.config.k, parallelism)
         };
         let seeds = seeds.into_iter().map(Seed::from).collect();

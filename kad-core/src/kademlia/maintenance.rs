@@ -93,8 +93,8 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Fills or refreshes the next bucket by a lookup of a random key. A lookup of this node's id
-    /// refreshes all sparse buckets at once, unless that is the whole table: then a random key does
-    /// so as well, and is a sample of the network size.
+    /// refreshes all sparse buckets concurrently, unless that is the whole table: then a random key
+    /// does so as well, and is a sample of the network size.
     fn refresh_next(&mut self) {
         let k = self.config.k;
         if self.maintenance.poll_filled(&self.table, k) {
@@ -128,7 +128,7 @@ impl<A: Address> Kademlia<A> {
         self.pause_after(query);
     }
 
-    /// Only the next lookup waits: a repair follows at once if no bucket is left to fill.
+    /// Only the next lookup waits: a repair follows immediately if no bucket is left to fill.
     fn pause_after(&mut self, query: &Query<A>) {
         self.maintenance.pause(
             &self.config,

@@ -96,7 +96,7 @@ impl<A: Address> Kademlia<A> {
             Command::Store {
                 record,
                 expected,
-                pin,
+                republish,
                 quorum,
             } => {
                 let lookup =
@@ -105,26 +105,26 @@ impl<A: Address> Kademlia<A> {
                 let task = StoreTask::new(
                     record,
                     expected,
-                    StoreReason::Publish { pin },
+                    StoreReason::Publish { republish },
                     &policy,
                     quorum,
                 );
                 (Task::Store(task), Some(lookup))
             }
-            Command::StoreMany { records, pin } => {
-                self.bulk_write(records.into_iter().map(Payload::Record), pin)
+            Command::StoreMany { records, republish } => {
+                self.bulk_write(records.into_iter().map(Payload::Record), republish)
             }
-            Command::Renew {
+            Command::ExtendTtl {
                 keys,
                 replicas,
                 expiry,
             } => {
-                let renewal = |key| Payload::Renewal {
+                let extension = |key| Payload::Extension {
                     key,
                     replicas,
                     expiry,
                 };
-                self.bulk_write(keys.into_iter().map(renewal), false)
+                self.bulk_write(keys.into_iter().map(extension), false)
             }
             Command::Bootstrap { mut contacts } => {
                 contacts.truncate(MAX_SEEDS);
@@ -147,8 +147,10 @@ impl<A: Address> Kademlia<A> {
             }
             Command::QuerySpace { contact } => (self.single(contact, Request::Space), None),
             Command::Forget { contact, id } => (self.single(contact, Request::Forget { id }), None),
-            Command::CountCopies { pins_only: true } => (self.census(CensusGoal::CountPins), None),
-            Command::CountCopies { pins_only: false } => (self.census(CensusGoal::Count), None),
+            Command::CountReplicas { leased_only: true } => {
+                (self.census(CensusGoal::CountLeases), None)
+            }
+            Command::CountReplicas { leased_only: false } => (self.census(CensusGoal::Count), None),
             Command::Synchronize { contact } => (
                 Task::AntiEntropy(AntiEntropy::of_shared_set(self.local_id(), contact)),
                 None,
@@ -164,13 +166,13 @@ impl<A: Address> Kademlia<A> {
     fn bulk_write(
         &mut self,
         payloads: impl Iterator<Item = Payload>,
-        pin: bool,
+        republish: bool,
     ) -> (Task<A>, Option<Lookup<A>>) {
         let mut payloads = payloads.take(MAX_BULK).peekable();
         let policy = self.policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
         let (region, lookup) =
             self.bulk_lookup(payloads.peek().map_or_else(Key::default, Payload::key));
-        let task = Publish::for_application(region, payloads, pin, policy);
+        let task = Publish::for_application(region, payloads, republish, policy);
         (Task::Publish(task), Some(lookup))
     }
 
@@ -188,8 +190,8 @@ impl<A: Address> Kademlia<A> {
                 config.parallelism_near = 1;
                 config.choices = LARGE_READ_CHOICES;
             }
-            // A value from several holders at once wastes bandwidth, but one more request finds a
-            // fast holder.
+            // A value from several holders concurrently wastes bandwidth, but one more request
+            // finds a fast holder.
             _ => config.parallelism_near = self.config.alpha + 1,
         }
         let defence = SybilDefence::new(key, self.config.k, self.density().for_sybil_defence());
@@ -225,7 +227,7 @@ impl<A: Address> Kademlia<A> {
             match query.next() {
                 QueryAction::Ask(contact, request) => self.ask_peer(handle, contact, request),
                 QueryAction::Store(op) => self.ask_store(Purpose::Query(handle), op),
-                QueryAction::PutOwn {
+                QueryAction::PutLeased {
                     entries,
                     when,
                     is_first,
@@ -235,7 +237,7 @@ impl<A: Address> Kademlia<A> {
                         .filter_map(|entry| entry.record.as_ref().ok());
                     let due = self.schedule_republish(when, records.map(|record| record.end()));
                     let origin = if is_first {
-                        Origin::Pin { due }
+                        Origin::Lease { due }
                     } else {
                         Origin::Republished { due }
                     };
@@ -488,12 +490,12 @@ fn too_many<A>(query: QueryId, command: &Command<A>) -> Event<A> {
         Command::Locate { .. } => Event::Located(refused(query)),
         Command::FindValue { .. } => Event::Found(refused(query)),
         Command::Store { .. } => Event::Stored(refused(query)),
-        Command::StoreMany { .. } | Command::Renew { .. } => Event::StoredMany(refused(query)),
+        Command::StoreMany { .. } | Command::ExtendTtl { .. } => Event::StoredMany(refused(query)),
         Command::Bootstrap { .. } => Event::Bootstrapped(refused(query)),
         Command::Ping { .. } => Event::Pong(refused(query)),
         Command::QueryPeer { .. } => Event::Contacts(refused(query)),
         Command::QuerySpace { .. } | Command::Forget { .. } => Event::Space(refused(query)),
-        Command::CountCopies { .. } => Event::Counted(refused(query)),
+        Command::CountReplicas { .. } => Event::Counted(refused(query)),
         Command::Synchronize { .. } => Event::Synchronized(refused(query)),
     }
 }

@@ -3,13 +3,13 @@
 //! (`replication/census.rs`).
 //!
 //! A repair starts when the node has joined and filled its buckets, once in each repair interval,
-//! and on request. In a small network of one's own machines it also starts when a node arrives or
+//! and on request. In a small cluster it also starts when a node arrives or
 //! departs. A repair that was interrupted continues, after pauses that grow.
 
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::query::outcome::{Copies, Repaired};
+use crate::query::outcome::{Repaired, ReplicaCensus};
 use crate::query::{Query, Task};
 use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner, holders};
 use crate::{Address, Duration, Event, Stats};
@@ -104,13 +104,13 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn repair_after_arrival(&mut self) {
-        if self.is_small_own_network() {
+        if self.is_small_cluster() {
             self.repair_after(ARRIVAL_DELAY);
         }
     }
 
     pub(super) fn repair_after_departure(&mut self) {
-        if self.is_small_own_network() {
+        if self.is_small_cluster() {
             self.repair_after(self.config.repair_interval / DEPARTURE_DIVISOR);
         }
     }
@@ -133,7 +133,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Whether any contact may hold records of this node. In a larger network, contacts change all
     /// the time.
-    fn is_small_own_network(&self) -> bool {
+    fn is_small_cluster(&self) -> bool {
         self.config.network_kind.is_trusted() && self.table.len() < holders::reach(self.config.k)
     }
 
@@ -183,26 +183,26 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn on_census(&mut self, task: &Census<A>) {
-        let copies = task.copies();
+        let census = task.replicas();
         match task.goal() {
             CensusGoal::Restore => {
-                self.stats.records_pushed += copies.sent;
-                self.end_repair(Some(copies), task.is_complete());
+                self.stats.records_pushed += census.sent;
+                self.end_repair(Some(census), task.is_complete());
             }
-            CensusGoal::CountPins if copies.under_replicated > 0 => {
+            CensusGoal::CountLeases if census.under_replicated > 0 => {
                 self.replication.request_census();
                 self.repair_after(Duration::ZERO);
             }
-            CensusGoal::Count | CensusGoal::CountPins => {}
+            CensusGoal::Count | CensusGoal::CountLeases => {}
         }
     }
 
-    fn end_repair(&mut self, copies: Option<Copies>, has_counted_all: bool) {
+    fn end_repair(&mut self, census: Option<ReplicaCensus>, has_counted_all: bool) {
         let is_complete = self.replication.has_fetched_all && has_counted_all;
         self.emit(Event::Repaired(Repaired {
             number: self.stats.repairs,
             is_complete,
-            copies,
+            census,
         }));
         if is_complete {
             self.replication.continuation_delay = Duration::ZERO;
@@ -257,7 +257,7 @@ impl<A: Address> Kademlia<A> {
                     stats.records_pulled += task.transferred();
                     stats.left_to_fetch = task.left_to_fetch();
                 }
-                Task::Census(task) => stats.records_pushed += task.copies().sent,
+                Task::Census(task) => stats.records_pushed += task.replicas().sent,
                 _ => {}
             }
         }

@@ -1,4 +1,4 @@
-//! Starts the queries that keep own records at their holders. `src/replication.rs` has the
+//! Starts the queries that keep leased records at their holders. `src/replication.rs` has the
 //! overview.
 
 use alloc::vec::Vec;
@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use super::store::Purpose;
 use crate::driver::config::MAX_REPUBLISHED_REGIONS;
-use crate::driver::input::{DueRecord, Pinned};
+use crate::driver::input::{DueRecord, Leased};
 use crate::driver::output::Due;
 use crate::limits::source::Source;
 use crate::lookup::Lookup;
@@ -17,15 +17,15 @@ use crate::record::Slot;
 use crate::replication::summary::Prefix;
 use crate::replication::{
     MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish,
-    URGENT_LIFETIME, holders, max_due_time,
+    URGENT_TTL, holders, max_due_time,
 };
 use crate::routing::density::SybilDefence;
 use crate::{Address, Duration, Event, Key, Read, Record, StoreOp, UnixTime};
 
-/// Expired records removed at once; if there are more, the next batch follows at once.
+/// Expired records removed at a time; if there are more, the next batch follows immediately.
 const EXPIRE_BATCH: usize = 256;
 
-/// Due records read at once.
+/// Due records read at a time.
 const DUE_BATCH: usize = MAX_RECORDS;
 
 /// Bits that the target of the lookup of a region shares with the key, beyond those of the region:
@@ -33,7 +33,7 @@ const DUE_BATCH: usize = MAX_RECORDS;
 const EXTRA_PREFIX_BITS: u8 = 4;
 
 /// Records of a region are republished early if they are due within a quarter of the interval, or
-/// of the remaining lifetime of the record that is due. So records that were published one by one
+/// of the remaining TTL of the record that is due. So records that were published one by one
 /// come together.
 const EARLY_DIVISOR: u32 = 4;
 
@@ -49,8 +49,8 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Reads further due records, if there may be any and this node can republish them. Without
-    /// progress, records that are still due wait for the next scan, or they would be sent again at
-    /// once.
+    /// progress, records that are still due wait for the next scan, or they would be sent again
+    /// immediately.
     pub(super) fn continue_scan(&mut self, has_progress: bool) {
         self.replication.more_due &= has_progress;
         if !self.replication.more_due
@@ -90,7 +90,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Republishes the region of a due record, unless that is under way. The last of the
     /// [`MAX_REPUBLISHED_REGIONS`] queries is reserved for records that expire soon.
-    fn republish(&mut self, record: Pinned) {
+    fn republish(&mut self, record: Leased) {
         let key = record.key();
         let now = self.now.unix;
         let capacity = self.republish_capacity();
@@ -103,19 +103,19 @@ impl<A: Address> Kademlia<A> {
         if capacity == 1
             || tasks().any(|task| matches!(task, Task::Publish(task) if task.republishes(key)))
         {
-            if let Pinned::Record(record) = record
-                && record.end() <= now + URGENT_LIFETIME
+            if let Leased::Record(record) = record
+                && record.end() <= now + URGENT_TTL
             {
                 self.republish_single(record);
             }
             return;
         }
         let (region, target) = self.region_and_target(key);
-        let lifetime = Duration::from_secs(record.expiry().secs_since(now));
+        let ttl = Duration::from_secs(record.expiry().secs_since(now));
         let due = Due {
             within: region,
             after: None,
-            due_by: now + self.config.republish_interval.min(lifetime) / EARLY_DIVISOR,
+            due_by: now + self.config.republish_interval.min(ttl) / EARLY_DIVISOR,
             or_due_from: max_due_time(&self.config, now),
             limit: MAX_RECORDS,
         };
@@ -155,7 +155,7 @@ impl<A: Address> Kademlia<A> {
         self.continue_scan(done.records > 0 || !done.unplaced.is_empty());
     }
 
-    /// Reads an own record of which another node has published a newer version. The read repair
+    /// Reads a leased record of which another node has published a newer version. The read repair
     /// stores that version here. Otherwise the old version would return once the newer one has
     /// expired.
     fn refetch(&mut self, Slot { key, kind, .. }: Slot) {
@@ -166,7 +166,7 @@ impl<A: Address> Kademlia<A> {
         self.start(None, Task::FindValue(task), Some(lookup));
     }
 
-    /// Returns when own records are due next, and makes sure that a scan finds them in time.
+    /// Returns when leased records are due next, and makes sure that a scan finds them in time.
     pub(super) fn schedule_republish(
         &mut self,
         when: NextRepublish,

@@ -206,7 +206,7 @@ impl<A: Address> Kademlia<A> {
             && self.table.get(from.id).is_some()
         {
             // The peer read its clock half a round trip ago.
-            let subnet = from.address.groups().map(|groups| groups.narrow);
+            let subnet = from.address.subnets().map(|subnets| subnets.narrow);
             self.clocks.read(from.id, subnet, unix, now.before(rtt / 2));
         }
         if let Response::Nodes { closer, .. } = &response

@@ -76,7 +76,7 @@ impl<A: Address> Kademlia<A> {
                 );
             }
             Request::FindNode { target, .. } => {
-                let query = record_query(target, Kind::Mutable);
+                let query = record_query(target, Kind::Signed);
                 (Deferred::FindNode(target), StoreOp::get(query))
             }
             Request::FindValue(query)

@@ -13,7 +13,7 @@ use crate::{
     Address, Contact, Instant, Key, Output, ReplyId, StoreId, StoreOp, StoreReply, Verdict,
 };
 
-/// Operations that fail at once for lack of a reply; further ones fail a minute later.
+/// Operations that fail immediately for lack of a reply; further ones fail a minute later.
 const MAX_LOST_OPERATIONS: usize = 256;
 
 /// An operation that the store has not answered yet.
@@ -72,7 +72,7 @@ impl<A: Address> Kademlia<A> {
         self.out.push(Output::Store { id, op });
     }
 
-    /// Writes records without pinning them. They count towards the share of `source`.
+    /// Writes records without leasing them. They count towards the quota of `source`.
     pub(super) fn put_others(
         &mut self,
         purpose: Purpose<A>,

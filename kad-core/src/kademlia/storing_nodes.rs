@@ -47,7 +47,7 @@ impl<A: Address> Kademlia<A> {
 
     /// The [`storing_nodes`](Self::storing_nodes) that do not answer now. Empty while k storing
     /// nodes answer, because no record then lacks a replica for want of a node, and
-    /// unless the network is of one's [own machines](NetworkKind::Own).
+    /// unless the network is a [cluster](NetworkKind::Cluster).
     pub fn unreachable_nodes(&self) -> impl Iterator<Item = &StoringNode<A>> {
         let matters = self.count_present() < self.config.k.min(self.count_storing_nodes());
         self.absent_nodes().filter(move |_| matters)
@@ -114,7 +114,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Whether this node counts from its own list, and absent nodes count.
     fn may_have_unmet_nodes(&self) -> bool {
-        self.config.network_kind == NetworkKind::Own && !self.relies_on_peers()
+        self.config.network_kind == NetworkKind::Cluster && !self.relies_on_peers()
     }
 
     /// The greatest number of storing nodes that an answering peer has reported.
@@ -230,7 +230,7 @@ impl<A: Address> Kademlia<A> {
         };
         let matters = match self.config.network_kind {
             NetworkKind::Private => self.count_present() < self.config.k,
-            NetworkKind::Own | NetworkKind::Open => self.unreachable_nodes().next().is_some(),
+            NetworkKind::Cluster | NetworkKind::Open => self.unreachable_nodes().next().is_some(),
         };
         let late = self.absent_nodes().filter(|node| matters && is_late(node));
         late.map(|node| node.contact.clone().into()).collect()

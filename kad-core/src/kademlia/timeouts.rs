@@ -83,7 +83,7 @@ impl<A: Address> Kademlia<A> {
                 .on_transfer_progress(peer, Direction::FromPeer, now);
         }
         if was_unresponsive && !sent && before != RequestState::Sending {
-            // Another peer is asked at once, as if the request had not been queued.
+            // Another peer is asked immediately, as if the request had not been queued.
             self.hedge(handle);
         }
     }

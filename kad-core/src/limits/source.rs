@@ -2,17 +2,17 @@
 
 use core::net::IpAddr;
 
-use crate::routing::contact::AddressGroups;
+use crate::routing::contact::Subnets;
 use crate::{Address, Contact, NodeId};
 
-/// Marks a sender without wider groups: that of a node id or of a private address.
+/// Marks a sender without wider subnets: that of a node id or of a private address.
 const UNGROUPED: u64 = 1 << 63;
 
-/// Distinguishes the records that an address group passes on from those that it writes.
+/// Distinguishes the records that a subnet passes on from those that it writes.
 const PASSED_ON: u64 = 1 << 60;
 
-/// The sender of a record, as a number that all nodes of one address group share. A store limits
-/// the share of each. Two senders may have the same number by chance.
+/// The sender of a record, as a number that all nodes of one subnet share. A store limits
+/// the quota of each. Two senders may have the same number by chance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Source(u64);
 
@@ -33,17 +33,17 @@ impl Source {
     }
 
     /// A peer as a sender: the /24 or /48 of its address
-    /// ([`AddressGroups::narrow`](crate::routing::AddressGroups)), as ids cost nothing. Where
-    /// addresses have no groups, as on loopback and in private networks, each peer has its own.
+    /// ([`Subnets::narrow`](crate::routing::Subnets)), as ids cost nothing. Where
+    /// addresses have no subnets, as on loopback and in private networks, each peer has its own.
     #[must_use]
     pub fn of<A: Address>(peer: &Contact<A>) -> Self {
-        match peer.address.groups() {
-            Some(groups) => Self(groups.narrow),
+        match peer.address.subnets() {
+            Some(subnets) => Self(subnets.narrow),
             None => Self::of_id(peer.id),
         }
     }
 
-    /// A peer whose address has no groups, as a sender.
+    /// A peer whose address has no subnets, as a sender.
     #[must_use]
     pub const fn of_id(peer: NodeId) -> Self {
         let [a, b, c, d] = peer.to_key().to_limbs();
@@ -57,24 +57,24 @@ impl Source {
             IpAddr::V4(ip) => UNGROUPED | u64::from(ip.to_bits()),
             IpAddr::V6(ip) => UNGROUPED | (ip.to_bits() >> 64) as u64,
         };
-        Self(AddressGroups::of_ip(ip).map_or_else(local, |groups| groups.host))
+        Self(Subnets::of_ip(ip).map_or_else(local, |subnets| subnets.host))
     }
 
     /// The sender of the records that a peer passes on in a repair. Any node may have written them,
-    /// so they have a share of their own, and leave the peer's share to its own writes.
+    /// so they have a quota of their own, and leave the peer's quota to its own writes.
     #[must_use]
     pub fn passed_on_by<A: Address>(peer: &Contact<A>) -> Self {
         Self::of(peer).counterpart()
     }
 
-    /// The other of the two senders of an address group.
+    /// The other of the two senders of a subnet.
     pub(crate) const fn counterpart(self) -> Self {
         Self(self.0 ^ PASSED_ON)
     }
 
-    /// Its address groups, widest first.
-    pub(crate) fn groups(self) -> impl Iterator<Item = u64> {
-        // The top byte is the marker of `AddressGroups`.
+    /// Its subnets, widest first.
+    pub(crate) fn subnets(self) -> impl Iterator<Item = u64> {
+        // The top byte is the marker of `Subnets`.
         let narrower_by: &[u32] = match self.0 >> 56 {
             0x05 => &[8, 0],
             0x07 => &[16, 0],
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_in_one_address_group_are_one_source_regardless_of_their_ids() {
+    fn nodes_in_one_subnet_are_one_source_regardless_of_their_ids() {
         assert_eq!(source(1, "8.8.8.8:1"), source(2, "8.8.8.9:2"));
         assert_ne!(source(1, "8.8.8.8:1"), source(1, "8.8.9.8:1"));
         assert_eq!(
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_without_an_address_group_are_distinguished_by_their_ids() {
+    fn nodes_without_a_subnet_are_distinguished_by_their_ids() {
         assert_ne!(source(1, "127.0.0.1:1"), source(2, "127.0.0.1:1"));
         assert_eq!(source(1, "127.0.0.1:1"), source(1, "10.0.0.1:7"));
         assert!(!source(0, "127.0.0.1:1").is_unknown());

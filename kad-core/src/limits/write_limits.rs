@@ -5,7 +5,7 @@
 //! stored count: another peer could otherwise use up the tokens of a record by sending known
 //! versions.
 //!
-//! A record that any peer may write has a bucket for each address group, so that one writer cannot
+//! A record that any peer may write has a bucket for each subnet, so that one writer cannot
 //! lock the others out.
 
 use alloc::collections::BTreeMap;
@@ -20,7 +20,7 @@ use crate::{Duration, Instant};
 pub const REWRITE_BURST: usize = 16;
 
 /// New versions of one record that a writer signs in a burst. The rest of [`REWRITE_BURST`] is for
-/// renewals, and for writes that arrive closer together than they were sent.
+/// republications, and for writes that arrive closer together than they were sent.
 pub const WRITER_BURST: usize = REWRITE_BURST - 2;
 
 /// Records whose buckets are not full: those written within the last seconds. Beyond, the one whose
@@ -99,7 +99,7 @@ mod tests {
     const PEER: Source = Source::new(1);
 
     fn slot(n: usize) -> Slot {
-        Slot::new(Key::from_limbs([n as u64, 0, 0, 0]), Kind::Mutable)
+        Slot::new(Key::from_limbs([n as u64, 0, 0, 0]), Kind::Signed)
     }
 
     fn at(millis: u64) -> Instant {
@@ -135,8 +135,8 @@ mod tests {
     }
 
     #[test]
-    fn only_a_record_with_many_writers_has_a_bucket_for_each_address_group() {
-        for (kind, left_for_others) in [(Kind::Mutable, 0), (Kind::KeyValue, 16)] {
+    fn only_a_record_with_many_writers_has_a_bucket_for_each_subnet() {
+        for (kind, left_for_others) in [(Kind::Signed, 0), (Kind::KeyValue, 16)] {
             let slot = Slot::new(Key::default(), kind);
             let mut write_limits = WriteLimits::new(16, SECOND);
             (0..16).for_each(|_| write_limits.record(slot, PEER, at(0)));

@@ -2,10 +2,10 @@
 //!
 //! Malicious nodes that return only each other lead a lookup into a network of their own, which is
 //! sparser than the real one: if one node in five is malicious, their k closest nodes reach five
-//! times as far. So if the results of a lookup are n times too sparse, it starts n further paths at
-//! once, from contacts of the table that were not asked yet. Each path uses only what the peers on
-//! that path return. The result is accepted if no path finds a closer node: then many nodes are
-//! dead, or the network has shrunk. Otherwise the new result is checked in the same way.
+//! times as far. So if the results of a lookup are n times too sparse, it starts n further paths
+//! concurrently, from contacts of the table that were not asked yet. Each path uses only what the
+//! peers on that path return. The result is accepted if no path finds a closer node: then many
+//! nodes are dead, or the network has shrunk. Otherwise the new result is checked in the same way.
 //!
 //! A lookup with a plausible result costs nothing more. This does not detect malicious nodes that
 //! are as dense near the target as the honest ones: `routing/density/sybil_defence.rs` does.

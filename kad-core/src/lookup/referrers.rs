@@ -4,19 +4,19 @@ use core::num::NonZeroU64;
 
 use crate::Address;
 
-/// The address groups ([`narrow`](crate::routing::AddressGroups::narrow)) of the first three peers
+/// The subnets ([`narrow`](crate::routing::Subnets::narrow)) of the first three peers
 /// that returned an address. Empty if the address comes from the routing table, or from a peer
-/// whose own address has no groups.
+/// whose own address has no subnets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Referrers([Option<NonZeroU64>; 3]);
 
 impl Referrers {
     /// A peer at this address, which the transport has proven.
     pub(super) fn peer<A: Address>(at: &A) -> Self {
-        let group = at
-            .groups()
-            .and_then(|groups| NonZeroU64::new(groups.narrow));
-        Self([group, None, None])
+        let subnet = at
+            .subnets()
+            .and_then(|subnets| NonZeroU64::new(subnets.narrow));
+        Self([subnet, None, None])
     }
 
     /// Adds peers that returned the same address.
@@ -27,7 +27,7 @@ impl Referrers {
         }
         for other in others.0.into_iter().flatten() {
             if !self.includes(other)
-                && let Some(free) = self.0.iter_mut().find(|group| group.is_none())
+                && let Some(free) = self.0.iter_mut().find(|subnet| subnet.is_none())
             {
                 *free = Some(other);
             }
@@ -38,11 +38,11 @@ impl Referrers {
         self.0 == [None; 3]
     }
 
-    pub(crate) fn includes(self, group: NonZeroU64) -> bool {
-        self.0.contains(&Some(group))
+    pub(crate) fn includes(self, subnet: NonZeroU64) -> bool {
+        self.0.contains(&Some(subnet))
     }
 
-    /// The groups; a single `None` if there are none.
+    /// The subnets; a single `None` if there are none.
     pub(crate) fn each(self) -> impl Iterator<Item = Option<NonZeroU64>> {
         let own = self.is_empty().then_some(None);
         own.into_iter()

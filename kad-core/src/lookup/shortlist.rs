@@ -71,7 +71,7 @@ impl<A: PartialEq> Candidate<A> {
         self.address().is_some()
     }
 
-    /// Adds an address after the known ones, up to [`MAX_ADDRESSES`]. Each address group of peers
+    /// Adds an address after the known ones, up to [`MAX_ADDRESSES`]. Each subnet of peers
     /// may add one.
     fn add_address(&mut self, address: A, referrers: Referrers) {
         let has_referrer = |others: &Referrers| {
@@ -102,7 +102,7 @@ impl<A: PartialEq> Candidate<A> {
         }
     }
 
-    /// The address whose group gives it its turn in the order of holders.
+    /// The address whose subnet gives it its turn in the order of holders.
     ///
     /// A failed candidate takes no turn, or made-up ids at the address of an honest node would move
     /// that node to the end. Neither does a candidate with a further address to try, or a peer
@@ -129,7 +129,7 @@ pub(super) struct Shortlist<A> {
     local: NodeId,
     pub(super) target: Key,
     capacity: usize,
-    /// Decides the order: [`NetworkKind::Own`] is that by distance.
+    /// Decides the order: [`NetworkKind::Cluster`] is that by distance.
     kind: NetworkKind,
     /// The number of first candidates that may become results if others refuse.
     reach: usize,

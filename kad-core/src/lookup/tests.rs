@@ -78,7 +78,7 @@ fn no_id_is_asked_at_more_than_three_addresses() {
 
 #[test]
 fn wrong_addresses_from_one_host_do_not_displace_the_right_one() {
-    // Each host is in an address group of its own.
+    // Each host is in a subnet of its own.
     let peer = |id: u16, host: u8| {
         Contact::new(
             node(id.into()).id,
@@ -231,7 +231,7 @@ fn a_closer_contact_is_preferred_unless_its_rtt_outweighs_the_saved_hops() {
 }
 
 #[test]
-fn all_contacts_within_the_result_radius_are_asked_at_once() {
+fn all_contacts_within_the_result_radius_are_asked_concurrently() {
     let radius = Distance::from_limbs([0, 0, 0, 7]);
     let config = LookupConfig {
         result_radius: radius,
@@ -343,7 +343,7 @@ fn a_result_that_is_n_times_too_sparse_needs_n_agreeing_paths() {
 }
 
 #[test]
-fn further_paths_run_at_once_from_different_contacts() {
+fn further_paths_run_concurrently_from_different_contacts() {
     let mut lookup = with_path_check(MAX_PATHS);
     let mut waiting = asked(&mut lookup);
     while lookup.paths.len() == 1 {
@@ -381,7 +381,7 @@ fn a_likely_holder_is_asked_alone_until_it_answers_fails_or_is_late() {
 }
 
 #[test]
-fn without_a_likely_holder_alpha_contacts_are_asked_at_once() {
+fn without_a_likely_holder_alpha_contacts_are_asked_concurrently() {
     assert_eq!(asked(&mut asking_one(11..30)), [11, 12, 13]);
 }
 

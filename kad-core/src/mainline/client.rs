@@ -23,7 +23,7 @@ const REPLICAS: usize = 8;
 /// full or lie.
 const LOOKUP_RESULTS: u16 = 16;
 
-/// Operations at once. Further ones finish without answers.
+/// Concurrent operations. Further ones finish without answers.
 const MAX_OPERATIONS: usize = 32;
 
 /// Answers of one operation, and addresses that it asks directly. The farthest answer is dropped.
@@ -32,7 +32,7 @@ const MAX_ANSWERS: usize = 32;
 /// Queries of one lookup, which needs 20 to 60 unless nodes keep returning closer ones.
 const MAX_LOOKUP_QUERIES: usize = 200;
 
-/// Datagrams that may be sent at once. After that, one may be sent each [`SEND_INTERVAL`].
+/// Datagrams that may be sent in a burst. After that, one may be sent each [`SEND_INTERVAL`].
 const MAX_BURST: u64 = 500;
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -592,6 +592,6 @@ fn writes(answers: &[Answer], query: impl Fn(Vec<u8>) -> Query) -> Vec<(SocketAd
 
 /// Whether two addresses are at one public host. In private networks each port counts as a host.
 fn is_same_host(one: SocketAddr, other: SocketAddr) -> bool {
-    let host = |address: SocketAddr| address.groups().map(|groups| groups.host);
+    let host = |address: SocketAddr| address.subnets().map(|subnets| subnets.host);
     one == other || host(one).is_some() && host(one) == host(other)
 }

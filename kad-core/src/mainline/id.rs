@@ -3,7 +3,7 @@
 use core::fmt;
 use core::net::IpAddr;
 
-use crate::routing::contact::AddressGroups;
+use crate::routing::contact::Subnets;
 use crate::routing::id::ID_BYTES;
 use crate::{Key, NodeId};
 
@@ -61,7 +61,7 @@ impl Id {
 
     /// Whether BEP 42 allows this id at an address. Private addresses may have any id.
     pub(super) fn is_valid_at(self, ip: IpAddr) -> bool {
-        AddressGroups::of_ip(ip).is_none() || self.for_address(ip) == self
+        Subnets::of_ip(ip).is_none() || self.for_address(ip) == self
     }
 }
 

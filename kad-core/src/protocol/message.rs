@@ -18,7 +18,7 @@ pub const MAX_RECORDS: usize = 64;
 pub const MAX_RECORD_BYTES: usize = crate::record::MAX_RECORD;
 
 /// Most bytes of a peer record in a response to FIND_NODE, signature included. A peer record is the
-/// mutable record of a node under its own id, and has its addresses. The largest that a node
+/// signed record of a node under its own id, and has its addresses. The largest that a node
 /// creates has some 700 bytes; the rest is for later versions. The limit keeps large records out of
 /// lookups.
 pub const MAX_PEER_RECORD_BYTES: usize = 2048;
@@ -65,11 +65,11 @@ pub enum Request<R = Record> {
         /// nodes in a repair.
         is_passed_on: bool,
     },
-    /// Stores immutable values by key, without their bytes. The receiver extends the lifetime of
+    /// Stores immutable values by key, without their bytes. The receiver extends the TTL of
     /// those that it has, and fetches the others from holders that it knows. It answers as to
     /// STORE, once the values are durable; [`Verdict::Wanted`] asks for the bytes. So a publisher
-    /// uploads a value about once, whatever the number of replicas, and renews an existing value
-    /// without its bytes.
+    /// uploads a value about once, whatever the number of replicas, and republishes an existing
+    /// value without its bytes.
     Offer {
         /// The offered values; at most [`MAX_RECORDS`].
         entries: Vec<Offered>,
@@ -93,7 +93,7 @@ pub enum Request<R = Record> {
     /// Asks whether the peer stores records, and how much it would accept from the sender.
     Space,
     /// Says that a storing node is gone for good: the sender itself, or a node that the operator
-    /// has named. Only valid among one's own machines. The response is that of SPACE.
+    /// has named. Only valid in a cluster. The response is that of SPACE.
     Forget {
         /// The id of the node.
         id: NodeId,
@@ -108,7 +108,7 @@ pub enum Request<R = Record> {
 pub struct Space {
     /// Bytes of new records that the node would accept from the requester now.
     pub free: u64,
-    /// The number of storing nodes that the node counts among one's own machines, including itself
+    /// The number of storing nodes that the node counts in a cluster, including itself
     /// and unreachable ones; 1 in an open network.
     pub storing_nodes: u8,
 }
@@ -121,8 +121,8 @@ pub struct FindValue {
     pub key: Key,
     /// The kind of record.
     pub kind: Kind,
-    /// The oldest acceptable version of a mutable record.
-    pub min_seq: u64,
+    /// The oldest acceptable version of a signed record.
+    pub min_version: u64,
     /// The start of a page, for kinds [with subkeys](Kind::has_subkeys). Records are sorted by
     /// subkey. The first is the one after this subkey; the smallest follows the greatest, and this
     /// subkey itself comes last. `None` starts with the smallest.
@@ -145,7 +145,7 @@ impl FindValue {
 pub enum Want {
     /// The whole record.
     Record,
-    /// Its version and digest: enough to count copies or to compare.
+    /// Its version and digest: enough to count replicas or to compare.
     Digest,
     /// The whole value, because an OFFER of a third node has named the holder. A holder answers
     /// without the value unless it was sent the value lately, so that a small OFFER cannot make it
@@ -326,7 +326,7 @@ pub enum Found<R = Record> {
     /// The digest of a record, as the holder claims.
     Digest {
         /// The version.
-        seq: u64,
+        version: u64,
         /// See [`Record::digest`](crate::record::RawRecord::digest).
         #[cfg_attr(feature = "serde", serde(with = "crate::protocol::serde_bytes::array"))]
         digest: [u8; 32],

@@ -10,8 +10,8 @@ use crate::{Duration, Key, crypto};
 pub struct Parameters {
     /// Contacts of a bucket and replicas of a record. Default 20 (Kademlia paper, section 2.2).
     pub k: u16,
-    /// The longest lifetime of a record, `expiry - issued`. Default 7 days.
-    pub max_lifetime: Duration,
+    /// The maximum TTL of a record, `expiry - issued`. Default 7 days.
+    pub max_ttl: Duration,
     /// The largest value in bytes. Default 256 KiB; never more than
     /// [`MAX_VALUE`](crate::record::MAX_VALUE).
     pub max_value: u32,
@@ -21,7 +21,7 @@ impl Default for Parameters {
     fn default() -> Self {
         Self {
             k: 20,
-            max_lifetime: Duration::from_secs(7 * 24 * 3600),
+            max_ttl: Duration::from_secs(7 * 24 * 3600),
             max_value: crate::record::MAX_VALUE as u32,
         }
     }
@@ -40,7 +40,7 @@ impl NetworkId {
             crypto::Domain::Network,
             &[
                 &parameters.k.to_be_bytes(),
-                &parameters.max_lifetime.as_secs().to_be_bytes(),
+                &parameters.max_ttl.as_secs().to_be_bytes(),
                 &parameters.max_value.to_be_bytes(),
                 name.as_bytes(),
             ],
@@ -87,7 +87,7 @@ mod tests {
             NetworkId::new(
                 "a",
                 &Parameters {
-                    max_lifetime: Duration::from_secs(1),
+                    max_ttl: Duration::from_secs(1),
                     ..default
                 },
             ),

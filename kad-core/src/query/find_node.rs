@@ -75,7 +75,7 @@ impl<A: Address> FindNode<A> {
 
 impl PeerRecordSearch {
     fn add(&mut self, record: Record) -> Result<(), InvalidResponse> {
-        if record.key() != self.target || record.kind() != Kind::Mutable {
+        if record.key() != self.target || record.kind() != Kind::Signed {
             return Err(InvalidResponse);
         }
         let known = self.newest.as_ref();
@@ -106,7 +106,7 @@ impl<A: Address> QueryTask<A> for FindNode<A> {
             && search.local == LocalOp::NotStarted
         {
             search.local = LocalOp::Pending;
-            let query = record_query(search.target, Kind::Mutable);
+            let query = record_query(search.target, Kind::Signed);
             return QueryAction::Store(StoreOp::get(query));
         }
         let search = self.search.as_ref();
@@ -189,7 +189,7 @@ impl<A: Address> QueryTask<A> for FindNode<A> {
 mod tests {
     use super::*;
     use crate::{
-        Announcement, Duration, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Rules,
+        Announcement, Duration, Keypair, NetworkId, NodeId, Parameters, Rules, SignedVersion,
         UnixTime,
     };
 
@@ -200,15 +200,15 @@ mod tests {
         Rules::new(NetworkId::new("peer_records", &parameters), &parameters)
     }
 
-    fn peer_record(owner: &Keypair, salt: &[u8], seq: u64) -> Record {
-        let version = MutableVersion {
+    fn peer_record(owner: &Keypair, salt: &[u8], version: u64) -> Record {
+        let draft = SignedVersion {
             salt,
-            seq,
+            version,
             issued: NOW,
             expiry: NOW + Duration::from_secs(60),
             value: Some(b"here"),
         };
-        Record::mutable(owner, &version, &rules(), NOW).unwrap()
+        Record::signed(owner, &draft, &rules(), NOW).unwrap()
     }
 
     #[test]
@@ -217,7 +217,7 @@ mod tests {
         let other = Keypair::from_secret(&[2; 32]);
         let target = owner.node_id().to_key();
         let announcement = Announcement {
-            seq: NOW.as_secs(),
+            version: NOW.as_secs(),
             key: target,
             issued: NOW,
             expiry: NOW + Duration::from_secs(60),

@@ -31,20 +31,21 @@ const MAX_PAGES: usize = 16;
 const LARGE_PAGE_BYTES: usize = 64 * 1024;
 const MAX_LARGE_PAGES: usize = 256;
 
-/// Nodes that the Sybil defence asks for a record at once: the first is likely to have it.
+/// Nodes that the Sybil defence asks for a record concurrently: the first is likely to have it.
 const DEFENCE_PARALLELISM: usize = 3;
 
 /// The most records that one read sends to holders of older versions.
 const MAX_REPAIRS: usize = 8;
 
-/// Address groups of holders that contribute to a list of providers, so that a single holder cannot
+/// Subnets of holders that contribute to a list of providers, so that a single holder cannot
 /// choose all of it.
 const PROVIDER_SOURCES: usize = 3;
 
 /// The node that reads for its application.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ReadPolicy {
-    /// This node's id, if this node stores for others: only then its own copy counts for a quorum.
+    /// This node's id, if this node stores for others: only then its own replica counts for a
+    /// quorum.
     pub(crate) holder_id: Option<NodeId>,
     /// The number of nodes that are asked if the first k have no record, or have refused records.
     pub(crate) reach: usize,
@@ -347,14 +348,14 @@ impl<A: Address> FindValueTask<A> {
         if known.is_some() || self.holders.len() == MAX_HOLDERS {
             return known;
         }
-        let (seq, digest) = match found {
-            Found::Record(record) => (record.seq(), record.digest()),
-            Found::Digest { seq, digest } => (*seq, *digest),
+        let (version, digest) = match found {
+            Found::Record(record) => (record.version(), record.digest()),
+            Found::Digest { version, digest } => (*version, *digest),
         };
         let contact = from.cloned();
         self.holders.push(Holder {
             contact,
-            seq,
+            version,
             digest,
         });
         Some(self.holders.len() - 1)

@@ -121,18 +121,18 @@ pub struct Stored<A> {
     pub local: bool,
     /// Why this node has no replica, although it is one of the closest.
     pub local_refusal: Option<Verdict>,
-    /// The verdict of this node's store on the pinned copy; `None` if there is none, or the store
-    /// has not answered yet.
-    pub pinned: Option<Verdict>,
+    /// The verdict of this node's store on the leased replica; `None` if there is none, or the
+    /// store has not answered yet.
+    pub leased: Option<Verdict>,
     /// The nodes that refused the record, and the reasons.
     pub refused: Vec<(Contact<A>, Verdict)>,
-    /// The acknowledged replicas that count: all among one's own machines, one for each address
-    /// group in an open network.
+    /// The acknowledged replicas that count: all in a cluster, one for each subnet in an open
+    /// network.
     pub counted: usize,
     /// The replicas that the record should have, counted in the same way: those of its class, or
-    /// the number of storing nodes if that is smaller. Among one's own machines, full and
+    /// the number of storing nodes if that is smaller. In a cluster, full and
     /// unreachable nodes are storing nodes too, and in a private network full nodes.
-    pub wanted: usize,
+    pub replication_factor: usize,
 }
 
 impl<A> Stored<A> {
@@ -144,17 +144,17 @@ impl<A> Stored<A> {
             .chain(self.local_refusal)
     }
 
-    /// Whether the write has succeeded: it has made more than half of the wanted replicas.
+    /// Whether the write has succeeded: it has made replicas on a majority of the replica set.
     #[must_use]
     pub const fn is_success(&self) -> bool {
-        is_majority(self.counted, self.wanted)
+        is_majority(self.counted, self.replication_factor)
     }
 }
 
-/// The rule for the success of a write: more than half of the wanted replicas exist.
+/// The rule for the success of a write: a majority of the replica set has the record.
 #[must_use]
-pub const fn is_majority(replicas: usize, wanted: usize) -> bool {
-    replicas > wanted / 2
+pub const fn is_majority(replicas: usize, replication_factor: usize) -> bool {
+    replicas > replication_factor / 2
 }
 
 /// The verdicts on many records.
@@ -198,10 +198,10 @@ pub struct Contacts<A> {
 /// The result of a census: how many records of this node lack replicas at other nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Copies {
+pub struct ReplicaCensus {
     /// Records with fewer replicas than they should have, or without one at another node.
     ///
-    /// Among one's own machines, a record should be at as many nodes as its class says, or at all
+    /// In a cluster, a record should be at as many nodes as its class says, or at all
     /// storing nodes that hold it, have space for it, or are unreachable. In an open network, more
     /// than half of its holders suffice.
     pub under_replicated: u64,
@@ -225,7 +225,7 @@ pub struct Repaired {
     pub is_complete: bool,
     /// What is missing at other nodes now. `None` if the repair has only fetched, as most do in an
     /// open network.
-    pub copies: Option<Copies>,
+    pub census: Option<ReplicaCensus>,
 }
 
 /// A complete comparison of the shared set with that of a peer.
@@ -252,7 +252,7 @@ pub struct Holder<A> {
     /// The node; `None` if it is this one.
     pub contact: Option<Contact<A>>,
     /// The version it holds.
-    pub seq: u64,
+    pub version: u64,
     /// The digest of its replica.
     pub digest: [u8; 32],
 }
@@ -273,7 +273,7 @@ pub enum QueryError {
     NotAdmitted,
     /// The rule or a ban of this node does not fully admit the peer.
     Excluded,
-    /// The request was not sent: dial limits of the peer's address group are reached, the transport
+    /// The request was not sent: dial limits of the peer's subnet are reached, the transport
     /// of this node failed, or the contact is this node. It says nothing about the peer.
     NotAsked,
     /// A census has not counted all records: the local store failed, or peers made no progress.

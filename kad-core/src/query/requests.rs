@@ -7,7 +7,7 @@ mod timeouts;
 use alloc::vec::Vec;
 
 pub(crate) use self::timeouts::{Deadlines, TimeoutEstimator};
-use crate::limits::shares::is_within_share;
+use crate::limits::quotas::is_within_quota;
 use crate::limits::source::Source;
 use crate::lookup::Referrers;
 use crate::protocol::message::{Failure, Request, Response};
@@ -28,8 +28,8 @@ pub(crate) const LARGE_READ_TIMEOUT: Duration = Duration::from_secs(300);
 /// Mbit/s.
 pub(crate) const OFFER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// PINGs in flight to unknown peers, which might enter the table. Peers beyond the share of their
-/// address group are not pinged this time.
+/// PINGs in flight to unknown peers, which might enter the table. Peers beyond the quota of their
+/// subnet are not pinged this time.
 const MAX_PROBES: usize = 32;
 
 /// Requests to one contact that end or are abandoned with its PING; those beyond reach their own
@@ -58,7 +58,7 @@ impl<A: Address> Requests<A> {
 
     pub(crate) fn may_probe_unknown(&self, peer: &Contact<A>) -> bool {
         self.probed().all(|probed| probed.id != peer.id)
-            && is_within_share(self.probed().map(Source::of), Source::of(peer), MAX_PROBES)
+            && is_within_quota(self.probed().map(Source::of), Source::of(peer), MAX_PROBES)
     }
 
     pub(crate) fn may_abandon_more(&self) -> bool {

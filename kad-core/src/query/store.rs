@@ -4,9 +4,9 @@
 //! If these are a Sybil cluster, the other nodes within the result radius store the record as well
 //! (`routing/density/sybil_defence.rs`).
 //!
-//! While the lookup makes progress it sends FIND_NODE. Near the key it sends STORE at once: the
+//! While the lookup makes progress it sends FIND_NODE. Near the key it sends STORE immediately: the
 //! response to a STORE names closer contacts too, so most holders cost one request and not two.
-//! If this node is likely a holder, it writes its copy at the same time, so that the write waits
+//! If this node is likely a holder, it writes its replica at the same time, so that the write waits
 //! for all disks once.
 
 use alloc::vec;
@@ -31,9 +31,9 @@ pub(crate) struct StoreTask<A> {
     /// Store only if no later version than this is held, 0 for none.
     expected: Option<u64>,
     reason: StoreReason,
-    /// The write of the local copy.
+    /// The write of the local replica.
     local: LocalOp,
-    /// The write of the time at which an own record is due next.
+    /// The write of the time at which a leased record is due next.
     schedule: LocalOp,
     policy: PlacementPolicy,
     /// The number of replicas that the record should have.
@@ -49,9 +49,9 @@ pub(crate) struct StoreTask<A> {
 /// Why a record is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StoreReason {
-    /// The application publishes it; `pin` makes it the node's own.
-    Publish { pin: bool },
-    /// The node republishes its own record, and stores when it is due next.
+    /// The application publishes it; `republish` makes it a lease.
+    Publish { republish: bool },
+    /// The node republishes its leased record, and stores when it is due next.
     Republish,
     /// Read repair: holders of an older version get the newest.
     Repair,
@@ -101,8 +101,8 @@ impl<A: Address> StoreTask<A> {
         self.reason == StoreReason::Republish && self.record.key() == key
     }
 
-    const fn pins(&self) -> bool {
-        matches!(self.reason, StoreReason::Publish { pin: true })
+    const fn takes_lease(&self) -> bool {
+        matches!(self.reason, StoreReason::Publish { republish: true })
     }
 
     /// Whether the local store has acknowledged the record and its next due time.
@@ -123,12 +123,12 @@ impl<A: Address> StoreTask<A> {
             .holders()
             .filter(|holder| match self.record.kind() {
                 Kind::Immutable | Kind::Provider => lookup.is_among_closest_in_time(holder.id),
-                Kind::Mutable | Kind::KeyValue | Kind::Application(_) => {
+                Kind::Signed | Kind::KeyValue | Kind::Application(_) => {
                     lookup.is_among_closest(holder.id)
                 }
             });
         let (counted, wanted) = self.count(storing_nodes);
-        (!self.pins() || self.is_stored_locally())
+        (!self.takes_lease() || self.is_stored_locally())
             && holders.count() >= self.quorum
             && outcome::is_majority(counted, wanted)
     }
@@ -141,24 +141,24 @@ impl<A: Address> StoreTask<A> {
         self.defence.is_probing() || self.defence.has_clustered_candidates(lookup)
     }
 
-    /// Whether a contact that has not answered yet gets the record at once. Near a Sybil cluster it
-    /// gets a FIND_NODE first, because most contacts that the cluster names do not exist or belong
-    /// to it.
+    /// Whether a contact that has not answered yet gets the record immediately. Near a Sybil
+    /// cluster it gets a FIND_NODE first, because most contacts that the cluster names do not exist
+    /// or belong to it.
     fn may_store(&self, lookup: &Lookup<A>, id: NodeId) -> bool {
         (lookup.has_converged() || lookup.is_within_result_radius(id))
             && !self.suspects_cluster(lookup)
     }
 
-    /// Whether the local copy is written before the closest nodes have answered.
+    /// Whether the local replica is written before the closest nodes have answered.
     fn writes_locally_now(&self, lookup: &Lookup<A>) -> bool {
         // With `expected`, the closest nodes decide first.
         if self.local != LocalOp::NotStarted || self.expected.is_some() {
             return false;
         }
         match self.reason {
-            // The query may end early, and the pin must exist by then.
-            StoreReason::Publish { pin: true } => true,
-            StoreReason::Publish { pin: false } => {
+            // The query may end early, and the lease must exist by then.
+            StoreReason::Publish { republish: true } => true,
+            StoreReason::Publish { republish: false } => {
                 self.replicas.len() > 0
                     && !self.defence.is_probing()
                     && self.is_likely_holder(lookup)
@@ -168,7 +168,7 @@ impl<A: Address> StoreTask<A> {
     }
 
     /// Whether this node is among the closest known nodes. A routing table is complete near its own
-    /// id, so the lookup rarely finds enough closer nodes to make the local copy a surplus.
+    /// id, so the lookup rarely finds enough closer nodes to make the local replica a surplus.
     fn is_likely_holder(&self, lookup: &Lookup<A>) -> bool {
         self.policy.holder_id.is_some_and(|holder_id| {
             let own = holder_id.distance(lookup.target());
@@ -197,9 +197,9 @@ impl<A: Address> StoreTask<A> {
         });
         // This node may still become a holder, if a peer that wants an offered value refuses its
         // bytes.
-        let needs_copy =
-            self.pins() || self.replicas.is_local_holder && self.reason != StoreReason::Republish;
-        if self.local == LocalOp::NotStarted && needs_copy {
+        let needs_replica = self.takes_lease()
+            || self.replicas.is_local_holder && self.reason != StoreReason::Republish;
+        if self.local == LocalOp::NotStarted && needs_replica {
             return self.put_locally();
         }
         // The nodes that replaced a late one may have refused the record.
@@ -212,11 +212,11 @@ impl<A: Address> StoreTask<A> {
         if !idle || needs_late_peer || self.local == LocalOp::Pending || awaits_schedule {
             return QueryAction::Wait;
         }
-        let is_pinned =
-            self.reason == StoreReason::Republish || self.pins() && self.is_stored_locally();
-        if is_pinned && self.schedule == LocalOp::NotStarted {
+        let is_leased =
+            self.reason == StoreReason::Republish || self.takes_lease() && self.is_stored_locally();
+        if is_leased && self.schedule == LocalOp::NotStarted {
             self.schedule = LocalOp::Pending;
-            return QueryAction::PutOwn {
+            return QueryAction::PutLeased {
                 entries: vec![self.entry(None)],
                 when: self.replicas.next_republish(&self.policy),
                 is_first: false,
@@ -248,15 +248,15 @@ impl<A: Address> StoreTask<A> {
         StoreEntry::new(self.record.clone(), expected)
     }
 
-    /// Writes the local copy. A pinned record is due again soon, until enough nodes have accepted
-    /// it.
+    /// Writes the local replica. A leased record is due again soon, until enough nodes have
+    /// accepted it.
     fn put_locally(&mut self) -> QueryAction<A> {
         self.local = LocalOp::Pending;
-        // If this node is no holder, its copy proves nothing about other versions.
+        // If this node is no holder, its replica proves nothing about other versions.
         let entries = vec![self.entry(self.expected.filter(|_| self.replicas.is_local_holder))];
         let when = NextRepublish::Retry;
-        if self.pins() {
-            QueryAction::PutOwn {
+        if self.takes_lease() {
+            QueryAction::PutLeased {
                 entries,
                 when,
                 is_first: true,
@@ -379,7 +379,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let outcome = self.replicas.has_outcome().then(|| {
             self.replicas
-                .outcome(self.pins(), self.count(end.storing_nodes))
+                .outcome(self.takes_lease(), self.count(end.storing_nodes))
         });
         Some(Event::Stored(end.with(outcome)))
     }

@@ -75,11 +75,11 @@ pub(crate) enum QueryAction<A> {
     /// Read from the local store.
     Store(StoreOp),
     /// Write records of this node to the local store, with the time of the next republishing.
-    PutOwn {
+    PutLeased {
         entries: Vec<StoreEntry>,
         when: NextRepublish,
-        /// Whether this write pins the records. A later write changes only records that are still
-        /// pinned.
+        /// Whether this write leases the records. A later write changes only records that are still
+        /// leased.
         is_first: bool,
     },
     /// Write the expiries of republished values to the local store, with the time of the next
@@ -88,7 +88,7 @@ pub(crate) enum QueryAction<A> {
         values: Vec<(Key, UnixTime)>,
         when: NextRepublish,
     },
-    /// Write records of other nodes to the local store. They count towards the share of `source`.
+    /// Write records of other nodes to the local store. They count towards the quota of `source`.
     PutOthers {
         entries: Vec<StoreEntry>,
         source: Source,
@@ -142,12 +142,12 @@ impl<A: Address> QueryAction<A> {
     }
 }
 
-/// When an own record is republished next.
+/// When a leased record is republished next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NextRepublish {
-    /// After the interval, or half of its lifetime.
+    /// After the interval, or half of its TTL.
     Normal,
-    /// A signed record that was not renewed: after half of its remaining lifetime, but no sooner
+    /// A signed record that was not signed again: after half of its remaining TTL, but no sooner
     /// than an eighth of the interval.
     Expiring,
     /// All nodes refuse it permanently: after a part of the interval.
@@ -199,7 +199,7 @@ pub(crate) struct QueryEnd {
     pub(crate) stats: QueryStats,
     /// Contacts in the routing table.
     pub(crate) contacts: usize,
-    /// The number of storing nodes that this node counts among one's own machines.
+    /// The number of storing nodes that this node counts in a cluster.
     pub(crate) storing_nodes: usize,
     /// The round-trip time of the last response.
     pub(crate) rtt: Duration,
@@ -231,7 +231,7 @@ pub(crate) const fn record_query(key: Key, kind: Kind) -> FindValue {
     FindValue {
         key,
         kind,
-        min_seq: 0,
+        min_version: 0,
         after: None,
         want: Want::Record,
     }

@@ -161,7 +161,7 @@ impl World {
                 }
                 QueryAction::Report(..)
                 | QueryAction::PutOthers { .. }
-                | QueryAction::PutOwn { .. }
+                | QueryAction::PutLeased { .. }
                 | QueryAction::Reschedule { .. }
                 | QueryAction::Store(_)
                 | QueryAction::AnnounceJoined
@@ -216,7 +216,7 @@ impl World {
     }
 
     fn put(&mut self, network_size: Option<NetworkSize>) -> Activity {
-        let reason = StoreReason::Publish { pin: false };
+        let reason = StoreReason::Publish { republish: false };
         let policy = PlacementPolicy {
             chunk_replicas: 5,
             kind: crate::NetworkKind::Open,
@@ -235,7 +235,7 @@ impl World {
         let ask = FindValue {
             key: self.key(),
             kind: Kind::Immutable,
-            min_seq: 0,
+            min_version: 0,
             after: None,
             want: Want::Record,
         };

@@ -25,9 +25,9 @@ pub enum RecordError {
     BadSignature,
     /// The record has expired.
     Expired,
-    /// The lifetime is longer than the network allows, or that of a tombstone is shorter than the
+    /// The TTL is longer than the network allows, or that of a tombstone is shorter than the
     /// longest.
-    BadLifetime,
+    BadTtl,
     /// The record was issued more than [`MAX_CLOCK_SKEW`](super::MAX_CLOCK_SKEW) in the future, or
     /// the version of a key-value pair is that far ahead.
     FromTheFuture,
@@ -52,7 +52,7 @@ impl fmt::Display for RecordError {
             Self::WrongKey => "the value does not hash to the key",
             Self::BadSignature => "the signature does not verify",
             Self::Expired => "the record has expired",
-            Self::BadLifetime => "the network does not allow this lifetime",
+            Self::BadTtl => "the network does not allow this TTL",
             Self::FromTheFuture => "the record was issued in the future",
             Self::Denied => "the node's policy denies the record",
             Self::Postponed => "the node cannot validate the record yet",

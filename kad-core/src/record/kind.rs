@@ -12,7 +12,7 @@ pub enum Kind {
     /// The key is the hash of the value, so any node can store and verify it.
     Immutable,
     /// The key is the hash of the owner's node id and a salt. The owner signs each version.
-    Mutable,
+    Signed,
     /// An announcement that a node provides what the key names, signed by that node.
     Provider,
     /// A value under a key of the writer's choice. Any node may write it, and signs its version.
@@ -27,7 +27,7 @@ impl Kind {
     pub const fn to_u8(self) -> u8 {
         match self {
             Self::Immutable => 0,
-            Self::Mutable => 1,
+            Self::Signed => 1,
             Self::Provider => 2,
             Self::KeyValue => 3,
             Self::Application(id) => id.to_u8(),
@@ -39,7 +39,7 @@ impl Kind {
     pub const fn from_u8(number: u8) -> Option<Self> {
         match (number, RecordTypeId::from_u8(number)) {
             (0, _) => Some(Self::Immutable),
-            (1, _) => Some(Self::Mutable),
+            (1, _) => Some(Self::Signed),
             (2, _) => Some(Self::Provider),
             (3, _) => Some(Self::KeyValue),
             (_, Some(id)) => Some(Self::Application(id)),
@@ -57,7 +57,7 @@ impl Kind {
     #[must_use]
     pub const fn replicas(self) -> ReplicaClass {
         match self {
-            Self::Immutable | Self::Mutable | Self::Provider => ReplicaClass::All,
+            Self::Immutable | Self::Signed | Self::Provider => ReplicaClass::All,
             Self::KeyValue => ReplicaClass::KeyValue,
             Self::Application(id) => ReplicaClass::Application(id),
         }
@@ -73,7 +73,7 @@ impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Immutable => f.write_str("value"),
-            Self::Mutable => f.write_str("signed record"),
+            Self::Signed => f.write_str("signed record"),
             Self::Provider => f.write_str("provider"),
             Self::KeyValue => f.write_str("key-value pair"),
             Self::Application(id) => write!(f, "record of type {}", id.to_u8()),

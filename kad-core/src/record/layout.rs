@@ -1,11 +1,11 @@
 //! The bytes of a record. All integers are big-endian.
 //!
 //! ```text
-//! immutable  01 00    content:1                                                       value…
-//! mutable    01 01    flags:1 owner:32    seq:8 issued:8 expiry:8       length:1 salt… value… signature:64
-//! provider   01 02    flags:1 provider:32 seq:8 issued:8 expiry:8       length:1 key…  value… signature:64
-//! key-value  01 03    flags:1 writer:32   seq:8 issued:8 expiry:8 end:8 length:2 key…  value… signature:64
-//! typed      01 type  flags:1 subkey:32   seq:8          expiry:8       length:2 key…  value…
+//! immutable  01 00    content:1                                                           value…
+//! signed     01 01    flags:1 owner:32    version:8 issued:8 expiry:8       length:1 salt… value… signature:64
+//! provider   01 02    flags:1 provider:32 version:8 issued:8 expiry:8       length:1 key…  value… signature:64
+//! key-value  01 03    flags:1 writer:32   version:8 issued:8 expiry:8 end:8 length:2 key…  value… signature:64
+//! typed      01 type  flags:1 subkey:32   version:8          expiry:8       length:2 key…  value…
 //! ```
 //!
 //! Flag bit 0 of a signed record marks a tombstone, which has no value. All other flags must be
@@ -17,8 +17,8 @@ use core::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 
 use super::{
-    Checked, Content, Kind, MAX_KEY, MAX_MUTABLE_VALUE, MAX_PROVIDER_PAYLOAD, MAX_TYPED_VALUE,
-    MAX_VALUE, RecordError, RecordTypeId, ReplicaClass, chosen_key, immutable_key, mutable_key,
+    Checked, Content, Kind, MAX_KEY, MAX_PROVIDER_PAYLOAD, MAX_SIGNED_VALUE, MAX_TYPED_VALUE,
+    MAX_VALUE, RecordError, RecordTypeId, ReplicaClass, chosen_key, immutable_key, signed_key,
 };
 use crate::crypto::{self, Domain, Keypair, PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES};
 use crate::routing::id::ID_BYTES;
@@ -30,7 +30,7 @@ pub const MAX_SALT: usize = 64;
 /// The largest record in bytes: an immutable record with the largest value.
 pub const MAX_RECORD: usize = IMMUTABLE_HEADER_BYTES + MAX_VALUE;
 
-/// Most bytes by which a record exceeds the largest value of its network: 188, for a mutable record
+/// Most bytes by which a record exceeds the largest value of its network: 188, for a signed record
 /// with the longest salt. A longer key leaves less space for its value.
 pub const MAX_RECORD_OVERHEAD: usize = SIGNED_LENGTH + 1 + MAX_SALT + SIGNATURE_BYTES;
 
@@ -50,13 +50,13 @@ const TOMBSTONE: u8 = 1;
 const KIND: usize = 1;
 const FLAGS: usize = 2;
 const AUTHOR_OR_SUBKEY: usize = 3;
-const SEQ: usize = AUTHOR_OR_SUBKEY + PUBLIC_KEY_BYTES;
-const ISSUED: usize = SEQ + 8;
+const VERSION_NUMBER: usize = AUTHOR_OR_SUBKEY + PUBLIC_KEY_BYTES;
+const ISSUED: usize = VERSION_NUMBER + 8;
 const SIGNED_EXPIRY: usize = ISSUED + 8;
 const SIGNED_LENGTH: usize = SIGNED_EXPIRY + 8;
 const END: usize = SIGNED_EXPIRY + 8;
 const KEY_VALUE_LENGTH: usize = END + 8;
-const TYPED_EXPIRY: usize = SEQ + 8;
+const TYPED_EXPIRY: usize = VERSION_NUMBER + 8;
 const TYPED_LENGTH: usize = TYPED_EXPIRY + 8;
 
 /// What distinguishes the layouts of the kinds.
@@ -77,10 +77,10 @@ impl Layout {
                 max_value: MAX_VALUE,
                 signature_bytes: 0,
             },
-            Kind::Mutable => Self {
+            Kind::Signed => Self {
                 length_field: SIGNED_LENGTH..SIGNED_LENGTH + 1,
                 name_lengths: 0..=MAX_SALT,
-                max_value: MAX_MUTABLE_VALUE,
+                max_value: MAX_SIGNED_VALUE,
                 signature_bytes: SIGNATURE_BYTES,
             },
             Kind::Provider => Self {
@@ -92,7 +92,7 @@ impl Layout {
             Kind::KeyValue => Self {
                 length_field: KEY_VALUE_LENGTH..KEY_VALUE_LENGTH + 2,
                 name_lengths: 1..=MAX_KEY,
-                max_value: MAX_MUTABLE_VALUE,
+                max_value: MAX_SIGNED_VALUE,
                 signature_bytes: SIGNATURE_BYTES,
             },
             Kind::Application(_) => Self {
@@ -115,7 +115,7 @@ impl Layout {
     fn check_sizes(&self, kind: Kind, name: &[u8], value: &[u8]) -> Result<(), RecordError> {
         if !self.name_lengths.contains(&name.len()) {
             return Err(match kind {
-                Kind::Mutable => RecordError::SaltTooLong,
+                Kind::Signed => RecordError::SaltTooLong,
                 _ => RecordError::BadKeyLength,
             });
         }
@@ -142,7 +142,7 @@ impl Layout {
 pub(super) struct SignedFields<'a> {
     pub(super) kind: Kind,
     pub(super) name: &'a [u8],
-    pub(super) seq: u64,
+    pub(super) version: u64,
     pub(super) issued: UnixTime,
     pub(super) expiry: UnixTime,
     /// Only a key-value pair has this field.
@@ -194,7 +194,7 @@ impl RawRecord {
         }
         raw.expiry = match kind {
             Kind::Immutable => expiry,
-            Kind::Mutable | Kind::Provider | Kind::KeyValue => raw.time_at(SIGNED_EXPIRY),
+            Kind::Signed | Kind::Provider | Kind::KeyValue => raw.time_at(SIGNED_EXPIRY),
             Kind::Application(_) => raw.time_at(TYPED_EXPIRY),
         };
         Ok(raw)
@@ -233,7 +233,7 @@ impl RawRecord {
         let flags = if fields.value.is_some() { 0 } else { TOMBSTONE };
         let mut bytes = Vec::from([VERSION, fields.kind.to_u8(), flags]);
         bytes.extend(author.public().as_bytes());
-        bytes.extend(fields.seq.to_be_bytes());
+        bytes.extend(fields.version.to_be_bytes());
         bytes.extend(fields.issued.as_secs().to_be_bytes());
         bytes.extend(fields.expiry.as_secs().to_be_bytes());
         if fields.kind == Kind::KeyValue {
@@ -346,10 +346,10 @@ impl RawRecord {
 
     /// The version; 0 for immutable records.
     #[must_use]
-    pub fn seq(&self) -> u64 {
+    pub fn version(&self) -> u64 {
         match self.kind() {
             Kind::Immutable => 0,
-            _ => u64::from_be_bytes(self.array_at(SEQ)),
+            _ => u64::from_be_bytes(self.array_at(VERSION_NUMBER)),
         }
     }
 
@@ -362,18 +362,18 @@ impl RawRecord {
     }
 
     /// The bytes that the writer has chosen to name the record: the key of a key-value pair or of a
-    /// typed record, the salt of a mutable record, or the key of a provider record. Empty for
+    /// typed record, the salt of a signed record, or the key of a provider record. Empty for
     /// immutable records.
     #[must_use]
     pub fn name(&self) -> &[u8] {
         &self.bytes[Layout::of(self.kind()).name_range(&self.bytes)]
     }
 
-    /// The salt of a mutable record; empty for the other kinds.
+    /// The salt of a signed record; empty for the other kinds.
     #[must_use]
     pub fn salt(&self) -> &[u8] {
         match self.kind() {
-            Kind::Mutable => self.name(),
+            Kind::Signed => self.name(),
             _ => &[],
         }
     }
@@ -397,11 +397,11 @@ impl RawRecord {
         match self.kind() {
             Kind::Provider => self.author_id().into(),
             Kind::Application(_) => Subkey::from_bytes(self.array_at(AUTHOR_OR_SUBKEY)),
-            Kind::Immutable | Kind::Mutable | Kind::KeyValue => Subkey::NONE,
+            Kind::Immutable | Kind::Signed | Kind::KeyValue => Subkey::NONE,
         }
     }
 
-    /// Whether this deletes a mutable record or a key-value pair, or withdraws an announcement.
+    /// Whether this deletes a signed record or a key-value pair, or withdraws an announcement.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.is_signed() && self.bytes[FLAGS] & TOMBSTONE != 0
@@ -413,7 +413,7 @@ impl RawRecord {
     pub fn derive_key(&self) -> Key {
         match self.kind() {
             Kind::Immutable => immutable_key(self.content(), self.value()),
-            Kind::Mutable => mutable_key(self.author_id(), self.name()),
+            Kind::Signed => signed_key(self.author_id(), self.name()),
             Kind::Provider => Key::from_bytes(self.array_at(SIGNED_LENGTH + 1)),
             Kind::KeyValue | Kind::Application(_) => chosen_key(self.name()),
         }
@@ -426,7 +426,7 @@ impl RawRecord {
     }
 
     fn is_signed(&self) -> bool {
-        matches!(self.kind(), Kind::Mutable | Kind::Provider | Kind::KeyValue)
+        matches!(self.kind(), Kind::Signed | Kind::Provider | Kind::KeyValue)
     }
 
     /// The node id of the author of a signed record.

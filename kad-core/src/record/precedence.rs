@@ -9,7 +9,7 @@ use crate::PublicKey;
 /// arrival.
 ///
 /// The order is by version, then tombstones after values, then by value, author and expiry. So
-/// concurrent writers end with the same value on all nodes, and a renewal changes no winner.
+/// concurrent writers end with the same value on all nodes, and a republication changes no winner.
 #[must_use]
 pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
     version_order(a, b)
@@ -18,12 +18,12 @@ pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
 }
 
 /// Compares two records of one slot like [`precedence`], but regardless of their dates. A record is
-/// equal to its renewals.
+/// equal to its republications.
 #[must_use]
 pub fn version_order(a: &RawRecord, b: &RawRecord) -> Ordering {
     fn rank(record: &RawRecord) -> (u64, bool, &[u8], Option<PublicKey>) {
         (
-            record.seq(),
+            record.version(),
             record.is_tombstone(),
             record.value(),
             record.author(),
@@ -39,7 +39,7 @@ pub fn version_order(a: &RawRecord, b: &RawRecord) -> Ordering {
 /// version does not indicate another writer: the holder has missed a write, or has joined since.
 #[must_use]
 pub fn put_status(stored: Option<&RawRecord>, incoming: &Record, expected: Option<u64>) -> Verdict {
-    let current = stored.map_or(0, RawRecord::seq);
+    let current = stored.map_or(0, RawRecord::version);
     if expected.is_some_and(|expected| expected < current) {
         return Verdict::Conflict { current };
     }
@@ -80,7 +80,7 @@ pub enum Verdict {
     },
     /// A limit of the store is reached.
     Full,
-    /// The key has as many subkeys as the node holds for one key, or for the writer's address group.
+    /// The key has as many subkeys as the node holds for one key, or for the writer's subnet.
     KeyFull,
     /// The record is invalid or denied.
     Refused(RecordError),

@@ -14,7 +14,7 @@ pub trait RecordStore {
     ///
     /// Writes must be durable when the call returns. Records that are read must be
     /// [verified](crate::Record::verify) by `rules`. `signers` are the keys with which
-    /// [`StoreOp::Due`] [renews](crate::record::renew) pinned records.
+    /// [`StoreOp::Due`] [republishes](crate::record::reissue) leased records.
     fn execute(
         &mut self,
         op: StoreOp,
@@ -23,10 +23,10 @@ pub trait RecordStore {
         now: UnixTime,
     ) -> StoreReply;
 
-    /// Whether this node has pinned the record in a slot, and it is not a tombstone.
-    fn is_pinned(&mut self, slot: &Slot) -> bool;
+    /// Whether this node has leased the record in a slot, and it is not a tombstone.
+    fn is_leased(&mut self, slot: &Slot) -> bool;
 
-    /// Ends the pin of a record, durably. The record stays until it expires. Returns false if the
+    /// Ends the lease of a record, durably. The record stays until it expires. Returns false if the
     /// store has failed.
-    fn end_pin(&mut self, slot: &Slot) -> bool;
+    fn end_lease(&mut self, slot: &Slot) -> bool;
 }

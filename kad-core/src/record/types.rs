@@ -35,7 +35,7 @@ use crate::{Subkey, UnixTime};
 ///         Ok(Checked::until(now + Duration::from_secs(86_400)).subkey(Subkey::of(tag)))
 ///     }
 ///
-///     fn renew(&self, _document: &[u8], tag: &[u8], _now: UnixTime) -> Option<Vec<u8>> {
+///     fn republish(&self, _document: &[u8], tag: &[u8], _now: UnixTime) -> Option<Vec<u8>> {
 ///         Some(tag.to_vec())
 ///     }
 /// }
@@ -57,14 +57,14 @@ pub trait RecordType: Send + Sync + 'static {
     /// Why the record is invalid. The writer gets this text in [`RecordError::Invalid`].
     fn check(&self, key: &[u8], value: &[u8], now: UnixTime) -> Result<Checked, &'static str>;
 
-    /// Returns a fresh value for a record that this node has pinned. `value` is the newest value of
+    /// Returns a fresh value for a record that this node has leased. `value` is the newest value of
     /// its subkey, which another node may have written.
     ///
-    /// The node calls it after half of the record's lifetime, or on the last day of a longer
-    /// lifetime, possibly more than once. The result must have the same subkey, and a greater
+    /// The node calls it after half of the record's TTL, or on the last day of a longer
+    /// TTL, possibly more than once. The result must have the same subkey, and a greater
     /// version or a later expiry. With `None`, which is the default, the record expires, and a put
-    /// that should pin it fails.
-    fn renew(&self, key: &[u8], value: &[u8], now: UnixTime) -> Option<Vec<u8>> {
+    /// that should lease it fails.
+    fn republish(&self, key: &[u8], value: &[u8], now: UnixTime) -> Option<Vec<u8>> {
         let _ = (key, value, now);
         None
     }
@@ -79,8 +79,8 @@ pub struct Checked {
     /// The version. A new version should expire no earlier than its predecessors, which could
     /// otherwise return from a holder that has missed it.
     pub version: u64,
-    /// The time at which the record expires, but no later than the longest lifetime of the network
-    /// after it was written. If this time is derived from `now`, the lifetime counts from the
+    /// The time at which the record expires, but no later than the maximum TTL of the network
+    /// after it was written. If this time is derived from `now`, the TTL counts from the
     /// write: holders do not extend it, but any peer may write the record again.
     pub expiry: UnixTime,
 }
@@ -146,7 +146,7 @@ impl RecordTypeId {
 /// The methods of a [`RecordType`], for a trait object.
 pub(super) trait DynRecordType: Send + Sync {
     fn check(&self, key: &[u8], value: &[u8], now: UnixTime) -> Result<Checked, &'static str>;
-    fn renew(&self, key: &[u8], value: &[u8], now: UnixTime) -> Option<Vec<u8>>;
+    fn republish(&self, key: &[u8], value: &[u8], now: UnixTime) -> Option<Vec<u8>>;
 }
 
 impl<T: RecordType> DynRecordType for T {
@@ -154,8 +154,8 @@ impl<T: RecordType> DynRecordType for T {
         RecordType::check(self, key, value, now)
     }
 
-    fn renew(&self, key: &[u8], value: &[u8], now: UnixTime) -> Option<Vec<u8>> {
-        RecordType::renew(self, key, value, now)
+    fn republish(&self, key: &[u8], value: &[u8], now: UnixTime) -> Option<Vec<u8>> {
+        RecordType::republish(self, key, value, now)
     }
 }
 
@@ -196,7 +196,7 @@ impl RecordTypes {
     #[must_use]
     pub fn contains(&self, kind: Kind) -> bool {
         match kind {
-            Kind::Immutable | Kind::Mutable | Kind::Provider => true,
+            Kind::Immutable | Kind::Signed | Kind::Provider => true,
             Kind::KeyValue => self.has_key_value,
             Kind::Application(id) => self.types.contains_key(&id),
         }

@@ -1,27 +1,27 @@
-//! The choice of the next version of a record, and the renewal of pinned records.
+//! The choice of the next version of a record, and the republication of leased records.
 
 use super::layout::SignedFields;
 use super::{
-    KeyValueVersion, Kind, MAX_CLOCK_SKEW, MIN_PINNED_LIFETIME, MutableVersion, RawRecord, Record,
-    RecordError, Rules, precedence,
+    KeyValueVersion, Kind, MAX_CLOCK_SKEW, MIN_REPUBLISH_TTL, RawRecord, Record, RecordError,
+    Rules, SignedVersion, precedence,
 };
 use crate::{Duration, Keypair, UnixTime};
 
-/// A signed record of this node needs no new version while it has this lifetime left (paper,
+/// A signed record of this node needs no new version while it has this TTL left (paper,
 /// section 2.5).
-pub const RENEWED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+pub const REPUBLISHED_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// The version that follows `previous`, which is 0 if no version is known: one more, or the `clock`
 /// in microseconds if that is greater. `clock` is the time since the Unix epoch.
 ///
 /// So versions do not start again after a record has expired.
 #[must_use]
-pub fn next_seq(previous: u64, clock: Duration) -> u64 {
+pub fn next_version_number(previous: u64, clock: Duration) -> u64 {
     let micros = u64::try_from(clock.as_micros()).unwrap_or(u64::MAX);
     previous.saturating_add(1).max(micros)
 }
 
-/// The version of a mutable record that follows `previous`; a `value` of `None` deletes it.
+/// The version of a signed record that follows `previous`; a `value` of `None` deletes it.
 ///
 /// The new version expires no earlier than `previous`, or holders that missed it would bring the
 /// old version back.
@@ -30,50 +30,50 @@ pub fn next_version<'a>(
     previous: Option<&Record>,
     salt: &'a [u8],
     value: Option<&'a [u8]>,
-    lifetime: Duration,
+    ttl: Duration,
     rules: &Rules,
     now: UnixTime,
-) -> MutableVersion<'a> {
+) -> SignedVersion<'a> {
     let issued = next_issued(previous, now);
     let expiry = match value {
-        None => issued + rules.max_lifetime,
+        None => issued + rules.max_ttl,
         Some(_) => previous
             .map_or(now, |previous| previous.expiry())
-            .max(now + lifetime),
+            .max(now + ttl),
     };
-    MutableVersion {
+    SignedVersion {
         salt,
-        seq: next_seq(seq_of(previous), now.since_epoch()),
+        version: next_version_number(version_of(previous), now.since_epoch()),
         issued,
         expiry,
         value,
     }
 }
 
-/// The version of a key-value pair that follows `previous`, and ends after `lifetime`. A `value` of
+/// The version of a key-value pair that follows `previous`, and ends after `ttl`. A `value` of
 /// `None` deletes the pair.
 #[must_use]
 pub fn next_key_value<'a>(
     previous: Option<&Record>,
     key: &'a [u8],
     value: Option<&'a [u8]>,
-    lifetime: Duration,
+    ttl: Duration,
     rules: &Rules,
     now: UnixTime,
 ) -> KeyValueVersion<'a> {
     let outlived = previous.map_or(now, |previous| previous.expiry());
     KeyValueVersion {
         key,
-        seq: next_seq(seq_of(previous), now.since_epoch()),
+        version: next_version_number(version_of(previous), now.since_epoch()),
         issued: now,
-        expiry: outlived.max(now + rules.max_lifetime),
-        end: now + lifetime,
+        expiry: outlived.max(now + rules.max_ttl),
+        end: now + ttl,
         value,
     }
 }
 
-fn seq_of(previous: Option<&Record>) -> u64 {
-    previous.map_or(0, |previous| previous.seq())
+fn version_of(previous: Option<&Record>) -> u64 {
+    previous.map_or(0, |previous| previous.version())
 }
 
 /// The previous version may be dated ahead of this clock, and its successor has to outlive it.
@@ -82,79 +82,90 @@ fn next_issued(previous: Option<&Record>, now: UnixTime) -> UnixTime {
     issued.map_or(now, |issued| issued.max(now))
 }
 
-/// Returns a fresh copy of a pinned record, even if the record has expired. A signed record is
-/// signed again by one of the `signers`, for its original lifetime; a key-value pair is extended to at
-/// most half of the longest lifetime. For a typed record, the [type](super::RecordType::renew)
+/// Returns a fresh version of a leased record, even if the record has expired. A signed record is
+/// signed again by one of the `signers`, for its original TTL; a key-value pair is extended to at
+/// most half of the maximum TTL. For a typed record, the [type](super::RecordType::republish)
 /// returns a value.
 ///
 /// Returns `None` for immutable values, tombstones and records of other keys, and for a record that
-/// still has its whole lifetime or [`RENEWED_LIFETIME`] left.
+/// still has its whole TTL or [`REPUBLISHED_TTL`] left.
 #[must_use]
-pub fn renew(record: &Record, signers: &[Keypair], rules: &Rules, now: UnixTime) -> Option<Record> {
+pub fn reissue(
+    record: &Record,
+    signers: &[Keypair],
+    rules: &Rules,
+    now: UnixTime,
+) -> Option<Record> {
     if let Kind::Application(id) = record.kind() {
-        if record.expiry() >= now + RENEWED_LIFETIME {
+        if record.expiry() >= now + REPUBLISHED_TTL {
             return None;
         }
         let record_type = rules.types.get(id).ok()?;
-        let value = record_type.renew(record.name(), record.as_raw().value(), now)?;
-        let renewed = Record::typed(id, record.name(), &value, rules, now).ok()?;
-        let is_newer = renewed.subkey() == record.subkey() && precedence(&renewed, record).is_gt();
-        return is_newer.then_some(renewed);
+        let value = record_type.republish(record.name(), record.as_raw().value(), now)?;
+        let republished = Record::typed(id, record.name(), &value, rules, now).ok()?;
+        let is_newer =
+            republished.subkey() == record.subkey() && precedence(&republished, record).is_gt();
+        return is_newer.then_some(republished);
     }
     let author = record.author().filter(|_| !record.is_tombstone())?;
     let signer = signers.iter().find(|signer| signer.public() == author)?;
-    // A record that is dated ahead, to follow its predecessor, may seem to have no lifetime.
-    let lifetime = Duration::from_secs(record.end().secs_since(record.issued()?));
-    let mut lifetime = lifetime.max(MIN_PINNED_LIFETIME).min(rules.max_lifetime);
-    if record.end() >= now + lifetime.min(RENEWED_LIFETIME) {
+    // A record that is dated ahead, to follow its predecessor, may seem to have no TTL.
+    let ttl = Duration::from_secs(record.end().secs_since(record.issued()?));
+    let mut ttl = ttl.max(MIN_REPUBLISH_TTL).min(rules.max_ttl);
+    if record.end() >= now + ttl.min(REPUBLISHED_TTL) {
         return None;
     }
     if record.kind() == Kind::KeyValue {
         // Another writer may have overwritten the pair since it was last published, and a holder
-        // that has missed that write accepts the renewal. The newer version hides the renewal only
-        // for the longest lifetime, so the renewal has to end earlier.
+        // that has missed that write accepts the republication. The newer version hides the
+        // republication only for the maximum TTL, so the republication has to end earlier.
         let remaining = Duration::from_secs(record.end().secs_since(now));
-        let longest = (rules.max_lifetime / 2).max(MIN_PINNED_LIFETIME);
-        lifetime = lifetime.min(longest.max(remaining));
+        let longest = (rules.max_ttl / 2).max(MIN_REPUBLISH_TTL);
+        ttl = ttl.min(longest.max(remaining));
     }
-    // The sizes and the lifetime are those of a verified record.
-    sign_again(record, signer, lifetime, rules, now).ok()
+    // The sizes and the TTL are those of a verified record.
+    sign_again(record, signer, ttl, rules, now).ok()
 }
 
-/// Whether [`renew`] can keep a record alive: it is an immutable value or a tombstone, one of the
+/// Whether [`reissue`] can keep a record alive: it is an immutable value or a tombstone, one of the
 /// `signers` has signed it, or its type returns a fresh value.
 #[must_use]
-pub fn is_renewable(record: &Record, signers: &[Keypair], rules: &Rules, now: UnixTime) -> bool {
+pub fn is_republishable(
+    record: &Record,
+    signers: &[Keypair],
+    rules: &Rules,
+    now: UnixTime,
+) -> bool {
     if let Kind::Application(id) = record.kind() {
         let fresh = rules
             .types
             .get(id)
-            .map(|record_type| record_type.renew(record.name(), record.as_raw().value(), now));
+            .map(|record_type| record_type.republish(record.name(), record.as_raw().value(), now));
         return matches!(fresh, Ok(Some(_)));
     }
     let author = record.author().filter(|_| !record.is_tombstone());
     author.is_none_or(|author| signers.iter().any(|signer| signer.public() == author))
 }
 
-/// Signs the name, version and value of a mutable record, a provider record or a key-value pair
-/// with this key and these rules, to last for `lifetime` from `now` on.
+/// Signs the name, version and value of a signed record, a provider record or a key-value pair
+/// with this key and these rules, to last for `ttl` from `now` on.
 ///
 /// # Errors
-/// [`RecordError::UnknownKind`] for the other kinds, and the errors of [`Record::mutable`].
+/// [`RecordError::UnknownKind`] for the other kinds, and the errors of [`Record::signed`].
 pub fn sign_again(
     record: &RawRecord,
     signer: &Keypair,
-    lifetime: Duration,
+    ttl: Duration,
     rules: &Rules,
     now: UnixTime,
 ) -> Result<Record, RecordError> {
-    let end = now + lifetime;
+    let end = now + ttl;
     let (key, expiry) = match record.kind() {
-        Kind::Mutable => (super::mutable_key(signer.node_id(), record.name()), end),
+        Kind::Signed => (super::signed_key(signer.node_id(), record.name()), end),
         Kind::Provider => (record.derive_key(), end),
         Kind::KeyValue => {
-            // The pair may be from a network with longer lifetimes.
-            let longest = now + rules.max_lifetime;
+            // The pair may be from a network with longer TTLs.
+            let longest = now + rules.max_ttl;
             (
                 record.derive_key(),
                 record.expiry().clamp(longest, longest + MAX_CLOCK_SKEW),
@@ -165,7 +176,7 @@ pub fn sign_again(
     let fields = SignedFields {
         kind: record.kind(),
         name: record.name(),
-        seq: record.seq(),
+        version: record.version(),
         issued: now,
         expiry,
         end,
@@ -181,49 +192,53 @@ mod tests {
 
     const DAY: u64 = 24 * 3600;
 
-    /// The remaining lifetime of an announcement that is renewed with a key `age` seconds after it
+    /// The remaining TTL of an announcement that is republished with a key `age` seconds after it
     /// was signed.
-    fn renewed(lifetime: u64, age: u64, secret: u8) -> u64 {
+    fn republished(ttl: u64, age: u64, secret: u8) -> u64 {
         let parameters = Parameters::default();
         let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
         let keypair = Keypair::from_secret(&[1; 32]);
         let made = UnixTime::from_secs(1_000_000);
         let announcement = Announcement {
             key: Key::default(),
-            seq: 1,
+            version: 1,
             issued: made,
-            expiry: made + Duration::from_secs(lifetime),
+            expiry: made + Duration::from_secs(ttl),
             payload: Some(b"here"),
         };
         let record = Record::provider(&keypair, &announcement, &rules, made).unwrap();
         let now = made + Duration::from_secs(age);
-        let renewed = renew(&record, &[Keypair::from_secret(&[secret; 32])], &rules, now);
-        renewed.unwrap_or(record).expiry().secs_since(now)
+        let republished = reissue(&record, &[Keypair::from_secret(&[secret; 32])], &rules, now);
+        republished.unwrap_or(record).expiry().secs_since(now)
     }
 
     #[test]
-    fn a_record_is_renewed_for_its_original_lifetime() {
-        for lifetime in [10, 120, 3600, DAY, 2 * DAY] {
-            assert_eq!(renewed(lifetime, lifetime / 2 + 1, 1), lifetime);
+    fn a_record_is_republished_for_its_original_ttl() {
+        for ttl in [10, 120, 3600, DAY, 2 * DAY] {
+            assert_eq!(republished(ttl, ttl / 2 + 1, 1), ttl);
         }
-        assert_eq!(renewed(7 * DAY, DAY, 1), 6 * DAY, "it lives long enough");
-        assert_eq!(renewed(7 * DAY, 6 * DAY + 1, 1), 7 * DAY);
+        assert_eq!(
+            republished(7 * DAY, DAY, 1),
+            6 * DAY,
+            "it lives long enough"
+        );
+        assert_eq!(republished(7 * DAY, 6 * DAY + 1, 1), 7 * DAY);
     }
 
     #[test]
-    fn the_renewal_of_an_overwritten_pair_ends_before_its_successor_expires() {
+    fn the_republication_of_an_overwritten_pair_ends_before_its_successor_expires() {
         let keypair = Keypair::from_secret(&[1; 32]);
         let made = UnixTime::from_secs(1_000_000);
         for longest in [1200, DAY, 7 * DAY] {
-            let max_lifetime = Duration::from_secs(longest);
+            let max_ttl = Duration::from_secs(longest);
             let parameters = Parameters {
-                max_lifetime,
+                max_ttl,
                 ..Parameters::default()
             };
             let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
             let write = |value: &[u8], now| {
-                let version = next_key_value(None, b"key", Some(value), max_lifetime, &rules, now);
-                Record::key_value(&keypair, &version, &rules, now).unwrap()
+                let draft = next_key_value(None, b"key", Some(value), max_ttl, &rules, now);
+                Record::key_value(&keypair, &draft, &rules, now).unwrap()
             };
             let mut record = write(b"old", made);
             let mut published = made;
@@ -233,10 +248,10 @@ mod tests {
                 let wait = (record.end().secs_since(published) / 2).min(DAY);
                 published = published + Duration::from_secs(wait);
                 let signers = core::slice::from_ref(&keypair);
-                if let Some(renewed) = renew(&record, signers, &rules, published) {
-                    assert!(precedence(&renewed, &record).is_gt());
-                    assert!(renewed.end() >= record.end());
-                    record = renewed;
+                if let Some(republished) = reissue(&record, signers, &rules, published) {
+                    assert!(precedence(&republished, &record).is_gt());
+                    assert!(republished.end() >= record.end());
+                    record = republished;
                 }
                 assert!(record.is_live(published));
                 assert!(record.end() <= successor.expiry(), "{longest} s");
@@ -245,17 +260,17 @@ mod tests {
     }
 
     #[test]
-    fn only_its_owner_renews_an_expired_record() {
-        assert_eq!(renewed(DAY, 30 * DAY, 1), DAY);
-        assert_eq!(renewed(DAY, 30 * DAY, 2), 0);
+    fn only_its_owner_republishes_an_expired_record() {
+        assert_eq!(republished(DAY, 30 * DAY, 1), DAY);
+        assert_eq!(republished(DAY, 30 * DAY, 2), 0);
     }
 
     #[test]
     fn a_version_is_the_clock_in_microseconds_unless_its_predecessor_is_ahead() {
         let clock = Duration::from_millis(1500);
-        assert_eq!(next_seq(0, clock), 1_500_000);
-        assert_eq!(next_seq(1_499_999, clock), 1_500_000);
-        assert_eq!(next_seq(1_500_000, clock), 1_500_001);
-        assert_eq!(next_seq(u64::MAX, clock), u64::MAX);
+        assert_eq!(next_version_number(0, clock), 1_500_000);
+        assert_eq!(next_version_number(1_499_999, clock), 1_500_000);
+        assert_eq!(next_version_number(1_500_000, clock), 1_500_001);
+        assert_eq!(next_version_number(u64::MAX, clock), u64::MAX);
     }
 }

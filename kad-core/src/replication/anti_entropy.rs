@@ -39,8 +39,8 @@ const MAX_UNCOMPARED: usize = 16 * MAX_COMPARED * PARTS;
 /// Requests in a row to a stranger that bring no record. A peer may claim that all parts differ.
 const MAX_IDLE_REQUESTS: usize = 4096;
 
-/// Peers that are compared at once. Their responses of up to 256 KiB make 120 Mbit/s with round
-/// trips of 50 ms.
+/// Peers that are compared concurrently. Their responses of up to 256 KiB make 120 Mbit/s with
+/// round trips of 50 ms.
 const MAX_SESSIONS: usize = 3;
 
 /// A stranger that transfers no record for this time is dropped: three times the timeout of an
@@ -99,7 +99,7 @@ struct Session<A> {
     uncompared: Vec<(Segment, Option<Fingerprint>)>,
     /// Parts of which the peer has listed its record hashes, ascending.
     listed: Vec<(Segment, Vec<u128>)>,
-    /// Records to ask for at once: twice as many as fitted into the last response.
+    /// Records to ask for at a time: twice as many as fitted into the last response.
     fetch_size: usize,
     /// The time since which no record was transferred; `None` until the first check.
     idle_since: Option<Instant>,
@@ -178,7 +178,7 @@ impl<A: Address> AntiEntropy<A> {
     /// Compares the shared set with one peer, unless that is the `local` node.
     pub(crate) fn of_shared_set(local: NodeId, peer: Contact<A>) -> Self {
         let round = (peer.id != local).then(|| (peer, vec![Segment::SHARED]));
-        Self::new(NetworkKind::Own, vec![Vec::from_iter(round)], true)
+        Self::new(NetworkKind::Cluster, vec![Vec::from_iter(round)], true)
     }
 
     /// Adds rounds that run only if the earlier rounds transfer no record: their peers may all lie,
@@ -246,7 +246,7 @@ impl<A: Address> AntiEntropy<A> {
 
     /// An estimate of the records that are left to fetch, from the numbers of records that peers
     /// have. It includes those that the local store refuses, because it is full or a peer has
-    /// reached its share.
+    /// reached its quota.
     pub(crate) fn left_to_fetch(&self) -> u64 {
         if self.is_complete() && !self.is_full {
             return 0;
@@ -453,7 +453,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
         false
     }
 
-    /// Among one's own machines, each peer may be the only holder of a record.
+    /// In a cluster, each peer may be the only holder of a record.
     fn can_replace_peer(&self, _: NodeId, _: Option<&Lookup<A>>) -> bool {
         self.kind == NetworkKind::Open
     }

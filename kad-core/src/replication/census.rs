@@ -25,7 +25,7 @@ use core::mem;
 use self::part::{Listing, Peer, Tally};
 use crate::lookup::{Lookup, Step};
 use crate::protocol::message::{Request, Response};
-use crate::query::outcome::Copies;
+use crate::query::outcome::ReplicaCensus;
 use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::record::{MAX_RECORD, ReplicaClass};
 use crate::replication::holders;
@@ -36,8 +36,8 @@ use crate::{Address, Contact, Event, NetworkKind, NodeId, QueryError, StoreOp, S
 /// Segments in one COMPARE: the lists of 32 fit into its response.
 const MAX_BATCH: usize = crate::replication::summary::MAX_MARKS / LISTED;
 
-/// Regions that a count of pins examines. Pins lie anywhere in the key space, and a region costs
-/// about 120 requests.
+/// Regions that a count of leases examines. Leases lie anywhere in the key space, and a region
+/// costs about 120 requests.
 const MAX_SAMPLED_REGIONS: usize = 16;
 
 /// A region with more nodes than its lookup finds is halved, up to this number of times.
@@ -48,8 +48,8 @@ const MAX_EXTRA_BITS: u8 = 4;
 pub(crate) enum CensusGoal {
     /// Count the replicas of all records.
     Count,
-    /// Count the replicas of pinned records, in a random sample of regions.
-    CountPins,
+    /// Count the replicas of leased records, in a random sample of regions.
+    CountLeases,
     /// Send missing replicas, and count what is still missing.
     Restore,
 }
@@ -65,18 +65,18 @@ pub(crate) struct CensusPolicy {
     pub(crate) holder_id: Option<NodeId>,
     /// The classes of the optional kinds that this node knows.
     pub(crate) optional_classes: Vec<ReplicaClass>,
-    /// Whether the copies of this node are about to be lost.
+    /// Whether the replicas of this node are about to be lost.
     pub(crate) is_leaving: bool,
     /// The length of the prefix of a region.
     pub(crate) region_bits: u8,
-    /// The other storing nodes among one's own machines, whether they answer or not.
+    /// The other storing nodes in a cluster, whether they answer or not.
     pub(crate) storing_nodes: Vec<NodeId>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Census<A> {
     policy: CensusPolicy,
-    /// Chooses the order of parts, so that several nodes rarely send the same replica at once.
+    /// Chooses the order of parts, so that several nodes rarely send the same replica concurrently.
     rng: Rng,
     /// Parts of the key space that wait for their lookups, at most one of each length.
     prefixes: Vec<Prefix>,
@@ -87,13 +87,13 @@ pub(crate) struct Census<A> {
     /// Parts of the current region that wait to be compared, at most 16 times [`MAX_BATCH`] of each
     /// length.
     segments: Vec<Segment>,
-    /// Segments to compare at once: one after records were sent, because that takes long enough for
-    /// others to change.
+    /// Segments to compare concurrently: one after records were sent, because that takes long
+    /// enough for others to change.
     batch: usize,
     /// Compared segments whose records are counted one by one, at most [`MAX_BATCH`].
     listings: Vec<Listing>,
     state: State,
-    copies: Copies,
+    census: ReplicaCensus,
 }
 
 #[derive(Debug)]
@@ -131,7 +131,7 @@ impl<A: Address> Census<A> {
             batch: MAX_BATCH,
             listings: Vec::new(),
             state: State::Idle,
-            copies: Copies::default(),
+            census: ReplicaCensus::default(),
         }
     }
 
@@ -140,8 +140,8 @@ impl<A: Address> Census<A> {
     }
 
     /// The counts so far.
-    pub(crate) const fn copies(&self) -> Copies {
-        self.copies
+    pub(crate) const fn replicas(&self) -> ReplicaCensus {
+        self.census
     }
 
     /// Whether all records were counted.
@@ -151,14 +151,14 @@ impl<A: Address> Census<A> {
 
     /// Starts the next piece of work, the smallest first.
     fn begin(&mut self) -> QueryAction<A> {
-        let pinned_only = self.policy.goal == CensusGoal::CountPins;
+        let leased_only = self.policy.goal == CensusGoal::CountLeases;
         let (state, op) = if let Some(listing) = self.listings.pop() {
             let segment = listing.segment;
             (
                 State::Reading(listing),
                 StoreOp::List {
                     segment,
-                    pinned_only,
+                    leased_only,
                 },
             )
         } else if !self.segments.is_empty() {
@@ -171,7 +171,7 @@ impl<A: Address> Census<A> {
                 StoreOp::Summarize { segments },
             )
         } else if let Some(prefix) = self.prefixes.pop()
-            && !(pinned_only && self.regions == MAX_SAMPLED_REGIONS)
+            && !(leased_only && self.regions == MAX_SAMPLED_REGIONS)
         {
             let segments = self.segments_of(prefix);
             (State::Checking(prefix), StoreOp::Summarize { segments })
@@ -271,7 +271,7 @@ impl<A: Address> Census<A> {
                 .filter_map(|peer| peer.differences.pop())
                 .collect();
             if let Some(tally) = self.tally_of_all(segment, &differences) {
-                tally.add_to(&mut self.copies, own.count.into());
+                tally.add_to(&mut self.census, own.count.into());
                 continue;
             }
             let has_many = own.count as usize > LISTED
@@ -313,7 +313,7 @@ impl<A: Address> Census<A> {
             .all(|difference| *difference == Difference::Same || is_empty(difference));
         let may_count_missing = match self.policy.goal {
             CensusGoal::Count => is_exact,
-            CensusGoal::CountPins => false,
+            CensusGoal::CountLeases => false,
             CensusGoal::Restore => is_exact && first.lacking.is_empty(),
         };
         (first == last && (first.is_safe() || may_count_missing)).then_some(first)
@@ -322,7 +322,7 @@ impl<A: Address> Census<A> {
     /// Counts the records of a segment once no further replica can be sent.
     fn on_restored(&mut self, listing: &Listing) {
         for tally in listing.tallies(&self.peers, &self.policy) {
-            tally.add_to(&mut self.copies, 1);
+            tally.add_to(&mut self.census, 1);
         }
         if listing.has_sent() {
             self.batch = 1;
@@ -405,7 +405,7 @@ impl<A: Address> QueryTask<A> for Census<A> {
             (Some((_, peer)), Response::Compared { differences }) => peer.differences = differences,
             (Some((index, _)), Response::Stored { verdicts, .. }) => {
                 if let State::Restoring(listing) = &mut self.state {
-                    self.copies.sent +=
+                    self.census.sent +=
                         listing.on_verdicts(index, &mut self.peers[index], &verdicts);
                 }
             }
@@ -462,7 +462,7 @@ impl<A: Address> QueryTask<A> for Census<A> {
     }
 
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let mut finished = end.with(Some(self.copies));
+        let mut finished = end.with(Some(self.census));
         if !self.is_complete() {
             finished.result = Err(QueryError::Incomplete);
         }

@@ -1,27 +1,27 @@
 //! The order of holders: where a record belongs. Writes, reads, repair and the count of replicas
 //! all use it.
 //!
-//! A record belongs at the first nodes of its order that accept it. Among one's own machines these
-//! are the nodes closest to its key. In an open network ids cost nothing, so address groups take
-//! turns: first comes the closest node of each group, then the second closest of each group, and so
-//! on.
+//! A record belongs at the first nodes of its order that accept it. In a cluster these
+//! are the nodes closest to its key. In an open network ids cost nothing, so replicas are spread
+//! across subnets: first comes the closest node of each subnet, then the second closest of each
+//! subnet, and so on.
 //!
 //! ```text
 //!   by distance   a1 a2 a3 b1 a4 c1 b2
 //!   in order      a1 b1 c1 a2 b2 a3 a4
 //! ```
 //!
-//! So one group gets a second replica only when every other group has one, and a network in a
-//! single group still uses all of its nodes. The order does not depend on the number of replicas.
+//! So one subnet gets a second replica only when every other subnet has one, and a network in a
+//! single subnet still uses all of its nodes. The order does not depend on the number of replicas.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::{Address, Contact, Distance, Key, NetworkKind};
 
-/// Sorts nodes into the order in which they hold the records under a key: by distance among one's
-/// own machines, and in an open network with address groups (IPv4 /24, IPv6 /48) taking turns. A
-/// node without a public address is a group of its own.
+/// Sorts nodes into the order in which they hold the records under a key: by distance in a
+/// cluster, and in an open network with subnets (IPv4 /24, IPv6 /48) taking turns. A
+/// node without a public address is a subnet of its own.
 pub fn sort_holders<A: Address>(nodes: &mut Vec<Contact<A>>, key: Key, kind: NetworkKind) {
     sort(nodes, kind, |node| {
         (node.id.distance(key), Some(&node.address))
@@ -35,7 +35,7 @@ pub(crate) const fn reach(k: usize) -> usize {
 }
 
 /// [`sort_holders`] for any list of nodes, each with its distance from the key and its address. A
-/// node without an address belongs to no group. Returns whether the order differs from that by
+/// node without an address belongs to no subnet. Returns whether the order differs from that by
 /// distance.
 pub(crate) fn sort<T, A: Address>(
     nodes: &mut Vec<T>,
@@ -60,8 +60,8 @@ pub(crate) fn sort<T, A: Address>(
     true
 }
 
-/// The number of replicas that these nodes count as: one for each node among one's own machines,
-/// and one for each address group in an open network.
+/// The number of replicas that these nodes count as: one for each node in a cluster,
+/// and one for each subnet in an open network.
 pub(crate) fn count<'a, A: Address + 'a>(
     nodes: impl Iterator<Item = &'a Contact<A>>,
     kind: NetworkKind,
@@ -71,22 +71,22 @@ pub(crate) fn count<'a, A: Address + 'a>(
     nodes.filter(counts).count()
 }
 
-/// The turns that each address group has taken, as bits. All nodes after the 64th of a group share
+/// The turns that each subnet has taken, as bits. All nodes after the 64th of a subnet share
 /// the last turn.
 #[derive(Default)]
 struct Turns(BTreeMap<u64, u64>);
 
 impl Turns {
-    /// Takes the first turn that is free in all groups of an address. An address may name several
-    /// hosts, so made-up hosts neither hide the real group of a node nor block an earlier turn of
-    /// another group.
+    /// Takes the first turn that is free in all subnets of an address. An address may name several
+    /// hosts, so made-up hosts neither hide the real subnet of a node nor block an earlier turn of
+    /// another subnet.
     fn take<A: Address>(&mut self, address: Option<&A>) -> u32 {
-        let hosts = address.map(Address::all_groups).unwrap_or_default();
-        let groups = || hosts.iter().flatten().map(|groups| groups.narrow);
-        let taken = groups().filter_map(|group| self.0.get(&group));
+        let hosts = address.map(Address::all_subnets).unwrap_or_default();
+        let subnets = || hosts.iter().flatten().map(|subnets| subnets.narrow);
+        let taken = subnets().filter_map(|subnet| self.0.get(&subnet));
         let turn = taken.fold(0, |all, taken| all | taken).trailing_ones();
-        for group in groups() {
-            *self.0.entry(group).or_default() |= 1_u64.checked_shl(turn).unwrap_or_default();
+        for subnet in subnets() {
+            *self.0.entry(subnet).or_default() |= 1_u64.checked_shl(turn).unwrap_or_default();
         }
         turn
     }
@@ -124,12 +124,12 @@ mod tests {
             let mut sorted: Vec<_> = by_distance.iter().rev().copied().collect();
             sort_holders(&mut sorted, Key::default(), NetworkKind::Open);
             prop_assert_eq!(&sorted, &expected);
-            sort_holders(&mut sorted, Key::default(), NetworkKind::Own);
+            sort_holders(&mut sorted, Key::default(), NetworkKind::Cluster);
             prop_assert_eq!(&sorted, &by_distance);
 
             let distinct = (0..6).filter(|subnet| subnets.contains(subnet)).count();
             prop_assert_eq!(count(sorted.iter(), NetworkKind::Open), distinct);
-            prop_assert_eq!(count(sorted.iter(), NetworkKind::Own), subnets.len());
+            prop_assert_eq!(count(sorted.iter(), NetworkKind::Cluster), subnets.len());
         }
     }
 

@@ -1,8 +1,8 @@
-//! Answers an OFFER: extends the lifetime of the values that this node has, and fetches the others
+//! Answers an OFFER: extends the TTL of the values that this node has, and fetches the others
 //! from their holders.
 //!
 //! ```text
-//!   renew all values in the local store ───► it is there ───────────────────────────────────► Stored, Unchanged
+//!   extend all values in the local store ──► it is there ───────────────────────────────────► Stored, Unchanged
 //!                                       └─► it is not: FIND_VALUE at a named holder ─► store it
 //!                                                      └─► no holder sends it ──────────────► Wanted
 //! ```
@@ -46,8 +46,8 @@ pub(crate) struct OfferedValue<A> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum State {
     Offered,
-    /// The local store is extending its lifetime.
-    Renewing,
+    /// The local store is extending its TTL.
+    Extending,
     /// The local store does not have it.
     Missing,
     /// A holder is being asked for it.
@@ -93,7 +93,7 @@ impl<A: Address> IncomingOffer<A> {
 impl<A: Address> QueryTask<A> for IncomingOffer<A> {
     fn next(&mut self, _: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
         let is_at_store =
-            |value: &OfferedValue<A>| matches!(value.state, State::Renewing | State::Storing);
+            |value: &OfferedValue<A>| matches!(value.state, State::Extending | State::Storing);
         if self.values.iter().any(is_at_store) {
             return QueryAction::Wait;
         }
@@ -107,12 +107,12 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
         }
         let mut values = Vec::new();
         for value in self.in_state(State::Offered) {
-            value.state = State::Renewing;
+            value.state = State::Extending;
             values.push((value.key, value.expiry));
         }
         if !values.is_empty() {
             let source = Source::of(&self.from);
-            return QueryAction::Store(StoreOp::Renew { values, source });
+            return QueryAction::Store(StoreOp::ExtendTtl { values, source });
         }
         let fetching = |value: &OfferedValue<A>| match value.state {
             State::Fetching(id) => Some(id),
@@ -179,7 +179,7 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {
-        for (value, verdict) in self.in_state(State::Renewing).zip(reply.verdicts()) {
+        for (value, verdict) in self.in_state(State::Extending).zip(reply.verdicts()) {
             value.state = match verdict {
                 Verdict::Wanted => State::Missing,
                 verdict => State::Done(verdict),

@@ -265,7 +265,7 @@ impl<A: Address> RegionPlacement<A> {
         let order = self.order(key);
         let peers = order.iter().flatten().take(policy.k);
         let distances = peers.map(|&node| self.nodes[node].contact.id.distance(key));
-        // A renewal goes where the value is, and its holders were checked when it was stored.
+        // A TTL extension goes where the value is, and its holders were checked when it was stored.
         if payload.has_bytes()
             && SybilDefence::new(key, policy.k, policy.network_size).is_clustered(distances)
         {
@@ -311,8 +311,8 @@ impl<A: Address> RegionPlacement<A> {
     /// The next OFFER or STORE, with as many records of one node as fit. No node gets two at a
     /// time, and all STOREs in flight have [`PlacementPolicy::bytes_in_flight`] together.
     pub(super) fn next(&mut self) -> Option<(Contact<A>, Request)> {
-        while let Some((node, position)) = self.impossible_renewal() {
-            self.give_up_renewal(node, position);
+        while let Some((node, position)) = self.impossible_extension() {
+            self.give_up_extension(node, position);
         }
         let may_store = self.bytes_in_flight() < self.policy.bytes_in_flight;
         let is_ready = |node: &&mut Recipient<A>| !node.has_failed && node.sent.is_none();
@@ -340,9 +340,9 @@ impl<A: Address> RegionPlacement<A> {
         })
     }
 
-    /// A node that needs the bytes of a renewed value, because no holder could send them, and the
+    /// A node that needs the bytes of an extended value, because no holder could send them, and the
     /// position of that value among the node's waiting records.
-    fn impossible_renewal(&self) -> Option<(usize, usize)> {
+    fn impossible_extension(&self) -> Option<(usize, usize)> {
         self.nodes.iter().enumerate().find_map(|(node, recipient)| {
             let needs_bytes = |&index: &usize| {
                 let PlacedRecord {
@@ -356,7 +356,7 @@ impl<A: Address> RegionPlacement<A> {
     }
 
     /// Assigns a waiting record of a node to the next candidate instead.
-    fn give_up_renewal(&mut self, node: usize, position: usize) {
+    fn give_up_extension(&mut self, node: usize, position: usize) {
         let id = self.nodes[node].contact.id;
         let index = self.nodes[node].waiting.remove(position);
         let replicas = &mut self.records[index].replicas;

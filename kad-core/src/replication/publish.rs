@@ -23,7 +23,7 @@ use alloc::vec::Vec;
 
 use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
 use super::replicas::Payload;
-use crate::driver::input::{DueRecord, Pinned, UnreadValue};
+use crate::driver::input::{DueRecord, Leased, UnreadValue};
 use crate::driver::output::Due;
 use crate::limits::source::Source;
 use crate::lookup::{Lookup, Step};
@@ -76,17 +76,17 @@ pub(crate) struct Publish<A> {
     reason = "a node has a few of these queries at a time"
 )]
 enum Origin {
-    /// The application gives them. With `pin` they become records of this node.
-    Application { pin: bool },
+    /// The application gives them. With `republish` they become records of this node.
+    Application { republish: bool },
     /// The local store has them.
     Due(Republish),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// The local store pins the records of the application. They are due again soon, until enough
+    /// The local store leases the records of the application. They are due again soon, until enough
     /// nodes have accepted them, even if the query ends early.
-    Pinning,
+    Leasing,
     LookingUp,
     /// The local store is asked for a page next.
     Loading,
@@ -103,13 +103,13 @@ pub(crate) struct Republish {
     next_page: Due,
     started: UnixTime,
     /// The due record that started it, until the region is looked up.
-    first: Option<Pinned>,
+    first: Option<Leased>,
     /// Pages that were read.
     pages: usize,
     /// Records that need a lookup of their own.
     pub(crate) unplaced: Vec<Record>,
-    /// Signed records that expire before they are due again and that only their owner can renew, at
-    /// most [`MAX_EXPIRING`].
+    /// Signed records that expire before they are due again and that only their owner can sign
+    /// again, at most [`MAX_EXPIRING`].
     pub(crate) expiring: Vec<Record>,
     /// Records of which most holders have a newer version, at most [`MAX_OUTDATED`].
     pub(crate) outdated: Vec<Slot>,
@@ -122,12 +122,12 @@ pub(crate) struct Republish {
 }
 
 impl Republish {
-    /// Whether a signed record has less than its original lifetime left, because its owner did not
-    /// renew it. One with a longer lifetime than others need not be signed each time.
+    /// Whether a signed record has less than its original TTL left, because its owner did not
+    /// republish it. One with a longer TTL than others need not be signed each time.
     fn is_expiring(&self, record: &Record) -> bool {
         record.issued().is_some_and(|issued| {
-            let lifetime = Duration::from_secs(record.end().secs_since(issued));
-            record.end() < self.started + lifetime.min(crate::record::RENEWED_LIFETIME)
+            let ttl = Duration::from_secs(record.end().secs_since(issued));
+            record.end() < self.started + ttl.min(crate::record::REPUBLISHED_TTL)
         })
     }
 }
@@ -137,15 +137,15 @@ impl<A: Address> Publish<A> {
     pub(crate) fn for_application(
         region: Prefix,
         records: impl Iterator<Item = Payload>,
-        pin: bool,
+        republish: bool,
         policy: PlacementPolicy,
     ) -> Self {
-        let state = if pin {
-            State::Pinning
+        let state = if republish {
+            State::Leasing
         } else {
             State::LookingUp
         };
-        let mut task = Self::new(Origin::Application { pin }, region, state, policy);
+        let mut task = Self::new(Origin::Application { republish }, region, state, policy);
         records.for_each(|payload| task.placement.add(payload));
         task
     }
@@ -153,7 +153,7 @@ impl<A: Address> Publish<A> {
     /// Republishes the records of a region that `due` selects.
     pub(crate) fn for_due_records(
         due: Due,
-        first: Pinned,
+        first: Leased,
         now: UnixTime,
         policy: PlacementPolicy,
     ) -> Self {
@@ -188,13 +188,13 @@ impl<A: Address> Publish<A> {
         self.region = region;
     }
 
-    /// Whether it pins or republishes a record with this key.
+    /// Whether it leases or republishes a record with this key.
     pub(crate) fn republishes(&self, key: Key) -> bool {
         match &self.origin {
             Origin::Due(_) => self.region.contains(key),
-            Origin::Application { pin } => {
+            Origin::Application { republish } => {
                 let mut records = self.placement.records.iter();
-                *pin && records.any(|placed| placed.payload.key() == key)
+                *republish && records.any(|placed| placed.payload.key() == key)
             }
         }
     }
@@ -222,18 +222,18 @@ impl<A: Address> Publish<A> {
         match self.origin {
             // A batch has either records or keys.
             Origin::Due(_) if entries.is_empty() => QueryAction::Reschedule { values, when },
-            _ if entries.is_empty() => QueryAction::Store(StoreOp::Renew {
+            _ if entries.is_empty() => QueryAction::Store(StoreOp::ExtendTtl {
                 values,
                 source: Source::UNKNOWN,
             }),
-            Origin::Application { pin: false } => QueryAction::PutOthers {
+            Origin::Application { republish: false } => QueryAction::PutOthers {
                 entries,
                 source: Source::UNKNOWN,
             },
-            Origin::Application { pin: true } | Origin::Due(_) => QueryAction::PutOwn {
+            Origin::Application { republish: true } | Origin::Due(_) => QueryAction::PutLeased {
                 entries,
                 when,
-                is_first: self.state == State::Pinning,
+                is_first: self.state == State::Leasing,
             },
         }
     }
@@ -241,8 +241,8 @@ impl<A: Address> Publish<A> {
     /// Whether the local store has to write a record once all of its nodes have replied.
     fn must_write(&self, placed: &PlacedRecord<A>) -> bool {
         match self.origin {
-            Origin::Application { pin: true } => placed.replicas.is_stored_locally(),
-            Origin::Application { pin: false } => {
+            Origin::Application { republish: true } => placed.replicas.is_stored_locally(),
+            Origin::Application { republish: false } => {
                 placed.replicas.is_local_holder && placed.replicas.local_verdict.is_none()
             }
             Origin::Due(_) => true,
@@ -373,7 +373,7 @@ impl<A: Address> Publish<A> {
         QueryAction::Store(StoreOp::get(query))
     }
 
-    /// The local store has read a value. A value that it has lost can still be renewed at its
+    /// The local store has read a value. A value that it has lost can still be republished at its
     /// holders.
     fn on_read(&mut self, value: UnreadValue, record: Option<Record>) {
         let UnreadValue {
@@ -388,12 +388,12 @@ impl<A: Address> Publish<A> {
         let mut needs_lookup = true;
         let is_read = |placed: &&mut PlacedRecord<A>| matches!(placed.payload, Payload::Unread(unread) if unread == value);
         if let Some(placed) = self.placement.records.iter_mut().find(is_read) {
-            let renewal = Payload::Renewal {
+            let extension = Payload::Extension {
                 key,
                 replicas,
                 expiry,
             };
-            placed.payload = record.clone().map_or(renewal, Payload::Record);
+            placed.payload = record.clone().map_or(extension, Payload::Record);
             needs_lookup = placed.progress == Progress::NeedsLookup;
         }
         if let Origin::Due(due) = &mut self.origin {
@@ -407,8 +407,8 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         loop {
             match self.state {
                 _ if self.reading.is_some() => return QueryAction::Wait,
-                State::Pinning if !self.storing.is_empty() => return QueryAction::Wait,
-                State::Pinning => {
+                State::Leasing if !self.storing.is_empty() => return QueryAction::Wait,
+                State::Leasing => {
                     let records = self.placement.records.iter().enumerate();
                     let unasked =
                         records.filter(|(_, placed)| placed.replicas.local_verdict.is_none());
@@ -443,8 +443,8 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                             .take()
                             .filter(|first| !known.contains(first.key()))
                         {
-                            Some(Pinned::Record(record)) => due.unplaced.push(record),
-                            Some(Pinned::Unread(value)) => return self.read(value),
+                            Some(Leased::Record(record)) => due.unplaced.push(record),
+                            Some(Leased::Unread(value)) => return self.read(value),
                             None => {}
                         }
                     }
@@ -528,7 +528,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 continue;
             };
             placed.replicas.on_local_verdict(Some(verdict));
-            if matches!(self.origin, Origin::Application { pin: false })
+            if matches!(self.origin, Origin::Application { republish: false })
                 && verdict.needs_other_holder()
             {
                 self.placement.assign_to_next(index);
@@ -553,7 +553,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
 
     /// The result for each record of the application; `None` if no node has any.
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let Origin::Application { pin } = self.origin else {
+        let Origin::Application { republish } = self.origin else {
             return None;
         };
         let records = &self.placement.records;
@@ -561,7 +561,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         let placement = |placed: &PlacedRecord<A>| Placement {
             stored: placed
                 .replicas
-                .outcome(pin, placed.replicas.count(kind, end.storing_nodes)),
+                .outcome(republish, placed.replicas.count(kind, end.storing_nodes)),
             needs_lookup: matches!(
                 placed.progress,
                 Progress::Unassigned | Progress::NeedsLookup

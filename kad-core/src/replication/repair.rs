@@ -9,7 +9,7 @@
 //! The records of an optional kind are compared like those with k replicas. If a peer does not know
 //! the kind, the next holder of the segment takes its place.
 //!
-//! Among one's own machines a node compares with all of its neighbours, because a few machines may
+//! In a cluster a node compares with all of its neighbours, because a few machines may
 //! differ in any way, and `healthy` promises that nothing is left to fetch.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -67,7 +67,7 @@ impl<A: Address> Planner<'_, A> {
             return AntiEntropy::new(self.kind, vec![round.collect()], true);
         }
         let count = REPAIR_PEERS.max(if thorough { self.k } else { 0 });
-        // The ids of one address group can lie in every segment, and would each claim to cover some
+        // The ids of one subnet can lie in every segment, and would each claim to cover some
         // of them.
         let contacts = self.table.contacts().map(|entry| entry.contact);
         let is_wide = thorough && holders::count(contacts, self.kind) < self.table.len();

@@ -14,7 +14,7 @@
 use alloc::vec::Vec;
 
 use super::PlacementPolicy;
-use crate::driver::input::{Pinned, UnreadValue};
+use crate::driver::input::{Leased, UnreadValue};
 use crate::protocol::message::{MAX_OFFER_HOLDERS, Offered};
 use crate::query::outcome;
 use crate::query::task::NextRepublish;
@@ -31,21 +31,21 @@ const FETCHES_PER_SOURCE: usize = 4;
 #[derive(Debug, Clone)]
 pub(crate) enum Payload {
     Record(Record),
-    /// A pinned value, whose bytes are read from the local store when a node needs them.
+    /// A leased value, whose bytes are read from the local store when a node needs them.
     Unread(UnreadValue),
     /// A later expiry for an immutable value whose bytes are at its holders only.
-    Renewal {
+    Extension {
         key: Key,
         replicas: ReplicaClass,
         expiry: UnixTime,
     },
 }
 
-impl From<Pinned> for Payload {
-    fn from(pinned: Pinned) -> Self {
-        match pinned {
-            Pinned::Record(record) => Self::Record(record),
-            Pinned::Unread(value) => Self::Unread(value),
+impl From<Leased> for Payload {
+    fn from(leased: Leased) -> Self {
+        match leased {
+            Leased::Record(record) => Self::Record(record),
+            Leased::Unread(value) => Self::Unread(value),
         }
     }
 }
@@ -53,7 +53,7 @@ impl From<Pinned> for Payload {
 impl Payload {
     /// Whether this node can send the record.
     pub(crate) const fn has_bytes(&self) -> bool {
-        !matches!(self, Self::Renewal { .. })
+        !matches!(self, Self::Extension { .. })
     }
 
     pub(crate) fn slot(&self) -> Slot {
@@ -64,21 +64,21 @@ impl Payload {
     pub(crate) const fn record(&self) -> Option<&Record> {
         match self {
             Self::Record(record) => Some(record),
-            Self::Unread(_) | Self::Renewal { .. } => None,
+            Self::Unread(_) | Self::Extension { .. } => None,
         }
     }
 
     pub(crate) const fn key(&self) -> Key {
         match self {
             Self::Record(record) => record.key(),
-            Self::Unread(UnreadValue { key, .. }) | Self::Renewal { key, .. } => *key,
+            Self::Unread(UnreadValue { key, .. }) | Self::Extension { key, .. } => *key,
         }
     }
 
     pub(crate) fn replicas(&self) -> ReplicaClass {
         match self {
             Self::Record(record) => record.replicas(),
-            Self::Unread(UnreadValue { replicas, .. }) | Self::Renewal { replicas, .. } => {
+            Self::Unread(UnreadValue { replicas, .. }) | Self::Extension { replicas, .. } => {
                 *replicas
             }
         }
@@ -87,7 +87,7 @@ impl Payload {
     pub(crate) fn expiry(&self) -> UnixTime {
         match self {
             Self::Record(record) => record.expiry(),
-            Self::Unread(UnreadValue { expiry, .. }) | Self::Renewal { expiry, .. } => *expiry,
+            Self::Unread(UnreadValue { expiry, .. }) | Self::Extension { expiry, .. } => *expiry,
         }
     }
 
@@ -96,7 +96,7 @@ impl Payload {
         match self {
             Self::Record(record) => record.as_bytes().len(),
             Self::Unread(value) => value.length,
-            Self::Renewal { .. } => MAX_RECORD,
+            Self::Extension { .. } => MAX_RECORD,
         }
     }
 
@@ -122,7 +122,7 @@ pub(crate) struct Replicas<A> {
     /// The number of replicas in a network with enough nodes.
     target: usize,
     replicas: Vec<Replica<A>>,
-    /// Whether this node is one of the closest, so that its copy counts as a replica.
+    /// Whether this node is one of the closest, so that its replica counts.
     pub(crate) is_local_holder: bool,
     /// The verdict of the local store, once it has replied.
     pub(crate) local_verdict: Option<Verdict>,
@@ -212,7 +212,7 @@ impl<A: Address> Replicas<A> {
         }
     }
 
-    /// A node has answered. It counts for the group of this address, and not for those that other
+    /// A node has answered. It counts for the subnet of this address, and not for those that other
     /// peers have named.
     pub(crate) fn set_verified(&mut self, node: &Contact<A>) {
         if let Some(replica) = self.get_mut(node.id) {
@@ -252,7 +252,7 @@ impl<A: Address> Replicas<A> {
             .is_some_and(|verdict| verdict.is_acknowledgement())
     }
 
-    /// The local store has replied. A pinned record stays pinned, even if the store fails to write
+    /// The local store has replied. A leased record stays leased, even if the store fails to write
     /// its next due time.
     pub(crate) fn on_local_verdict(&mut self, verdict: Option<Verdict>) {
         if !self.is_stored_locally() {
@@ -265,10 +265,10 @@ impl<A: Address> Replicas<A> {
     }
 
     /// The replicas that count, and the number that the record should have. `storing_nodes` is the
-    /// number that is known among one's own machines.
+    /// number that is known in a cluster.
     pub(crate) fn count(&self, kind: NetworkKind, storing_nodes: usize) -> (usize, usize) {
         let is_storing = |verdict: Verdict| match kind {
-            NetworkKind::Own | NetworkKind::Private => !verdict.declines_key(),
+            NetworkKind::Cluster | NetworkKind::Private => !verdict.declines_key(),
             NetworkKind::Open => !verdict.needs_other_holder(),
         };
         // A node that has never answered may not exist.
@@ -282,7 +282,7 @@ impl<A: Address> Replicas<A> {
             .verdicts()
             .filter(|(_, verdict)| *verdict == Verdict::Refused(RecordError::UnknownKind));
         let storing = match kind {
-            NetworkKind::Own | NetworkKind::Private => {
+            NetworkKind::Cluster | NetworkKind::Private => {
                 storing.max(storing_nodes.saturating_sub(without_type.count()))
             }
             NetworkKind::Open => storing,
@@ -290,7 +290,7 @@ impl<A: Address> Replicas<A> {
         (counted, storing.clamp(1, self.target.max(1)))
     }
 
-    /// When to republish the record, if it is pinned. The policy's quorum of answers is needed for
+    /// When to republish the record, if it is leased. The policy's quorum of answers is needed for
     /// k replicas, and fewer in proportion for fewer replicas. A permanent refusal counts as well,
     /// because it would be the same in ten minutes.
     pub(crate) fn next_republish(&self, policy: &PlacementPolicy) -> NextRepublish {
@@ -320,12 +320,12 @@ impl<A: Address> Replicas<A> {
         newer.count() > self.holders().count()
     }
 
-    /// The result for the application, which may have asked to `pin` the record, with that of
+    /// The result for the application, which may have asked to `republish` the record, with that of
     /// [`count`](Self::count).
     pub(crate) fn outcome(
         &self,
-        pin: bool,
-        (counted, wanted): (usize, usize),
+        republish: bool,
+        (counted, replication_factor): (usize, usize),
     ) -> outcome::Stored<A> {
         let refused = self
             .verdicts()
@@ -334,12 +334,12 @@ impl<A: Address> Replicas<A> {
             holders: self.holders().cloned().collect(),
             local: self.has_local_replica(),
             local_refusal: self.local_refusal(),
-            pinned: self.local_verdict.filter(|_| pin),
+            leased: self.local_verdict.filter(|_| republish),
             refused: refused
                 .map(|(node, verdict)| (node.clone(), verdict))
                 .collect(),
             counted,
-            wanted,
+            replication_factor,
         }
     }
 
@@ -408,7 +408,8 @@ impl<A: Address> Replicas<A> {
         if !self.is_offered || sent == Sent::Holders {
             return Next::Store;
         }
-        // A renewal names any holders, as one of them may have been sent the value a moment ago.
+        // A TTL extension names any holders, as one of them may have been sent the value a moment
+        // ago.
         let is_source = |replica: &&Replica<A>| {
             !replica.has_failed
                 && replica.is_stored()

@@ -1,8 +1,8 @@
-//! The storing nodes among one's own machines, including those that do not answer now.
+//! The storing nodes in a cluster, including those that do not answer now.
 //!
 //! A routing table drops a machine seconds after it fails. If writes then wanted fewer replicas,
-//! the last machine of three would acknowledge a single copy. So a node counts until it has left,
-//! the operator names it as gone, or another node answers at its address.
+//! the last machine of three would acknowledge a single replica. So a node counts until it has
+//! left, the operator names it as gone, or another node answers at its address.
 
 use alloc::vec::Vec;
 
@@ -15,7 +15,7 @@ pub const MAX_STORING_NODES: usize = 2 * crate::protocol::message::MAX_CLOSER;
 /// For this time after a removal, a peer may not have learnt of it yet.
 const REMOVAL_DELAY: Duration = Duration::from_secs(60);
 
-/// One of the operator's own machines that stores records for others.
+/// One of the machines of a cluster that stores records for others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoringNode<A> {
     /// The node, with the address at which it last answered.

@@ -11,9 +11,9 @@
 //! expiry alone have the same mark.
 //!
 //! In an index and in a list, the last of the 96 bits is replaced by the *expiring* bit
-//! ([`listed_mark`]): 1 for an immutable value that has at most [`EXPIRING_LIFETIME`] left,
-//! otherwise 0. So a replica that has missed its renewal differs from the other replicas before it
-//! expires. Expired records are not listed.
+//! ([`listed_mark`]): 1 for an immutable value that has at most [`EXPIRING_TTL`] left,
+//! otherwise 0. So a replica that has missed its republication differs from the other replicas
+//! before it expires. Expired records are not listed.
 //!
 //! # The fingerprint of a set of records
 //!
@@ -68,17 +68,16 @@ pub const MAX_LISTED: usize = 512;
 /// The most marks in one response, 24 KiB; further parts are answered with their fingerprints.
 pub const MAX_MARKS: usize = 2048;
 
-/// Records whose marks are hashed at once in a [`Fingerprint`]; a larger set is split in two.
+/// Records whose marks are hashed at a time in a [`Fingerprint`]; a larger set is split in two.
 pub const LEAF: usize = 32;
 
-/// The lifetime with which the chunks of an object are uploaded: 1 h. They are extended once the
+/// The TTL with which the chunks of an object are uploaded: 1 h. They are extended once the
 /// object is complete, so a put that fails gives its space back after this time.
-pub const UPLOAD_LIFETIME: Duration = Duration::from_secs(3600);
+pub const UPLOAD_TTL: Duration = Duration::from_secs(3600);
 
-/// An immutable value is *expiring* if it has at most 70 min left: [`UPLOAD_LIFETIME`] and the
+/// An immutable value is *expiring* if it has at most 70 min left: [`UPLOAD_TTL`] and the
 /// tolerated clock skew.
-pub const EXPIRING_LIFETIME: Duration =
-    UPLOAD_LIFETIME.saturating_add(crate::record::MAX_CLOCK_SKEW);
+pub const EXPIRING_TTL: Duration = UPLOAD_TTL.saturating_add(crate::record::MAX_CLOCK_SKEW);
 
 /// The last bit of a mark.
 const EXPIRING: u128 = 1 << (128 - 8 * MARK_BYTES);

@@ -7,20 +7,20 @@ use crate::NodeId;
 
 /// The address of a node in some transport.
 ///
-/// The core stores, compares and returns addresses, and limits contacts by the groups of their
+/// The core stores, compares and returns addresses, and limits contacts by the subnets of their
 /// addresses. It clones them often, so use an `Arc` for more than 16 bytes.
 pub trait Address: Clone + PartialEq + fmt::Debug {
-    /// The groups by which the table limits the contacts of one operator; `None` for no limit, as
+    /// The subnets by which the table limits the contacts of one operator; `None` for no limit, as
     /// on loopback and in private networks.
-    fn groups(&self) -> Option<AddressGroups> {
+    fn subnets(&self) -> Option<Subnets> {
         None
     }
 
-    /// The groups of each host that this address names, at most [`MAX_HOSTS`]; the first are those
-    /// of [`groups`](Self::groups). They limit how many requests go to one host.
-    fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
+    /// The subnets of each host that this address names, at most [`MAX_HOSTS`]; the first are those
+    /// of [`subnets`](Self::subnets). They limit how many requests go to one host.
+    fn all_subnets(&self) -> [Option<Subnets>; MAX_HOSTS] {
         let mut all = [None; MAX_HOSTS];
-        all[0] = self.groups();
+        all[0] = self.subnets();
         all
     }
 
@@ -38,9 +38,9 @@ pub trait Address: Clone + PartialEq + fmt::Debug {
 /// Most hosts of one address: two of each IP family.
 pub const MAX_HOSTS: usize = 4;
 
-/// The groups of an address by prefix: /16, /24 and /32 of IPv4, /32, /48 and /64 of IPv6.
+/// The subnets of an address by prefix: /16, /24 and /32 of IPv4, /32, /48 and /64 of IPv6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AddressGroups {
+pub struct Subnets {
     /// The prefix of one organisation: IPv4 /16, IPv6 /32.
     pub wide: u64,
     /// The prefix of one site: IPv4 /24, IPv6 /48.
@@ -49,8 +49,8 @@ pub struct AddressGroups {
     pub host: u64,
 }
 
-impl AddressGroups {
-    /// The groups of an IP address in global scope, `None` for loopback, private, link-local and
+impl Subnets {
+    /// The subnets of an IP address in global scope, `None` for loopback, private, link-local and
     /// unspecified ones.
     #[must_use]
     pub fn of_ip(ip: IpAddr) -> Option<Self> {
@@ -85,8 +85,8 @@ impl AddressGroups {
 }
 
 impl Address for SocketAddr {
-    fn groups(&self) -> Option<AddressGroups> {
-        AddressGroups::of_ip(self.ip())
+    fn subnets(&self) -> Option<Subnets> {
+        Subnets::of_ip(self.ip())
     }
 
     fn hosts(&self) -> impl Iterator<Item = IpAddr> {
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_global_addresses_have_groups() {
+    fn only_global_addresses_have_subnets() {
         for local in [
             "127.0.0.1",
             "10.1.2.3",
@@ -130,13 +130,9 @@ mod tests {
             "fd00::1",
             "::",
         ] {
-            assert_eq!(
-                AddressGroups::of_ip(local.parse().unwrap()),
-                None,
-                "{local}"
-            );
+            assert_eq!(Subnets::of_ip(local.parse().unwrap()), None, "{local}");
         }
-        let of = |ip: &str| AddressGroups::of_ip(ip.parse().unwrap()).unwrap();
+        let of = |ip: &str| Subnets::of_ip(ip.parse().unwrap()).unwrap();
         assert_eq!(of("8.8.8.8").narrow, of("8.8.8.9").narrow);
         assert_eq!(of("8.8.8.8").wide, of("8.8.9.9").wide);
         assert_ne!(of("8.8.8.8").narrow, of("8.8.9.9").narrow);

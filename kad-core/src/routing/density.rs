@@ -76,8 +76,8 @@ impl<'a, A: Address> Density<'a, A> {
 
     /// The size with which Sybil clusters are detected; `None` if the defence is off.
     ///
-    /// In a network that has grown since the samples, honest nodes would look like a cluster, so
-    /// the local estimate counts as well. An attacker who adds nodes around this node hides a
+    /// In a network that has grown since the samples, honest nodes would look like a Sybil cluster,
+    /// so the local estimate counts as well. An attacker who adds nodes around this node hides a
     /// cluster from this node alone.
     pub(crate) fn for_sybil_defence(&self) -> Option<NetworkSize> {
         let size = self

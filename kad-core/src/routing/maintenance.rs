@@ -21,7 +21,7 @@ use crate::{Address, Config, Contact, Duration, Instant, NodeId};
 /// [`Config::refresh_interval`]: a young network grows while its first nodes have nothing to look up.
 const FIRST_REFRESH_DELAY: Duration = Duration::from_secs(5);
 
-/// Idle contacts that are pinged at once. The limit prevents a burst when all contacts last
+/// Idle contacts that are pinged concurrently. The limit prevents a burst when all contacts last
 /// answered in the same minute.
 pub(crate) const PINGS_PER_ROUND: usize = 8;
 

@@ -12,7 +12,7 @@ const MAX_CACHED_PEERS: usize = 256;
 /// Why a peer is not treated as alive. A peer without an entry is alive, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Liveness {
-    /// Its responses are late: queries ask another peer at once.
+    /// Its responses are late: queries ask another peer immediately.
     Unresponsive,
     /// It did not answer before the last deadline. Lookups ignore it if other peers name it, which
     /// they do until they notice themselves.
@@ -110,7 +110,7 @@ impl<A: Address> PeerCache<A, Liveness> {
     pub(crate) fn mark_alive(&mut self, peer: &Contact<A>, now: Instant) {
         if let Some((failed, Liveness::Down { referrers })) = self.of(peer.id, now)
             && !referrers.is_empty()
-            && !failed.all_groups().contains(&peer.address.groups())
+            && !failed.all_subnets().contains(&peer.address.subnets())
         {
             return;
         }

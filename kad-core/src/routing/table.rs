@@ -24,10 +24,10 @@ mod responsibility;
 
 use self::buckets::Buckets;
 pub use self::closest::ClosestScratch;
-pub use self::config::{GroupLimits, TableConfig};
+pub use self::config::{SubnetLimits, TableConfig};
 pub use self::entry::Entry;
 use self::entry::{FAILURES_MASK, TableEntry};
-use crate::routing::contact::AddressGroups;
+use crate::routing::contact::Subnets;
 use crate::routing::id::ID_BITS;
 use crate::{Address, Contact, Distance, Duration, Instant, NodeId};
 
@@ -85,7 +85,7 @@ pub enum ReplaceReason {
 pub enum RejectReason {
     /// The contact is this node itself.
     Own,
-    /// The table has too many contacts of its address group.
+    /// The table has too many contacts of its subnet.
     Diversity,
 }
 
@@ -180,18 +180,18 @@ impl<A: Address> RoutingTable<A> {
         };
         if let Some(entry) = self.get(contact.id) {
             return entry.contact.address != contact.address
-                && self.is_within_group_limits(index, contact);
+                && self.is_within_subnet_limits(index, contact);
         }
         let is_cache_full = self.replacements.bucket(index).len() >= self.config.replacements;
         let fits = self.has_capacity(index)
             || self.is_neighbour(index, contact.id)
             || self.replaced_by_gap_filler(index, contact.id).is_some()
             || (!is_cache_full && self.replacements.get(index, contact.id).is_none());
-        fits && self.is_within_group_limits(index, contact)
+        fits && self.is_within_subnet_limits(index, contact)
     }
 
     /// A contact has answered at this address, which replaces the known one unless the limit of its
-    /// address group is reached.
+    /// subnet is reached.
     pub fn on_response(
         &mut self,
         now: Instant,
@@ -203,10 +203,10 @@ impl<A: Address> RoutingTable<A> {
         };
         let bucket = self.live.bucket(index);
         let position = self.live.position(index, contact.id);
-        // A new address is checked too. Otherwise contacts could enter from many groups and then
+        // A new address is checked too. Otherwise contacts could enter from many subnets and then
         // move to one.
         if position.is_none_or(|position| bucket[position].contact.address != contact.address)
-            && !self.is_within_group_limits(index, contact)
+            && !self.is_within_subnet_limits(index, contact)
         {
             return InsertResult::Refused(RejectReason::Diversity);
         }
@@ -275,9 +275,10 @@ impl<A: Address> RoutingTable<A> {
         }
     }
 
-    /// Removes a contact at once: it has left or is in client mode. A replacement that has answered
-    /// since `min_last_seen` enters instead: the closest if it is a neighbour now, else the latest
-    /// seen. Older ones have to answer first: see [`next_replacement`](Self::next_replacement).
+    /// Removes a contact immediately: it has left or is in client mode. A replacement that has
+    /// answered since `min_last_seen` enters instead: the closest if it is a neighbour now, else
+    /// the latest seen. Older ones have to answer first: see
+    /// [`next_replacement`](Self::next_replacement).
     pub fn remove(&mut self, min_last_seen: Instant, id: NodeId) -> RemoveResult<A> {
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
@@ -309,13 +310,13 @@ impl<A: Address> RoutingTable<A> {
     }
 
     /// The best replacement for a bucket, among those that have answered since `min_last_seen` and
-    /// may still enter: the limits of their address groups may be reached by now.
+    /// may still enter: the limits of their subnets may be reached by now.
     fn best_replacement(&self, index: u32, min_last_seen: Instant) -> Option<&TableEntry<A>> {
         let cache = self.replacements.bucket(index);
         let eligible = || {
             let may_enter = |entry: &&TableEntry<A>| {
                 entry.last_seen >= min_last_seen
-                    && self.is_within_group_limits(index, &entry.contact)
+                    && self.is_within_subnet_limits(index, &entry.contact)
             };
             cache.iter().filter(may_enter)
         };
@@ -368,27 +369,27 @@ impl<A: Address> RoutingTable<A> {
         }
     }
 
-    /// Whether the limits of its address groups allow a contact in this bucket.
-    fn is_within_group_limits(&self, index: u32, contact: &Contact<A>) -> bool {
-        let Some(groups) = contact.address.groups() else {
+    /// Whether the limits of its subnets allow a contact in this bucket.
+    fn is_within_subnet_limits(&self, index: u32, contact: &Contact<A>) -> bool {
+        let Some(subnets) = contact.address.subnets() else {
             return true;
         };
-        let count = |entries: &[TableEntry<A>], group: fn(&AddressGroups) -> u64| {
+        let count = |entries: &[TableEntry<A>], subnet: fn(&Subnets) -> u64| {
             let others = entries
                 .iter()
                 .filter(|entry| entry.contact.id != contact.id);
-            let others = others.filter_map(|entry| entry.contact.address.groups());
+            let others = others.filter_map(|entry| entry.contact.address.subnets());
             others
-                .filter(|other| group(other) == group(&groups))
+                .filter(|other| subnet(other) == subnet(&subnets))
                 .count()
         };
         let bucket = self.live.bucket(index);
         let table = self.live.all();
-        let limits = &self.config.groups;
-        count(bucket, |groups| groups.narrow) < limits.narrow_per_bucket
-            && count(table, |groups| groups.narrow) < limits.narrow_per_table
-            && count(bucket, |groups| groups.wide) < limits.wide_per_bucket
-            && count(table, |groups| groups.wide) < limits.wide_per_table
+        let limits = &self.config.subnets;
+        count(bucket, |subnets| subnets.narrow) < limits.narrow_per_bucket
+            && count(table, |subnets| subnets.narrow) < limits.narrow_per_table
+            && count(bucket, |subnets| subnets.wide) < limits.wide_per_bucket
+            && count(table, |subnets| subnets.wide) < limits.wide_per_table
     }
 
     fn index(&self, id: NodeId) -> Option<u32> {

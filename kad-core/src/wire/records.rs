@@ -1,4 +1,4 @@
-//! Encoded records: the remaining lifetime in seconds, and the canonical bytes, which share the
+//! Encoded records: the remaining TTL in seconds, and the canonical bytes, which share the
 //! memory of the frame.
 //!
 //! ```text

@@ -119,17 +119,17 @@ fn write_find_value(body: &mut BodyWriter, find: &FindValue) -> Result<(), Encod
         find.key.to_bytes(),
         find.kind.to_u8(),
         want,
-        find.min_seq,
+        find.min_version,
         after,
     ))
 }
 
 fn read_find_value(body: &mut BodyReader<'_>) -> Result<FindValue, DecodeError> {
-    let (key, kind, want, min_seq, after): (_, u8, u8, u64, Option<_>) = body.value()?;
+    let (key, kind, want, min_version, after): (_, u8, u8, u64, Option<_>) = body.value()?;
     Ok(FindValue {
         key: Key::from_bytes(key),
         kind: Kind::from_u8(kind).ok_or(DecodeError::UnknownValue("kind of record"))?,
-        min_seq,
+        min_version,
         after: after.map(Subkey::from_bytes),
         want: match want {
             WANT_RECORD => Want::Record,
@@ -140,7 +140,7 @@ fn read_find_value(body: &mut BodyReader<'_>) -> Result<FindValue, DecodeError> 
     })
 }
 
-/// Writes the key of a value, the requested lifetime of its replica in seconds, and its holders.
+/// Writes the key of a value, the requested TTL of its replica in seconds, and its holders.
 fn write_offered(
     body: &mut BodyWriter,
     now: UnixTime,
@@ -153,10 +153,10 @@ fn write_offered(
     })
 }
 
-/// Limits the lifetime of the replica to the longest that the network allows.
+/// Limits the TTL of the replica to the longest that the network allows.
 fn read_offered(cx: &Context<'_>, body: &mut BodyReader<'_>) -> Result<Offered, DecodeError> {
     let key = Key::from_bytes(body.value()?);
-    let expiry = cx.now + Duration::from_secs(body.value()?).min(cx.codec.rules.max_lifetime);
+    let expiry = cx.now + Duration::from_secs(body.value()?).min(cx.codec.rules.max_ttl);
     let count = body.count("holders", MAX_OFFER_HOLDERS, ID_BYTES)?;
     let holders = body.elements(count, |body| body.value().map(NodeId::from_bytes))?;
     Ok(Offered {

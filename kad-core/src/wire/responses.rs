@@ -66,7 +66,7 @@ const RECORD_ERRORS: [RecordError; 12] = [
     RecordError::WrongKey,
     RecordError::BadSignature,
     RecordError::Expired,
-    RecordError::BadLifetime,
+    RecordError::BadTtl,
     RecordError::FromTheFuture,
     RecordError::Denied,
     RecordError::Postponed,
@@ -136,7 +136,7 @@ pub(super) fn write<A: EncodeAddress>(
                     body.value(&FOUND_RECORD)?;
                     writer.write(body, record)
                 }
-                Found::Digest { seq, digest } => body.value(&(FOUND_DIGEST, *seq, *digest)),
+                Found::Digest { version, digest } => body.value(&(FOUND_DIGEST, *version, *digest)),
             })?;
             body.value(&next.map(Subkey::to_bytes))?;
             contacts::write(body, closer)
@@ -199,7 +199,7 @@ pub(super) fn read_peer_record(
     }
     // Signed records contain their expiry.
     let raw = RawRecord::parse(cx.frame.slice_ref(bytes), cx.now);
-    if raw.as_ref().is_ok_and(|raw| raw.kind() != Kind::Mutable) {
+    if raw.as_ref().is_ok_and(|raw| raw.kind() != Kind::Signed) {
         return Err(DecodeError::WrongRecordKind);
     }
     let peer_record = match raw.and_then(|raw| Record::verify(raw, &cx.codec.rules, cx.now)) {
@@ -328,11 +328,11 @@ fn read_values<A: EncodeAddress>(
             Ok(Some(Found::Record(record)))
         }
         (FOUND_DIGEST, Want::Digest) => {
-            let (seq, digest) = body.value()?;
-            if seq < request.min_seq && request.kind == Kind::Mutable {
+            let (version, digest) = body.value()?;
+            if version < request.min_version && request.kind == Kind::Signed {
                 return Err(DecodeError::OldVersion);
             }
-            Ok(Some(Found::Digest { seq, digest }))
+            Ok(Some(Found::Digest { version, digest }))
         }
         (FOUND_RECORD | FOUND_DIGEST, _) => Err(DecodeError::WrongForm),
         _ => Err(DecodeError::UnknownValue("form of record")),
@@ -377,7 +377,7 @@ fn check_requested(record: &Record, request: &FindValue) -> Result<(), DecodeErr
     if record.key() != request.key {
         return Err(DecodeError::Record(RecordError::WrongKey));
     }
-    if record.kind() == Kind::Mutable && record.seq() < request.min_seq {
+    if record.kind() == Kind::Signed && record.version() < request.min_version {
         return Err(DecodeError::OldVersion);
     }
     Ok(())

@@ -13,7 +13,7 @@ const VICTIM: u8 = 99;
 /// and stopped.
 fn eavesdrop() -> (Medium, Vec<Datagram>) {
     let mut medium = Medium::new(config(), 1).with_nodes(3);
-    let record = medium.mutable(0, 1, &[0; 829]);
+    let record = medium.signed(0, 1, &[0; 829]);
     medium.put(0, &record, PutOptions::default()).unwrap();
     medium.start(READER);
     medium.get(READER, &record);

@@ -14,10 +14,7 @@ fn settings_out_of_range_are_refused() {
         (config().max_value(830), ConfigError::MaxValue { max: 829 }),
         (config().k(0), ConfigError::K),
         (config().k(33), ConfigError::K),
-        (
-            config().max_lifetime(Duration::MAX),
-            ConfigError::MaxLifetime,
-        ),
+        (config().max_ttl(Duration::MAX), ConfigError::MaxTtl),
         (
             config().repair_interval(Duration::ZERO),
             ConfigError::RepairInterval,
@@ -31,7 +28,7 @@ fn settings_out_of_range_are_refused() {
 fn the_largest_value_fits_and_a_larger_value_is_refused() {
     for max_frame in [1024, 65_507] {
         let mut medium = Medium::new(config().max_frame(max_frame), 1).with_nodes(3);
-        let record = medium.mutable(0, u64::MAX, &vec![1; medium.config.rules().max_value]);
+        let record = medium.signed(0, u64::MAX, &vec![1; medium.config.rules().max_value]);
         medium
             .put(0, &record, PutOptions::default().expected(0))
             .unwrap();
@@ -42,7 +39,7 @@ fn the_largest_value_fits_and_a_larger_value_is_refused() {
             .unwrap();
         medium.start(3);
         assert_eq!(medium.get(3, &record), [record.value()]);
-        assert_eq!(medium.copies(&record), 3);
+        assert_eq!(medium.replicas(&record), 3);
     }
     let large = Medium::new(config().max_frame(1201), 1).immutable(&[0; 830]);
     let result = Medium::new(config(), 1)
@@ -76,7 +73,7 @@ fn a_read_pages_through_all_providers_and_a_new_node_gets_them() {
     // The marks of 150 providers do not fit into a datagram, so the last replicas come with a
     // census.
     medium.run(13 * 60 * MINUTE);
-    assert!(providers.iter().all(|record| medium.copies(record) == 3));
+    assert!(providers.iter().all(|record| medium.replicas(record) == 3));
 }
 
 #[test]

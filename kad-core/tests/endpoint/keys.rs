@@ -37,20 +37,20 @@ fn get_pair(medium: &mut Medium, node: u8) -> Option<Record> {
 }
 
 #[test]
-fn a_pair_is_renewed_until_another_writer_replaces_it() {
+fn a_pair_is_republished_until_another_writer_replaces_it() {
     let mut medium = Medium::new(config(), 1).with_nodes(5);
     put_pair(&mut medium, 0, Some("Paris"), None);
     let first = get_pair(&mut medium, 1).unwrap();
     assert_eq!(first.author(), Some(keypair(0).public()));
     medium.run(9 * DAY);
-    assert_eq!(get_pair(&mut medium, 1).unwrap().seq(), first.seq());
+    assert_eq!(get_pair(&mut medium, 1).unwrap().version(), first.version());
 
     put_pair(&mut medium, 2, Some("Rome"), Some(MINUTE));
     assert_eq!(get_pair(&mut medium, 0).unwrap().value(), "Rome");
     medium.run(2 * MINUTE);
     assert_eq!(get_pair(&mut medium, 1), None);
     medium.run(9 * DAY);
-    assert_eq!(medium.copies(&first), 0);
+    assert_eq!(medium.replicas(&first), 0);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_watch_reports_values_expiries_and_deletions() {
 }
 
 #[test]
-fn an_invalid_or_overlapping_write_of_a_pair_is_refused_at_once() {
+fn an_invalid_or_overlapping_write_of_a_pair_is_refused_immediately() {
     let mut medium = Medium::new(config(), 3).with_nodes(2);
     let put = medium.call(0, |node, now| node.put_pair(now, b"", b"value", None));
     assert_eq!(put, Err(PutError::from(RecordError::BadKeyLength)));
@@ -104,13 +104,13 @@ impl RecordType for Tags {
         Ok(Checked::until(now + DAY).subkey(Subkey::of(tag)))
     }
 
-    fn renew(&self, _: &[u8], tag: &[u8], _: UnixTime) -> Option<Vec<u8>> {
+    fn republish(&self, _: &[u8], tag: &[u8], _: UnixTime) -> Option<Vec<u8>> {
         Some(tag.to_vec())
     }
 }
 
 #[test]
-fn a_set_is_paged_repaired_and_renewed_by_the_nodes_that_know_its_type() {
+fn a_set_is_paged_repaired_and_republished_by_the_nodes_that_know_its_type() {
     let mut medium = Medium::new(config(), 4).with_nodes(2);
     medium.config = config().record_type(Tags).build().unwrap();
     (2..5).for_each(|node| medium.start(node));
@@ -129,14 +129,14 @@ fn a_set_is_paged_repaired_and_renewed_by_the_nodes_that_know_its_type() {
             .put(
                 2 + number % 3,
                 &record,
-                PutOptions::default().pin(number == 0),
+                PutOptions::default().republish(number == 0),
             )
             .unwrap();
         tags.push(record);
     }
     medium.start(5);
     medium.run(10 * MINUTE);
-    assert!(tags.iter().all(|tag| medium.copies(tag) == 4));
+    assert!(tags.iter().all(|tag| medium.replicas(tag) == 4));
     assert_eq!(medium.get(5, &tags[0]).len(), 50);
     medium.run(3 * DAY);
     assert_eq!(medium.get(5, &tags[0]), [Bytes::from("tag 0")]);

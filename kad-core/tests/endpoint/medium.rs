@@ -10,7 +10,7 @@ use kad_core::endpoint::{
 };
 use kad_core::wire::Scope;
 use kad_core::{
-    Announcement, Contact, Duration, Instant, Key, Keypair, MutableVersion, Now, Record, UnixTime,
+    Announcement, Contact, Duration, Instant, Key, Keypair, Now, Record, SignedVersion, UnixTime,
 };
 use kad_store::{Limits, Store};
 use rand::rngs::StdRng;
@@ -34,8 +34,8 @@ pub(super) struct Medium {
     pub(super) limits: Limits,
     /// The probability that a datagram is lost, and also that it is duplicated.
     pub(super) loss: f64,
-    /// The lifetime of the records that this medium creates.
-    pub(super) lifetime: Duration,
+    /// The TTL of the records that this medium creates.
+    pub(super) ttl: Duration,
     /// Everything that endpoints have sent.
     pub(super) sent: Vec<Datagram>,
     pub(super) events: Vec<(u8, Event<SocketAddr>)>,
@@ -69,7 +69,7 @@ impl Medium {
             config: config.build().unwrap(),
             limits: Limits::default(),
             loss: 0.0,
-            lifetime: DAY,
+            ttl: DAY,
             sent: Vec::new(),
             events: Vec::new(),
             nodes: BTreeMap::new(),
@@ -229,7 +229,7 @@ impl Medium {
     }
 
     /// The number of running nodes that have the slot of a record in their stores.
-    pub(super) fn copies(&self, record: &Record) -> usize {
+    pub(super) fn replicas(&self, record: &Record) -> usize {
         let stores = self.nodes.values().map(|(node, _)| node.store().reader());
         stores
             .filter_map(|store| store.get(&record.slot()).unwrap())
@@ -238,30 +238,30 @@ impl Medium {
 
     pub(super) fn immutable(&self, value: &[u8]) -> Record {
         let now = self.now().unix;
-        Record::immutable(value, now + self.lifetime, self.config.rules(), now).unwrap()
+        Record::immutable(value, now + self.ttl, self.config.rules(), now).unwrap()
     }
 
-    /// A mutable record with the longest salt.
-    pub(super) fn mutable(&self, owner: u8, seq: u64, value: &[u8]) -> Record {
+    /// A signed record with the longest salt.
+    pub(super) fn signed(&self, owner: u8, version: u64, value: &[u8]) -> Record {
         let issued = self.now().unix;
-        let version = MutableVersion {
+        let draft = SignedVersion {
             salt: &[7; 64],
-            seq,
+            version,
             issued,
-            expiry: issued + self.lifetime,
+            expiry: issued + self.ttl,
             value: Some(value),
         };
-        Record::mutable(&keypair(owner), &version, self.config.rules(), issued).unwrap()
+        Record::signed(&keypair(owner), &draft, self.config.rules(), issued).unwrap()
     }
 
     /// All providers announce the same key.
     pub(super) fn provider(&self, owner: u8, payload: &[u8]) -> Record {
         let issued = self.now().unix;
         let announcement = Announcement {
-            seq: issued.as_secs(),
+            version: issued.as_secs(),
             key: Key::default(),
             issued,
-            expiry: issued + self.lifetime,
+            expiry: issued + self.ttl,
             payload: Some(payload),
         };
         Record::provider(&keypair(owner), &announcement, self.config.rules(), issued).unwrap()

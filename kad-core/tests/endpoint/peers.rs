@@ -29,7 +29,7 @@ fn is_served(medium: &mut Medium, node: u8) -> bool {
 }
 
 #[test]
-fn a_banned_peer_gets_neither_responses_nor_copies_until_its_ban_ends() {
+fn a_banned_peer_gets_neither_responses_nor_replicas_until_its_ban_ends() {
     let mut medium = Medium::new(config(), 1).with_nodes(4);
     for node in 0..3 {
         medium
@@ -39,7 +39,7 @@ fn a_banned_peer_gets_neither_responses_nor_copies_until_its_ban_ends() {
     let record = medium.immutable(b"value");
     medium.put(0, &record, PutOptions::default()).unwrap();
     medium.run(10 * MINUTE);
-    assert_eq!(medium.copies(&record), 3);
+    assert_eq!(medium.replicas(&record), 3);
     assert!(!is_served(&mut medium, 3));
     medium.run(20 * MINUTE);
     assert!(is_served(&mut medium, 3));
@@ -91,7 +91,7 @@ fn client_access_allows_reads_without_replicas_and_refused_peers_are_not_served(
     let record = medium.immutable(b"value");
     medium.put(0, &record, PutOptions::default()).unwrap();
     medium.run(MINUTE);
-    assert_eq!(medium.copies(&record), 3);
+    assert_eq!(medium.replicas(&record), 3);
     assert_eq!(medium.get(3, &record), [Bytes::from("value")]);
 
     let mut medium = Medium::new(config(), 3).with_nodes(5);

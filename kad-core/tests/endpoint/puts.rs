@@ -5,13 +5,13 @@ use kad_core::{Duration, Verdict};
 
 use super::medium::{DAY, MINUTE, Medium, config};
 
-const NO_COPY: PutError = PutError::TooFewCopies {
-    copies: 0,
+const NO_REPLICA: PutError = PutError::TooFewReplicas {
+    replicas: 0,
     needed: 1,
 };
 
-fn expecting(seq: u64) -> PutOptions {
-    PutOptions::default().expected(seq)
+fn expecting(version: u64) -> PutOptions {
+    PutOptions::default().expected(version)
 }
 
 #[test]
@@ -21,10 +21,10 @@ fn a_put_fails_if_all_stores_are_full() {
     let mut medium = medium.with_nodes(4);
     let record = medium.immutable(b"value");
     let options = PutOptions::default();
-    assert_eq!(medium.put(0, &record, options), Err(NO_COPY));
+    assert_eq!(medium.put(0, &record, options), Err(NO_REPLICA));
     assert_eq!(
-        medium.put(0, &record, options.pin(true)),
-        Err(PutError::NotPinned(Verdict::Full))
+        medium.put(0, &record, options.republish(true)),
+        Err(PutError::NotLeased(Verdict::Full))
     );
 }
 
@@ -34,20 +34,20 @@ fn a_node_that_is_cut_off_fails_its_put_and_reports_isolation() {
     medium.kill(1);
     assert_eq!(
         medium.put(0, &medium.immutable(b"value"), PutOptions::default()),
-        Err(NO_COPY)
+        Err(NO_REPLICA)
     );
     medium.run(MINUTE);
     assert_eq!(medium.events, [(0, Event::Isolated)]);
 }
 
 #[test]
-fn a_failed_put_does_not_end_the_pin_of_an_overlapping_put() {
+fn a_failed_put_does_not_end_the_lease_of_an_overlapping_put() {
     let mut medium = Medium::new(config(), 1).with_nodes(5);
-    let records = [medium.mutable(0, 2, b"two"), medium.mutable(0, 1, b"one")];
+    let records = [medium.signed(0, 2, b"two"), medium.signed(0, 1, b"one")];
     medium.put(1, &records[0], PutOptions::default()).unwrap();
     medium.call(0, |node, now| {
         for record in records.iter().rev() {
-            let options = PutOptions::default().pin(true);
+            let options = PutOptions::default().republish(true);
             node.put(now, record.clone(), options).unwrap();
         }
     });
@@ -64,15 +64,15 @@ fn a_failed_put_does_not_end_the_pin_of_an_overlapping_put() {
 fn an_old_or_unexpected_version_is_a_conflict() {
     let mut medium = Medium::new(config(), 1).with_nodes(5);
     medium
-        .put(0, &medium.mutable(9, 2, b"two"), expecting(0))
+        .put(0, &medium.signed(9, 2, b"two"), expecting(0))
         .unwrap();
-    for (seq, options) in [
+    for (version, options) in [
         (1, PutOptions::default()),
         (5, expecting(0)),
         (5, expecting(1)),
         (5, expecting(4)),
     ] {
-        let record = medium.mutable(9, seq, b"other");
+        let record = medium.signed(9, version, b"other");
         assert_eq!(
             medium.put(1, &record, options),
             Err(PutError::Conflict { current: 2 })
@@ -85,9 +85,13 @@ fn an_old_or_unexpected_version_is_a_conflict() {
 fn a_retransmitted_compare_and_swap_does_not_conflict_with_itself() {
     let mut medium = Medium::new(config(), 1).with_nodes(4);
     medium.loss = 0.1;
-    for seq in 0..30 {
+    for version in 0..30 {
         medium
-            .put(0, &medium.mutable(9, seq + 1, b"value"), expecting(seq))
+            .put(
+                0,
+                &medium.signed(9, version + 1, b"value"),
+                expecting(version),
+            )
             .unwrap();
         medium.run(Duration::from_secs(1));
     }
@@ -99,7 +103,7 @@ fn a_concurrent_compare_and_swap_succeeds_only_if_its_value_prevails() {
     let mut successes = 0;
     for owner in 0..30 {
         let writes = [0, 1].map(|node| {
-            let record = medium.mutable(owner, 1, &[node ^ owner]);
+            let record = medium.signed(owner, 1, &[node ^ owner]);
             medium
                 .call(node, |node, now| {
                     node.put(now, record.clone(), expecting(0))
@@ -128,9 +132,9 @@ fn a_concurrent_compare_and_swap_succeeds_only_if_its_value_prevails() {
 #[test]
 fn rapid_versions_are_rate_limited() {
     let mut medium = Medium::new(config(), 1).with_nodes(3);
-    let error = (1..40).find_map(|seq| {
+    let error = (1..40).find_map(|version| {
         medium
-            .put(0, &medium.mutable(9, seq, b""), PutOptions::default())
+            .put(0, &medium.signed(9, version, b""), PutOptions::default())
             .err()
     });
     assert_eq!(error, Some(PutError::RateLimited));
@@ -139,29 +143,29 @@ fn rapid_versions_are_rate_limited() {
 #[test]
 fn options_that_do_not_suit_the_record_are_refused() {
     let mut medium = Medium::new(config(), 1).with_nodes(2);
-    medium.lifetime = Duration::from_secs(9);
-    let record = medium.mutable(0, 1, b"value");
+    medium.ttl = Duration::from_secs(9);
+    let record = medium.signed(0, 1, b"value");
     assert_eq!(
         medium.put(0, &record, expecting(1)),
         Err(PutError::NotASuccessor)
     );
     assert_eq!(
-        medium.put(0, &record, expecting(0).pin(true)),
-        Err(PutError::LifetimeTooShort)
+        medium.put(0, &record, expecting(0).republish(true)),
+        Err(PutError::TtlTooShort)
     );
-    assert_eq!(medium.copies(&record), 0);
+    assert_eq!(medium.replicas(&record), 0);
 }
 
 #[test]
 fn a_put_that_is_cancelled_after_its_first_step_has_no_event() {
     let mut medium = Medium::new(config(), 1).with_nodes(3);
-    let record = medium.mutable(0, 1, b"value");
+    let record = medium.signed(0, 1, b"value");
     let query = medium
         .call(0, |node, now| node.put(now, record.clone(), expecting(0)))
         .unwrap();
     let is_writing = (0..1000).any(|_| {
         medium.run(Duration::from_millis(1));
-        medium.copies(&record) > 0
+        medium.replicas(&record) > 0
     });
     assert!(is_writing);
     medium.call(0, |node, now| node.cancel(now, query));

@@ -1,10 +1,10 @@
-//! Repair, renewal and expiry need nothing but a driven endpoint.
+//! Repair, republication and expiry need nothing but a driven endpoint.
 
 use kad_core::endpoint::PutOptions;
 
 use super::medium::{MINUTE, Medium, config};
 
-/// Kills one of 30 nodes each minute and starts a new node, with 5 % loss. No record is pinned, so
+/// Kills one of 30 nodes each minute and starts a new node, with 5 % loss. No record is leased, so
 /// only repair keeps it.
 fn replace_all_nodes(seed: u64, records_per_kind: u8) {
     let mut medium = Medium::new(config().max_frame(1200), seed).with_nodes(30);
@@ -14,7 +14,7 @@ fn replace_all_nodes(seed: u64, records_per_kind: u8) {
         let value = vec![number; medium.config.rules().max_value >> (number % 4)];
         records.extend([
             medium.immutable(&value),
-            medium.mutable(number, 1, &value),
+            medium.signed(number, 1, &value),
             medium.provider(number, &value),
         ]);
     }
@@ -28,11 +28,11 @@ fn replace_all_nodes(seed: u64, records_per_kind: u8) {
     }
     let fewest = records
         .iter()
-        .map(|record| medium.copies(record))
+        .map(|record| medium.replicas(record))
         .min()
         .unwrap();
     eprintln!(
-        "seed {seed}: each of {} records has at least {fewest} copies",
+        "seed {seed}: each of {} records has at least {fewest} replicas",
         records.len()
     );
     assert!(fewest > 10, "a majority of 20 replicas is left");
@@ -56,30 +56,30 @@ fn thirty_nodes_keep_more_records_with_other_seeds() {
 }
 
 #[test]
-fn pinned_records_are_renewed_until_their_publisher_stops() {
-    let mut medium = Medium::new(config().max_lifetime(10 * MINUTE), 1).with_nodes(4);
-    medium.lifetime = 10 * MINUTE;
+fn leased_records_are_republished_until_their_publisher_stops() {
+    let mut medium = Medium::new(config().max_ttl(10 * MINUTE), 1).with_nodes(4);
+    medium.ttl = 10 * MINUTE;
     // Enough records that their OFFERs and STOREs have several pages.
-    let mut pinned: Vec<_> = (0..60)
+    let mut leased: Vec<_> = (0..60)
         .map(|number| medium.immutable(&vec![number; 120 + usize::from(number) / 2]))
         .collect();
-    pinned.extend([
-        medium.mutable(0, 1, b"mutable"),
+    leased.extend([
+        medium.signed(0, 1, b"mutable"),
         medium.provider(0, b"provider"),
     ]);
-    for record in &pinned {
+    for record in &leased {
         medium
-            .put(0, record, PutOptions::default().pin(true))
+            .put(0, record, PutOptions::default().republish(true))
             .unwrap();
     }
-    let unpinned = medium.immutable(b"unpinned");
-    medium.put(0, &unpinned, PutOptions::default()).unwrap();
+    let unleased = medium.immutable(b"unpinned");
+    medium.put(0, &unleased, PutOptions::default()).unwrap();
     medium.run(35 * MINUTE);
     medium.kill(0);
-    for record in &pinned {
+    for record in &leased {
         assert_eq!(medium.get(1, record), [record.value()]);
     }
-    assert!(medium.get(1, &unpinned).is_empty());
+    assert!(medium.get(1, &unleased).is_empty());
     medium.run(120 * MINUTE);
     assert_eq!(medium.call(1, |node, _| node.store().stored_bytes()), 0);
 }

@@ -16,8 +16,8 @@ use kad_core::record::ReplicaClass;
 use kad_core::replication::summary::{Difference, Fingerprint, Prefix, Segment};
 use kad_core::{
     Announcement, Command, Config, Contact, Duration, Input, Instant, Key, Keypair, Kind,
-    MutableVersion, NetworkId, NodeId, Now, Outbox, Output, Parameters, QueryId, Read, Record,
-    RecordError, RecordTypeId, ReplyId, RequestId, Rules, StoreId, StoreReply, Subkey, UnixTime,
+    NetworkId, NodeId, Now, Outbox, Output, Parameters, QueryId, Read, Record, RecordError,
+    RecordTypeId, ReplyId, RequestId, Rules, SignedVersion, StoreId, StoreReply, Subkey, UnixTime,
     Verdict,
 };
 
@@ -35,19 +35,19 @@ pub(crate) static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
     let owner = Keypair::from_secret(&[7; 32]);
     let expiry = now + Duration::from_secs(86_400);
     let mut records = vec![Record::immutable(b"value", expiry, &rules, now).unwrap()];
-    for seq in 1..3 {
-        let version = MutableVersion {
+    for version in 1..3 {
+        let draft = SignedVersion {
             salt: b"s",
-            seq,
+            version,
             issued: now,
             expiry,
             value: Some(b"v"),
         };
-        records.push(Record::mutable(&owner, &version, &rules, now).unwrap());
+        records.push(Record::signed(&owner, &draft, &rules, now).unwrap());
     }
     let key = records[0].key();
     let announcement = Announcement {
-        seq: now.as_secs(),
+        version: now.as_secs(),
         key,
         issued: now,
         expiry,
@@ -116,7 +116,7 @@ impl Choices<'_> {
         let typed = Kind::Application(RecordTypeId::MIN);
         [
             Kind::Immutable,
-            Kind::Mutable,
+            Kind::Signed,
             Kind::Provider,
             Kind::KeyValue,
             typed,
@@ -131,7 +131,7 @@ impl Choices<'_> {
         FindValue {
             key: self.key(),
             kind: self.kind(),
-            min_seq: self.below(3) as u64,
+            min_version: self.below(3) as u64,
             after: [None, Some(Subkey::NONE)][self.below(2)],
             want: [Want::Record, Want::Digest, Want::Replica][self.below(3)],
         }
@@ -180,12 +180,12 @@ impl Choices<'_> {
             Command::Store { .. } => Command::Store {
                 record: self.record(),
                 expected: [None, Some(0)][self.below(2)],
-                pin: self.below(2) == 0,
+                republish: self.below(2) == 0,
                 quorum: [1, 15, usize::MAX][self.below(3)],
             },
             Command::StoreMany { .. } => Command::StoreMany {
                 records: (0..[0, 1, 3, 300][self.below(4)]).map(|_| self.record()).collect(),
-                pin: self.below(2) == 0,
+                republish: self.below(2) == 0,
             },
             Command::Bootstrap { .. } => Command::Bootstrap { contacts: self.contacts() },
             Command::Ping { .. } => Command::Ping { contact: self.contact() },
@@ -193,7 +193,7 @@ impl Choices<'_> {
                 contact: self.contact(),
                 target: self.key(),
             },
-            Command::Renew { .. } => Command::Renew {
+            Command::ExtendTtl { .. } => Command::ExtendTtl {
                 keys: (0..[0, 1, 3, 300][self.below(4)]).map(|_| self.key()).collect(),
                 replicas: self.class(),
                 expiry: UnixTime::from_secs([0, 1_086_400, u64::MAX][self.below(3)]),
@@ -205,7 +205,7 @@ impl Choices<'_> {
             },
             Command::QuerySpace { .. } => Command::QuerySpace { contact: self.contact() },
             Command::Forget { .. } => Command::Forget { contact: self.contact(), id: self.id() },
-            Command::CountCopies { .. } => Command::CountCopies { pins_only: self.below(2) == 0 },
+            Command::CountReplicas { .. } => Command::CountReplicas { leased_only: self.below(2) == 0 },
             Command::Synchronize { .. } => Command::Synchronize { contact: self.contact() },
         })
     }
@@ -290,7 +290,7 @@ impl Choices<'_> {
         let found = |choices: &mut Self| match choices.below(2) {
             0 => Found::Record(choices.record()),
             _ => Found::Digest {
-                seq: choices.below(3) as u64,
+                version: choices.below(3) as u64,
                 digest: [choices.below(2) as u8; 32],
             },
         };
@@ -433,8 +433,8 @@ impl Choices<'_> {
         };
         DueRecord {
             record: match self.below(2) {
-                0 => kad_core::driver::Pinned::Unread(value),
-                _ => kad_core::driver::Pinned::Record(record),
+                0 => kad_core::driver::Leased::Unread(value),
+                _ => kad_core::driver::Leased::Record(record),
             },
             due: UnixTime::from_secs(self.below(9) as u64),
         }
@@ -488,7 +488,7 @@ impl Choices<'_> {
         });
         config.tuning.max_paths = 1 + self.below(3);
         config.network_kind =
-            [kad_core::NetworkKind::Own, kad_core::NetworkKind::Open][self.below(2)];
+            [kad_core::NetworkKind::Cluster, kad_core::NetworkKind::Open][self.below(2)];
         config.client_mode = self.below(4) == 0;
         config.max_queries = [1, 4, 256][self.below(3)];
         config.tuning.max_pending_requests = [0, 2, 1024][self.below(3)];

@@ -9,7 +9,7 @@ use kad_core::{
     outcome,
 };
 
-use crate::network::records::{DAY, holds, immutable, put, rules, version};
+use crate::network::records::{DAY, holds, immutable, put, record_at, rules};
 use crate::network::simulation::Simulation;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -25,11 +25,11 @@ fn chunks(world: &Simulation, count: u8) -> Vec<Record> {
 }
 
 /// Gives a node records of its own that are due now.
-fn pin_due(world: &mut Simulation, node: u32, records: &[Record]) {
+fn lease_due(world: &mut Simulation, node: u32, records: &[Record]) {
     let now = world.unix();
     let op = StoreOp::Put {
         entries: records.iter().cloned().map(Into::into).collect(),
-        origin: Origin::Pin { due: now },
+        origin: Origin::Lease { due: now },
     };
     let reply = world.nodes[node as usize].store.carry_out(op, now);
     assert!(matches!(reply, StoreReply::Put(_)));
@@ -42,24 +42,24 @@ fn republishing_large_records_uploads_each_value_about_once() {
         let mut world = Simulation::joined(801, 60, &Config::default());
         world.run_for(Duration::from_secs(60));
         let records = chunks(&world, 200);
-        pin_due(&mut world, 7, &records);
+        lease_due(&mut world, 7, &records);
         let contacts = world.nodes[7].machine.machine().table().len();
         world.nodes[7].uplink.rate = Some(megabits * MEGABIT);
         let before = world.nodes[7].uplink.sent;
         world.run_for(2 * HOUR);
         let sent = world.nodes[7].uplink.sent - before;
         let content: usize = records.iter().map(|record| record.as_bytes().len()).sum();
-        let copies = |record: &Record| {
+        let replicas = |record: &Record| {
             let closest = world.closest(record.key()).into_iter().take(20);
             closest.filter(|&node| holds(&world, node, record)).count()
         };
-        let copies: usize = records.iter().map(copies).sum();
+        let replicas: usize = records.iter().map(replicas).sum();
         let share = sent as f64 / (20 * content) as f64;
         eprintln!(
-            "{megabits} Mbit/s: {copies} of 4000 copies, sent {share:.2} times what these have"
+            "{megabits} Mbit/s: {replicas} of 4000 replicas, sent {share:.2} times what these have"
         );
-        assert!(copies >= 3980, "{copies} copies");
-        assert!(share <= 0.07, "sent {share} times what 20 copies have");
+        assert!(replicas >= 3980, "{replicas} replicas");
+        assert!(share <= 0.07, "sent {share} times what 20 replicas have");
         let stats = world.nodes[7].machine.machine().stats();
         assert!(
             stats.contacts >= contacts,
@@ -73,15 +73,15 @@ fn a_store_that_lost_replies_is_asked_again_and_keeps_no_peer_waiting() {
     let mut config = Config::default();
     config.tuning.max_pending_requests = 16;
     let mut world = Simulation::joined(802, 30, &config);
-    let pinned = immutable(b"kept", world.unix(), DAY);
-    put(&mut world, 5, &pinned, true);
+    let leased = immutable(b"kept", world.unix(), DAY);
+    put(&mut world, 5, &leased, true);
     // It loses what it is asked for ten minutes: scans for due records, and more reads than may
     // wait.
     world.nodes[5].has_mute_store = true;
     let ask = FindValue {
-        key: pinned.key(),
+        key: leased.key(),
         kind: Kind::Immutable,
-        min_seq: 0,
+        min_version: 0,
         after: None,
         want: Want::Digest,
     };
@@ -96,11 +96,11 @@ fn a_store_that_lost_replies_is_asked_again_and_keeps_no_peer_waiting() {
         !matches!(response, Response::Rejected(Rejection::Busy)),
         "{response:?}"
     );
-    // Others do not renew it.
+    // Others do not republish it.
     world.run_for(2 * DAY);
     assert!(
-        holds(&world, 20, &pinned)
-            || (0..30).filter(|&node| holds(&world, node, &pinned)).count() > 15
+        holds(&world, 20, &leased)
+            || (0..30).filter(|&node| holds(&world, node, &leased)).count() > 15
     );
 }
 
@@ -114,7 +114,7 @@ fn a_store_that_refuses_all_writes_is_scanned_for_due_records_once_a_minute() {
         let op = StoreOp::Put {
             entries: records.iter().cloned().map(Into::into).collect(),
             origin: if own {
-                Origin::Pin { due }
+                Origin::Lease { due }
             } else {
                 Origin::Peer(Source::UNKNOWN)
             },
@@ -126,7 +126,7 @@ fn a_store_that_refuses_all_writes_is_scanned_for_due_records_once_a_minute() {
     store.scans = 0;
     let sent = world.nodes[5].uplink.sent;
     world.run_for(HOUR);
-    // One to see what is due, and one for each region of own records.
+    // One to see what is due, and one for each region of leased records.
     let scans = world.nodes[5].store.scans;
     let sent = world.nodes[5].uplink.sent - sent;
     assert!(scans <= 200, "{scans} scans in an hour");
@@ -138,18 +138,18 @@ fn a_store_that_refuses_all_writes_is_scanned_for_due_records_once_a_minute() {
     assert!(sent <= 8 * 20 * content as u64, "{sent} bytes in an hour");
 }
 
-/// A worker that announces itself with this lifetime and renews the announcement, in a network of
+/// A worker that announces itself with this TTL and republishes the announcement, in a network of
 /// 30 nodes.
-fn worker(seed: u64, lifetime: Duration) -> (Simulation, Record) {
+fn worker(seed: u64, ttl: Duration) -> (Simulation, Record) {
     let mut world = Simulation::joined(seed, 30, &Config::default());
     world.run_for(Duration::from_secs(60));
     let now = world.unix();
     let owner = Keypair::from_secret(&[7; 32]);
     let announcement = Announcement {
-        seq: now.as_secs(),
+        version: now.as_secs(),
         key: immutable(b"a service", now, DAY).key(),
         issued: now,
-        expiry: now + lifetime,
+        expiry: now + ttl,
         payload: Some(b"here"),
     };
     let record = Record::provider(&owner, &announcement, &rules(), now).expect("a fair record");
@@ -169,12 +169,12 @@ fn naming(world: &Simulation, record: &Record) -> usize {
 }
 
 #[test]
-fn an_announcement_is_renewed_with_its_lifetime_and_expires_after_a_crash() {
+fn an_announcement_is_republished_with_its_ttl_and_expires_after_a_crash() {
     for secs in [10, 20, 45, 60, 100, 240, 7200] {
-        let lifetime = Duration::from_secs(secs);
-        let (mut world, record) = worker(804, lifetime);
+        let ttl = Duration::from_secs(secs);
+        let (mut world, record) = worker(804, ttl);
         for _ in 0..40 {
-            world.run_for(lifetime / 4);
+            world.run_for(ttl / 4);
             let naming = naming(&world, &record);
             assert!(
                 naming >= 19,
@@ -185,11 +185,11 @@ fn an_announcement_is_renewed_with_its_lifetime_and_expires_after_a_crash() {
         let stats = world.nodes[5].machine.machine().stats();
         assert!(
             stats.records_republished <= 25,
-            "{secs} s: renewed {} times in ten lifetimes",
+            "{secs} s: republished {} times in ten TTLs",
             stats.records_republished
         );
         world.kill(5);
-        world.run_for(lifetime);
+        world.run_for(ttl);
         assert_eq!(
             naming(&world, &record),
             0,
@@ -208,7 +208,7 @@ fn one_slow_node_does_not_delay_a_bulk_write() {
     world.nodes[slow as usize].remote = Duration::from_secs(3);
     let command = Command::StoreMany {
         records,
-        pin: false,
+        republish: false,
     };
     let writer = (0..60).find(|&node| node != slow).expect("sixty nodes");
     let (Ok(outcome::StoredMany { placements }), stats) = world.ask(writer, command) else {
@@ -239,7 +239,7 @@ fn a_bulk_write_over_a_stalled_link_reaches_all_closest_nodes() {
             9,
             Command::StoreMany {
                 records,
-                pin: false,
+                republish: false,
             },
         );
         let Ok(outcome::StoredMany { placements }) = outcome else {
@@ -261,7 +261,7 @@ fn republishing_over_a_stalled_link_reaches_all_closest_nodes() {
         let mut world = Simulation::stalled(seed, 60, |_| vec![0, 1, 2]);
         let value = |number: u8| immutable(&[number], world.unix(), DAY);
         let records: Vec<Record> = (0..20).map(value).collect();
-        pin_due(&mut world, 9, &records);
+        lease_due(&mut world, 9, &records);
         world.run_for(Duration::from_secs(300));
         for record in &records {
             let holders = (0..60).filter(|&node| holds(&world, node, record)).count();
@@ -271,11 +271,11 @@ fn republishing_over_a_stalled_link_reaches_all_closest_nodes() {
 }
 
 #[test]
-fn a_pin_that_is_removed_while_it_is_republished_stays_removed() {
+fn a_lease_that_is_removed_while_it_is_republished_stays_removed() {
     let mut world = Simulation::joined(811, 30, &Config::default());
     let record = immutable(b"unpinned", world.unix(), DAY);
     let far = *world.closest(record.key()).last().expect("there are nodes");
-    pin_due(&mut world, far, std::slice::from_ref(&record));
+    lease_due(&mut world, far, std::slice::from_ref(&record));
     let is_sent = |world: &Simulation| {
         world
             .living()
@@ -299,10 +299,10 @@ fn a_pin_that_is_removed_while_it_is_republished_stays_removed() {
 }
 
 #[test]
-fn an_expired_pin_of_another_key_stays_and_is_reported_without_a_busy_loop() {
+fn an_expired_lease_of_another_key_stays_and_is_reported_without_a_busy_loop() {
     let mut world = Simulation::joined(812, 8, &Config::default());
-    let record = version(1, 1, b"old", world.unix() - 30 * DAY);
-    pin_due(&mut world, 3, std::slice::from_ref(&record));
+    let record = record_at(1, 1, b"old", world.unix() - 30 * DAY);
+    lease_due(&mut world, 3, std::slice::from_ref(&record));
     world.run_for(2 * HOUR);
     let node = &world.nodes[3];
     let reports = node
@@ -314,6 +314,6 @@ fn an_expired_pin_of_another_key_stays_and_is_reported_without_a_busy_loop() {
     assert!(
         node.store
             .get(&record.slot())
-            .is_some_and(|held| held.own.is_some())
+            .is_some_and(|held| held.lease_ttl.is_some())
     );
 }

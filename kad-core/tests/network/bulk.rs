@@ -10,7 +10,7 @@ use kad_core::outcome::{self, Placement, QueryStats};
 use kad_core::replication::summary::Prefix;
 use kad_core::{Command, Config, Duration, Key, Record, StoreOp, Verdict};
 
-use crate::network::records::{DAY, holds, immutable, put, version};
+use crate::network::records::{DAY, holds, immutable, put, record_at};
 use crate::network::simulation::{Node, Simulation};
 
 fn values(world: &Simulation, count: usize) -> Vec<Record> {
@@ -28,7 +28,7 @@ fn put_many(
     world: &mut Simulation,
     node: u32,
     records: &[Record],
-    pin: bool,
+    republish: bool,
 ) -> (Vec<Placement<u32>>, Vec<QueryStats>) {
     let mut regions: BTreeMap<Prefix, Vec<usize>> = BTreeMap::new();
     for (index, record) in records.iter().enumerate() {
@@ -42,7 +42,7 @@ fn put_many(
     for places in regions.into_values() {
         for places in places.chunks(MAX_BULK) {
             let records = places.iter().map(|&index| records[index].clone()).collect();
-            let command = Command::StoreMany { records, pin };
+            let command = Command::StoreMany { records, republish };
             let (Ok(outcome::StoredMany { placements }), stats) = world.ask(node, command) else {
                 panic!("nothing was stored");
             };
@@ -87,9 +87,10 @@ fn a_bulk_write_places_records_like_single_writes_with_a_tenth_of_the_requests()
 
     let both = records.iter().zip(&placements).take(100);
     let sent = both.filter(|(_, placement)| !placement.needs_lookup);
-    let copies = sent.map(|(record, _)| (well_placed(&world, record), well_placed(&alone, record)));
-    for (here, there) in copies {
-        assert!(there == 20 && here >= 19, "{here} of {there} copies");
+    let replicas =
+        sent.map(|(record, _)| (well_placed(&world, record), well_placed(&alone, record)));
+    for (here, there) in replicas {
+        assert!(there == 20 && here >= 19, "{here} of {there} replicas");
     }
     // By chance the closest to a few keys look like a Sybil cluster.
     let alone = placements
@@ -124,7 +125,7 @@ fn dead_holders_are_replaced_and_live_ones_are_reported_by_id() {
     let (placements, _) = put_many(&mut world, 7, &records, false);
     for (record, placement) in records.iter().zip(&placements) {
         let reported = placement.stored.holders.len() + usize::from(placement.stored.local);
-        assert!(reported >= 19, "{reported} copies");
+        assert!(reported >= 19, "{reported} replicas");
         assert!(placement.stored.holders.iter().all(|holder| holds(
             &world,
             holder.address,
@@ -141,12 +142,12 @@ fn holders_that_die_during_a_bulk_write_are_replaced_before_they_time_out() {
     let records = values(&world, 100);
     let command = Command::StoreMany {
         records: records.clone(),
-        pin: false,
+        republish: false,
     };
     let query = world.command(7, command);
-    let copies =
+    let replicas =
         |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.store.len()).sum() };
-    while copies(&world) == 0 {
+    while replicas(&world) == 0 {
         world.run_for(Duration::from_millis(1));
     }
     let dying: Vec<u32> = world.living().filter(|node| node % 8 == 3).collect();
@@ -158,12 +159,12 @@ fn holders_that_die_during_a_bulk_write_are_replaced_before_they_time_out() {
     let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.needs_lookup;
     for (record, placement) in records.iter().zip(&placements).filter(sent) {
         let reported = placement.stored.holders.len() + usize::from(placement.stored.local);
-        assert_eq!(reported, 20, "copies of {record:?}");
+        assert_eq!(reported, 20, "replicas of {record:?}");
     }
 }
 
 #[test]
-fn a_node_that_cannot_pin_reports_it_for_single_and_bulk_writes() {
+fn a_node_that_cannot_lease_reports_it_for_single_and_bulk_writes() {
     let mut world = Simulation::joined(607, 40, &Config::default());
     world.run_for(Duration::from_secs(60));
     world.nodes[7].store.broken = true;
@@ -172,35 +173,35 @@ fn a_node_that_cannot_pin_reports_it_for_single_and_bulk_writes() {
     assert!(
         placements
             .iter()
-            .all(|placement| placement.stored.pinned == Some(Verdict::Failed))
+            .all(|placement| placement.stored.leased == Some(Verdict::Failed))
     );
     assert!(
         placements
             .iter()
             .any(|placement| !placement.stored.holders.is_empty())
     );
-    for pin in [true, false] {
+    for republish in [true, false] {
         let command = Command::Store {
             record: records[0].clone(),
             expected: None,
-            pin,
+            republish,
             quorum: 5,
         };
         let Ok(outcome::Stored {
-            holders, pinned, ..
+            holders, leased, ..
         }) = world.ask(7, command).0
         else {
             panic!("nothing was stored");
         };
         assert!(holders.len() >= 5);
-        assert_eq!(pinned, pin.then_some(Verdict::Failed));
+        assert_eq!(leased, republish.then_some(Verdict::Failed));
     }
     world.nodes[7].store.broken = false;
     let (placements, _) = put_many(&mut world, 7, &records, true);
     let is_kept = |placement: &Placement<u32>| {
         placement
             .stored
-            .pinned
+            .leased
             .is_some_and(|said| said.is_acknowledgement())
     };
     assert!(placements.iter().all(is_kept));
@@ -249,13 +250,13 @@ fn soon_due(world: &Simulation, node: u32, records: &[Record]) -> usize {
     let due = |record: &&Record| {
         store
             .get(&record.slot())
-            .is_some_and(|held| held.own.is_some() && held.due < at)
+            .is_some_and(|held| held.lease_ttl.is_some() && held.due < at)
     };
     records.iter().filter(due).count()
 }
 
 #[test]
-fn records_pinned_in_bulk_are_republished_and_sooner_if_under_replicated() {
+fn records_leased_in_bulk_are_republished_and_sooner_if_under_replicated() {
     let mut world = Simulation::joined(604, 40, &Config::default());
     world.run_for(Duration::from_secs(60));
     let records = values(&world, 150);
@@ -265,18 +266,18 @@ fn records_pinned_in_bulk_are_republished_and_sooner_if_under_replicated() {
             .iter()
             .all(|placement| placement.stored.holders.len() >= 19)
     );
-    let pinned = |world: &Simulation| {
+    let leased = |world: &Simulation| {
         let store = &world.nodes[7].store;
         records
             .iter()
             .filter(|record| {
                 store
                     .get(&record.slot())
-                    .is_some_and(|held| held.own.is_some())
+                    .is_some_and(|held| held.lease_ttl.is_some())
             })
             .count()
     };
-    assert_eq!(pinned(&world), 150);
+    assert_eq!(leased(&world), 150);
     let soon = |world: &Simulation| soon_due(world, 7, &records);
     assert_eq!(soon(&world), 0);
 
@@ -307,7 +308,7 @@ fn records_of_all_regions_in_one_command_are_stored_region_by_region() {
     let records = values(&world, 100);
     let command = Command::StoreMany {
         records: records.clone(),
-        pin: false,
+        republish: false,
     };
     let (Ok(outcome::StoredMany { placements }), stats) = world.ask(7, command) else {
         panic!("nothing was stored");
@@ -316,8 +317,8 @@ fn records_of_all_regions_in_one_command_are_stored_region_by_region() {
     let placed: Vec<_> = records.iter().zip(&placements).filter(sent).collect();
     assert!(placed.len() >= 99 && stats.requests < 800, "{stats:?}");
     for (record, _) in placed {
-        let copies = well_placed(&world, record);
-        assert!(copies >= 19, "{copies} copies");
+        let replicas = well_placed(&world, record);
+        assert!(replicas >= 19, "{replicas} replicas");
     }
 }
 
@@ -336,14 +337,14 @@ fn a_bulk_write_finds_all_holders_despite_an_outdated_network_size() {
     let requests: u32 = efforts.iter().map(|stats| stats.requests).sum();
     let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.needs_lookup;
     let placed: Vec<_> = records.iter().zip(&placements).filter(sent).collect();
-    let copies: usize = placed
+    let replicas: usize = placed
         .iter()
         .map(|(record, _)| well_placed(&world, record))
         .sum();
     // To this node, some look like a Sybil cluster.
     assert!(
-        placed.len() >= 280 && copies * 100 >= placed.len() * 1950,
-        "{copies} copies of {}",
+        placed.len() >= 280 && replicas * 100 >= placed.len() * 1950,
+        "{replicas} replicas of {}",
         placed.len()
     );
     assert!(
@@ -368,18 +369,18 @@ fn republishing_reaches_all_holders_despite_an_outdated_network_size() {
     let now = world.unix();
     let op = StoreOp::Put {
         entries: records.iter().cloned().map(Into::into).collect(),
-        origin: Origin::Pin { due: now },
+        origin: Origin::Lease { due: now },
     };
     world.nodes[early].store.carry_out(op, now);
     // Due records are checked once a minute, and apparent Sybil clusters need some more lookups
     // after that.
     world.run_for(Duration::from_secs(240));
-    let copies: usize = records
+    let replicas: usize = records
         .iter()
         .map(|record| well_placed(&world, record))
         .sum();
     let stats = world.nodes[early].machine.machine().stats();
-    assert!(copies >= 60 * 19, "{copies} copies, {stats:?}");
+    assert!(replicas >= 60 * 19, "{replicas} replicas, {stats:?}");
     assert!(
         stats.regions_republished < 60,
         "each was looked up by itself: {stats:?}"
@@ -387,7 +388,7 @@ fn republishing_reaches_all_holders_despite_an_outdated_network_size() {
 }
 
 #[test]
-fn a_node_without_contacts_holds_its_records_and_an_empty_bulk_write_ends_at_once() {
+fn a_node_without_contacts_holds_its_records_and_an_empty_bulk_write_ends_immediately() {
     let mut world = Simulation::joined(606, 1, &Config::default());
     let records = values(&world, 70);
     let (placements, efforts) = put_many(&mut world, 0, &records, false);
@@ -395,7 +396,7 @@ fn a_node_without_contacts_holds_its_records_and_an_empty_bulk_write_ends_at_onc
     assert_eq!(efforts[0].requests, 0);
     let command = Command::StoreMany {
         records: Vec::new(),
-        pin: true,
+        republish: true,
     };
     let (outcome, _) = world.ask(0, command);
     let placements = Vec::new();
@@ -408,18 +409,18 @@ fn a_cancelled_bulk_write_stores_no_further_records() {
     let records = values(&world, 200);
     let command = Command::StoreMany {
         records,
-        pin: false,
+        republish: false,
     };
     let (_, query) = world.command(7, command);
-    let copies =
+    let replicas =
         |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.store.len()).sum() };
-    while copies(&world) == 0 {
+    while replicas(&world) == 0 {
         world.run_for(Duration::from_millis(1));
     }
     world.feed(7, kad_core::Input::Cancel { query });
     assert!(world.nodes[7].machine.running_queries().is_empty());
     world.run_for(Duration::from_secs(10));
-    assert!(copies(&world) < 200 * 20, "all were stored all the same");
+    assert!(replicas(&world) < 200 * 20, "all were stored all the same");
 }
 
 /// How often a node of ten stores each of its records in a day after the first time, if some others
@@ -464,11 +465,17 @@ fn a_record_that_no_peer_accepts_is_offered_again_every_few_hours() {
 }
 
 #[test]
-fn pinned_records_without_holders_are_republished_soon_after_any_bulk_write() {
+fn leased_records_without_holders_are_republished_soon_after_any_bulk_write() {
     let records_of = |world: &Simulation| values(world, 200);
-    let pin = |world: &mut Simulation, records: &[Record]| {
+    let republish = |world: &mut Simulation, records: &[Record]| {
         let records = records.to_vec();
-        world.command(7, Command::StoreMany { records, pin: true })
+        world.command(
+            7,
+            Command::StoreMany {
+                records,
+                republish: true,
+            },
+        )
     };
     // No peer is left.
     let mut world = Simulation::joined(613, 40, &Config::default());
@@ -476,14 +483,14 @@ fn pinned_records_without_holders_are_republished_soon_after_any_bulk_write() {
         .filter(|&node| node != 7)
         .for_each(|node| world.kill(node));
     let records = records_of(&world);
-    let query = pin(&mut world, &records);
+    let query = republish(&mut world, &records);
     let _ = world.wait::<outcome::StoredMany<_>>(query);
     assert_eq!(soon_due(&world, 7, &records), 200);
 
     // The caller stops waiting for it.
     let mut world = Simulation::joined(614, 40, &Config::default());
     let records = records_of(&world);
-    let (_, query) = pin(&mut world, &records);
+    let (_, query) = republish(&mut world, &records);
     while soon_due(&world, 7, &records) < 200 {
         world.run_for(Duration::from_millis(1));
         assert!(!world.nodes[7].machine.running_queries().is_empty());
@@ -500,18 +507,18 @@ fn pinned_records_without_holders_are_republished_soon_after_any_bulk_write() {
 }
 
 #[test]
-fn a_node_that_pins_many_older_versions_catches_up_with_a_few_at_a_time() {
+fn a_node_that_republishes_many_older_versions_catches_up_with_a_few_at_a_time() {
     let mut world = Simulation::joined(615, 40, &Config::default());
     world.run_for(Duration::from_secs(60));
     let now = world.unix();
-    let versions = |seq| (1..=40).map(move |owner| version(owner, seq, b"value", now));
+    let versions = |version| (1..=40).map(move |owner| record_at(owner, version, b"value", now));
     for node in 0..40 {
         let own = node == 7;
         let records = versions(if own { 1 } else { 2 });
         let op = StoreOp::Put {
             entries: records.map(Into::into).collect(),
             origin: if own {
-                Origin::Pin { due: now }
+                Origin::Lease { due: now }
             } else {
                 Origin::Peer(Source::UNKNOWN)
             },
@@ -540,7 +547,7 @@ fn a_node_that_pins_many_older_versions_catches_up_with_a_few_at_a_time() {
     }
     // Besides, a bucket may be refreshed and what others own compared.
     let limit = MAX_REPUBLISHED_REGIONS;
-    assert!(most <= limit + 2, "{most} queries at once");
+    assert!(most <= limit + 2, "{most} concurrent queries");
     assert!(
         (limit..40).contains(&first),
         "{first} by the first republishing"

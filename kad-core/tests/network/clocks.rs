@@ -8,7 +8,7 @@ use kad_core::{
     Command, Config, Duration, Event, Kind, Read, Record, RecordError, StoreOp, outcome,
 };
 
-use crate::network::records::{DAY, holds, immutable, put, rules, version};
+use crate::network::records::{DAY, holds, immutable, put, record_at, rules};
 use crate::network::simulation::Simulation;
 
 const QUARTER: i64 = 15 * 60;
@@ -86,7 +86,7 @@ fn a_node_whose_clock_is_a_quarter_of_an_hour_off_stores_and_reads_values() {
         }
         // A signed one is refused by the right clocks if it was issued by one that is too far
         // ahead, and lives until its date if by one that is behind.
-        let signed = version(3, 1, b"signed", its_now);
+        let signed = record_at(3, 1, b"signed", its_now);
         let verified = Record::verify(signed.as_raw().clone(), &rules(), world.unix());
         if ahead > 0 {
             assert_eq!(verified, Err(RecordError::FromTheFuture));

@@ -1,16 +1,16 @@
-//! A few machines of one operator: full and unreachable nodes, the count of copies, repair, and
+//! A few machines of one operator: full and unreachable nodes, the count of replicas, repair, and
 //! leaving.
 
 use std::sync::Arc;
 
-use kad_core::outcome::{Copies, Stored};
+use kad_core::outcome::{ReplicaCensus, Stored};
 use kad_core::protocol::Space;
 use kad_core::record::{Content, ReplicaClass};
 use kad_core::{
     Command, Config, Duration, Event, Input, Kind, NetworkKind, Parameters, Read, Record, outcome,
 };
 
-use crate::network::records::{DAY, holds, rules, version};
+use crate::network::records::{DAY, holds, record_at, rules};
 use crate::network::repair::insert_directly;
 use crate::network::simulation::Simulation;
 
@@ -19,7 +19,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 fn config() -> Config {
     let mut config = Config::default();
-    config.network_kind = NetworkKind::Own;
+    config.network_kind = NetworkKind::Cluster;
     config
 }
 
@@ -47,14 +47,14 @@ fn client(world: &mut Simulation, via: u32) -> u32 {
 }
 
 /// Chunks with five replicas.
-fn chunks(world: &mut Simulation, count: usize, lifetime: Duration) -> Vec<Record> {
+fn chunks(world: &mut Simulation, count: usize, ttl: Duration) -> Vec<Record> {
     let content = Content::CHUNK;
     let now = world.unix();
     let chunk = |_| {
         Record::with_content(
             content,
             &world.rng.key().to_bytes(),
-            now + lifetime,
+            now + ttl,
             &rules(),
             now,
         )
@@ -83,15 +83,15 @@ fn bulk(world: &mut Simulation, node: u32, command: Command<u32>) -> Vec<Stored<
 
 fn put_many(world: &mut Simulation, node: u32, records: &[Record]) -> Vec<Stored<u32>> {
     let records = records.to_vec();
-    let pin = false;
-    bulk(world, node, Command::StoreMany { records, pin })
+    let republish = false;
+    bulk(world, node, Command::StoreMany { records, republish })
 }
 
-/// The counted and the wanted replicas of a new chunk.
+/// The counted replicas and the replication factor of a new chunk.
 fn next_put(world: &mut Simulation, node: u32) -> (usize, usize) {
     let chunk = chunks(world, 1, DAY).remove(0);
     let stored = put(world, node, &chunk);
-    (stored.counted, stored.wanted)
+    (stored.counted, stored.replication_factor)
 }
 
 /// The running nodes that hold a record, closest first.
@@ -102,11 +102,11 @@ fn holders(world: &Simulation, record: &Record) -> Vec<u32> {
 }
 
 fn count(world: &mut Simulation, node: u32) -> (u64, u64) {
-    let copies: Copies = world
-        .ask(node, Command::CountCopies { pins_only: false })
+    let replicas: ReplicaCensus = world
+        .ask(node, Command::CountReplicas { leased_only: false })
         .0
         .expect("a store");
-    (copies.under_replicated, copies.only_here)
+    (replicas.under_replicated, replicas.only_here)
 }
 
 fn transferred(world: &Simulation) -> u64 {
@@ -135,7 +135,7 @@ fn full_nodes_are_replaced_in_writes_and_in_repair_which_then_goes_idle() {
     assert!(
         results
             .iter()
-            .all(|stored| (stored.counted, stored.wanted) == (5, 5))
+            .all(|stored| (stored.counted, stored.replication_factor) == (5, 5))
     );
     assert_eq!(count(&mut world, 6), (0, 0));
 
@@ -145,10 +145,12 @@ fn full_nodes_are_replaced_in_writes_and_in_repair_which_then_goes_idle() {
     join(&mut world, 0, config());
     world.run_for(60 * SECOND);
     for record in &records {
-        let mut wanted = world.closest(record.key());
-        wanted.retain(|&node| node >= 6);
+        let mut replication_factor = world.closest(record.key());
+        replication_factor.retain(|&node| node >= 6);
         assert!(
-            wanted[..5].iter().all(|&node| holds(&world, node, record)),
+            replication_factor[..5]
+                .iter()
+                .all(|&node| holds(&world, node, record)),
             "{record:?}"
         );
     }
@@ -389,7 +391,7 @@ fn a_holder_that_delays_large_values_does_not_delay_their_reader() {
 }
 
 #[test]
-fn a_new_machine_fetches_everything_at_once_and_only_then_are_two_copies_counted() {
+fn a_new_machine_fetches_everything_immediately_and_only_then_are_two_replicas_counted() {
     let mut world = machines(707, 1);
     let records = chunks(&mut world, 500, DAY);
     records
@@ -425,7 +427,7 @@ fn the_count_of_under_replicated_records_matches_an_oracle() {
             world.nodes[node as usize].store.full = world.rng.below(3) == 0;
         }
         let is_only_here = |record: &&Record| holders(&world, record).len() == 1;
-        let lacks_copies = |record: &&Record| {
+        let lacks_replicas = |record: &&Record| {
             let mut willing = world.closest(record.key());
             willing.retain(|&node| {
                 holds(&world, node, record) || !world.nodes[node as usize].store.full
@@ -437,7 +439,7 @@ fn the_count_of_under_replicated_records_matches_an_oracle() {
                     .all(|&node| holds(&world, node, record))
         };
         let expected = (
-            records.iter().filter(lacks_copies).count() as u64,
+            records.iter().filter(lacks_replicas).count() as u64,
             records.iter().filter(is_only_here).count() as u64,
         );
         assert_eq!(count(&mut world, 0), expected, "seed {seed}");
@@ -452,7 +454,7 @@ fn a_leaving_machine_finds_the_next_holder_of_each_record() {
         k: K as u16,
         ..Parameters::default()
     });
-    config.network_kind = NetworkKind::Own;
+    config.network_kind = NetworkKind::Cluster;
     config.chunk_replicas = K;
     for seed in 0..30 {
         let mut world = Simulation::joined(seed, 16, &config);
@@ -480,7 +482,7 @@ fn a_leaving_machine_finds_the_next_holder_of_each_record() {
 }
 
 #[test]
-fn two_machines_that_leave_at_once_do_not_rely_on_each_other() {
+fn two_machines_that_leave_concurrently_do_not_rely_on_each_other() {
     let mut world = machines(708, 3);
     let records = chunks(&mut world, 200, DAY);
     for node in [0, 1] {
@@ -493,8 +495,8 @@ fn two_machines_that_leave_at_once_do_not_rely_on_each_other() {
     assert_eq!(world.leave(0).only_here, 200);
 
     world.nodes[2].store.full = false;
-    let copies = world.leave(0);
-    assert_eq!((copies.under_replicated, copies.sent), (0, 200));
+    let replicas = world.leave(0);
+    assert_eq!((replicas.under_replicated, replicas.sent), (0, 200));
     assert_eq!(world.nodes[2].store.len(), 200);
     assert_eq!(
         next_put(&mut world, 2),
@@ -504,7 +506,7 @@ fn two_machines_that_leave_at_once_do_not_rely_on_each_other() {
 }
 
 #[test]
-fn a_renewal_sends_keys_and_gives_each_holder_the_value_with_its_new_expiry() {
+fn a_republication_sends_keys_and_gives_each_holder_the_value_with_its_new_expiry() {
     let mut world = machines(709, 8);
     let records = chunks(&mut world, 100, HOUR);
     world.nodes[3].store.full = true;
@@ -517,14 +519,14 @@ fn a_renewal_sends_keys_and_gives_each_holder_the_value_with_its_new_expiry() {
     let results = bulk(
         &mut world,
         0,
-        Command::Renew {
+        Command::ExtendTtl {
             keys,
             replicas,
             expiry,
         },
     );
     for (record, stored) in records.iter().zip(&results) {
-        assert_eq!((stored.counted, stored.wanted), (5, 5));
+        assert_eq!((stored.counted, stored.replication_factor), (5, 5));
         for &node in &world.closest(record.key())[..5] {
             let held = world.nodes[node as usize].store.get(&record.slot());
             assert_eq!(held.map(|held| held.raw.expiry()), Some(expiry));
@@ -534,39 +536,43 @@ fn a_renewal_sends_keys_and_gives_each_holder_the_value_with_its_new_expiry() {
 }
 
 #[test]
-fn a_copy_that_has_missed_its_renewal_does_not_count_and_is_repaired() {
+fn a_replica_that_has_missed_its_republication_does_not_count_and_is_repaired() {
     let mut world = machines(710, 2);
     let chunk = chunks(&mut world, 1, HOUR).remove(0);
     insert_directly(&mut world, 1, &chunk);
-    let renewed = chunk.with_expiry(world.unix() + DAY);
-    insert_directly(&mut world, 0, &renewed);
+    let extended = chunk.with_expiry(world.unix() + DAY);
+    insert_directly(&mut world, 0, &extended);
     assert_eq!(count(&mut world, 0), (1, 1));
     world.repair(1);
     world.run_for(2 * HOUR);
-    assert_eq!(holders(&world, &renewed).len(), 2);
+    assert_eq!(holders(&world, &extended).len(), 2);
 }
 
 #[test]
-fn a_full_machine_gets_the_renewals_and_versions_that_it_has_missed() {
+fn a_full_machine_gets_the_republications_and_versions_that_it_has_missed() {
     let mut world = machines(713, 3);
     let now = world.unix();
     let chunks = chunks(&mut world, 100, HOUR);
     insert_directly(&mut world, 2, &chunks[0]);
-    insert_directly(&mut world, 2, &version(1, 1, b"old", now));
+    insert_directly(&mut world, 2, &record_at(1, 1, b"old", now));
     world.nodes[2].store.full = true;
     let mut newest: Vec<_> = chunks
         .iter()
         .map(|chunk| chunk.with_expiry(now + DAY))
         .collect();
-    newest.push(version(1, 2, b"new", now));
+    newest.push(record_at(1, 2, b"new", now));
     for node in [0, 1] {
         newest
             .iter()
             .for_each(|record| insert_directly(&mut world, node, record));
     }
-    let copies = world.repair(0).copies.expect("a census");
+    let replicas = world.repair(0).census.expect("a census");
     assert_eq!(
-        (copies.sent, copies.under_replicated, copies.short_of_space),
+        (
+            replicas.sent,
+            replicas.under_replicated,
+            replicas.short_of_space
+        ),
         (2, 0, 99)
     );
     for record in [&newest[0], &newest[100]] {
@@ -599,17 +605,17 @@ fn a_client_stops_counting_a_machine_that_has_left() {
 }
 
 #[test]
-fn a_pinned_record_that_no_peer_accepted_is_republished_within_ten_minutes() {
+fn a_leased_record_that_no_peer_accepted_is_republished_within_ten_minutes() {
     let mut world = machines(711, 3);
     let record = chunks(&mut world, 1, DAY).remove(0);
     (1..3).for_each(|node| world.nodes[node].store.refuses = true);
     let expected = None;
-    let pin = true;
+    let republish = true;
     let quorum = usize::MAX;
     let command = Command::Store {
         record: record.clone(),
         expected,
-        pin,
+        republish,
         quorum,
     };
     assert!(

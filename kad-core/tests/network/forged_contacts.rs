@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kad_core::protocol::{Failure, Found, Request, Response};
-use kad_core::routing::{AddressGroups, MAX_HOSTS};
+use kad_core::routing::{MAX_HOSTS, Subnets};
 use kad_core::{
     Address, Command, Contact, Duration, Event, Input, Instant, Kademlia, Key, Kind, NodeId, Now,
     Outbox, Output, Read, Record, StoreReply, UnixTime,
@@ -25,12 +25,12 @@ const ROUND_TRIP: Duration = Duration::from_millis(20);
 struct Sockets(Vec<SocketAddr>);
 
 impl Address for Sockets {
-    fn groups(&self) -> Option<AddressGroups> {
-        self.0[0].groups()
+    fn subnets(&self) -> Option<Subnets> {
+        self.0[0].subnets()
     }
 
-    fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
-        core::array::from_fn(|index| self.0.get(index).and_then(Address::groups))
+    fn all_subnets(&self) -> [Option<Subnets>; MAX_HOSTS] {
+        core::array::from_fn(|index| self.0.get(index).and_then(Address::subnets))
     }
 }
 

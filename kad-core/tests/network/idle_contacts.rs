@@ -66,7 +66,7 @@ fn run(seed: u64, nodes: usize, churn: u64) {
             world.command(node, Command::FindNode { target });
         }
         if minute == 60 {
-            // A sixth dies at once, and those that are left have nothing to ask of them.
+            // A sixth dies simultaneously, and those that are left have nothing to ask of them.
             for _ in 0..nodes / 6 {
                 let node = random_node(&mut world);
                 world.kill(node);

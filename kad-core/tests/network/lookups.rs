@@ -229,7 +229,7 @@ fn a_node_in_client_mode_enters_no_routing_table() {
 }
 
 #[test]
-fn a_contact_that_becomes_a_client_is_dropped_at_once() {
+fn a_contact_that_becomes_a_client_is_dropped_immediately() {
     let mut world = Simulation::joined(62, 5, &Config::default());
     let knows = |world: &Simulation, id| world.nodes[0].machine.machine().table().get(id).is_some();
     let id = world.id(3);

@@ -111,7 +111,7 @@ fn a_client_rejects_every_request_and_names_its_mode() {
         let ask = kad_core::protocol::FindValue {
             key: record.key(),
             kind: record.kind(),
-            min_seq: 0,
+            min_version: 0,
             after: None,
             want: kad_core::protocol::Want::Record,
         };
@@ -154,7 +154,7 @@ fn a_client_rejects_every_request_and_names_its_mode() {
 }
 
 #[test]
-fn a_contact_that_answers_as_a_client_is_removed_at_once() {
+fn a_contact_that_answers_as_a_client_is_removed_immediately() {
     let mut world = Simulation::joined(722, 10, &Config::default());
     let id = world.id(3);
     let contact = world.contact(3);
@@ -171,7 +171,7 @@ fn a_contact_that_answers_as_a_client_is_removed_at_once() {
 }
 
 #[test]
-fn a_node_that_becomes_a_client_hands_off_sole_copies_and_keeps_its_pins() {
+fn a_node_that_becomes_a_client_hands_off_sole_replicas_and_keeps_its_leases() {
     let mut world = Simulation::joined(723, 60, &Config::default());
     let now = world.unix();
     let records: Vec<_> = (0..60_u8).map(|n| immutable(&[n; 9], now, DAY)).collect();
@@ -180,7 +180,7 @@ fn a_node_that_becomes_a_client_hands_off_sole_copies_and_keeps_its_pins() {
     }
     let own = immutable(b"its own", now, DAY);
     put(&mut world, 7, &own, true);
-    // Of one it has the only copy, as if all other holders had just gone.
+    // Of one it has the only replica, as if all other holders had just gone.
     let closest = |n: u64| world.closest(immutable(&n.to_be_bytes(), now, DAY).key())[0] == 7;
     let last = (0..)
         .find(|&n| closest(n))
@@ -192,11 +192,11 @@ fn a_node_that_becomes_a_client_hands_off_sole_copies_and_keeps_its_pins() {
     assert!((0..60).any(|node| node != 7 && holds(&world, node, &last)));
     for record in &records {
         let closest = world.closest(record.key()).into_iter().take(K);
-        let copies = closest.filter(|&node| holds(&world, node, record)).count();
-        assert!(copies >= K - 1, "{copies} copies");
+        let replicas = closest.filter(|&node| holds(&world, node, record)).count();
+        assert!(replicas >= K - 1, "{replicas} replicas");
     }
     assert!(holds(&world, 7, &own));
-    // It stores nothing any more, and still republishes its pinned records.
+    // It stores nothing any more, and still republishes its leased records.
     let before = world.nodes[7].store.len();
     for n in 100..130_u8 {
         put(&mut world, 1, &immutable(&[n; 9], now, DAY), false);

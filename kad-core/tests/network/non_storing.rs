@@ -51,7 +51,7 @@ fn non_storing_nodes_are_skipped_by_writes_but_queried_by_lookups() {
         let command = Command::Store {
             record: record.clone(),
             expected: None,
-            pin: false,
+            republish: false,
             quorum: usize::MAX,
         };
         let Ok(outcome::Stored { refused, .. }) = world.ask(node, command).0 else {
@@ -62,13 +62,13 @@ fn non_storing_nodes_are_skipped_by_writes_but_queried_by_lookups() {
                 .iter()
                 .all(|(peer, why)| stores_nothing(peer.address) && *why == Verdict::StoresNothing)
         );
-        let copies = (0..90).filter(|&node| holds(&world, node, &record)).count();
+        let replicas = (0..90).filter(|&node| holds(&world, node, &record)).count();
         // A write tries the first 2 k nodes.
         let tried = world.closest(record.key()).into_iter().take(2 * K);
         let storing = tried.filter(|&node| !stores_nothing(node)).count();
         assert!(
-            copies >= K.min(storing),
-            "{copies} copies at {storing} storing nodes"
+            replicas >= K.min(storing),
+            "{replicas} replicas at {storing} storing nodes"
         );
         let holders = holders(&world, record.key(), &stores_nothing);
         found_holders += holders
@@ -118,7 +118,7 @@ fn republishing_replaces_nodes_that_store_nothing_by_the_next_closest() {
         let command = Command::Store {
             record: record.clone(),
             expected: None,
-            pin: true,
+            republish: true,
             quorum: usize::MAX,
         };
         let _ = world.ask::<outcome::Stored<_>>(0, command);
@@ -129,18 +129,18 @@ fn republishing_replaces_nodes_that_store_nothing_by_the_next_closest() {
     }
     world.run_for(Duration::from_secs(13 * 3600));
     assert!(world.nodes[0].machine.machine().stats().regions_republished > 0);
-    let mut copies = 0;
+    let mut replicas = 0;
     for record in &records {
         let holders = holders(&world, record.key(), &stores_nothing);
-        copies += holders
+        replicas += holders
             .iter()
             .filter(|&&holder| holds(&world, holder, record))
             .count();
     }
     // A region's nodes are the 2 k closest to one point of it, of which a third takes nothing.
     assert!(
-        copies >= records.len() * K * 9 / 10,
-        "{copies} of {}",
+        replicas >= records.len() * K * 9 / 10,
+        "{replicas} of {}",
         records.len() * K
     );
 }

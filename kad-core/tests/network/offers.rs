@@ -48,7 +48,7 @@ fn many_large_values_are_sent_about_once_each() {
         let before = world.nodes[7].uplink.sent;
         let command = Command::StoreMany {
             records: records.clone(),
-            pin: false,
+            republish: false,
         };
         let (Ok(outcome::StoredMany { placements }), stats) = world.ask(7, command) else {
             panic!("nothing was stored");
@@ -82,7 +82,7 @@ fn many_large_values_are_sent_about_once_each() {
         let before = world.nodes[8].uplink.sent;
         let command = Command::StoreMany {
             records: records.clone(),
-            pin: false,
+            republish: false,
         };
         let _ = world.ask::<outcome::StoredMany<_>>(8, command);
         let sent = (world.nodes[8].uplink.sent - before) as f64 / bytes(&records);
@@ -161,7 +161,7 @@ fn offers_cannot_make_a_holder_send_more_than_its_forwarding_credit() {
             },
         );
     }
-    // The values expire at once, so that each round would fetch them again.
+    // The values expire immediately, so that each round would fetch them again.
     let mut offer_all = |rounds| {
         let before = world.nodes[0].uplink.sent;
         for _ in 0..rounds {
@@ -196,7 +196,7 @@ fn a_first_holder_with_a_slow_uplink_does_not_send_all_replicas() {
     let command = Command::Store {
         record: record.clone(),
         expected: None,
-        pin: false,
+        republish: false,
         quorum: usize::MAX,
     };
     let (_, stats) = world.ask::<outcome::Stored<_>>(order[29], command);
@@ -210,7 +210,7 @@ fn a_first_holder_with_a_slow_uplink_does_not_send_all_replicas() {
 }
 
 #[test]
-fn republishing_reads_a_pinned_value_only_for_holders_that_lack_it() {
+fn republishing_reads_a_leased_value_only_for_holders_that_lack_it() {
     let mut config = Config::default();
     config.republish_interval = Duration::from_secs(1000);
     config.repair_interval = DAY * 30;

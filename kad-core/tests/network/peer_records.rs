@@ -7,22 +7,22 @@ use kad_core::driver::Origin;
 use kad_core::limits::Source;
 use kad_core::protocol::{MAX_PEER_RECORD_BYTES, Request, Response, StoreEntry};
 use kad_core::{
-    Command, Config, Contact, Keypair, Kind, MutableVersion, Read, Record, StoreOp, outcome,
+    Command, Config, Contact, Keypair, Kind, Read, Record, SignedVersion, StoreOp, outcome,
 };
 
 use crate::network::records::{DAY, holds, put, rules};
 use crate::network::simulation::Simulation;
 
-fn peer_record(owner: &Keypair, world: &Simulation, seq: u64, value: &[u8]) -> Record {
+fn peer_record(owner: &Keypair, world: &Simulation, version: u64, value: &[u8]) -> Record {
     let now = world.unix();
-    let version = MutableVersion {
+    let draft = SignedVersion {
         salt: b"",
-        seq,
+        version,
         issued: now,
         expiry: now + DAY,
         value: Some(value),
     };
-    Record::mutable(owner, &version, &rules(), now).expect("a fair record")
+    Record::signed(owner, &draft, &rules(), now).expect("a fair record")
 }
 
 /// A network, and a node in client mode that has joined it.
@@ -98,14 +98,14 @@ fn of_several_versions_of_a_peer_record_the_newest_is_returned() {
             Some(&new)
         );
     }
-    let deleted = MutableVersion {
+    let deleted = SignedVersion {
         salt: b"",
-        seq: 7,
+        version: 7,
         issued: world.unix(),
-        expiry: world.unix() + rules().max_lifetime,
+        expiry: world.unix() + rules().max_ttl,
         value: None,
     };
-    let deleted = Record::mutable(&owner, &deleted, &rules(), world.unix()).unwrap();
+    let deleted = Record::signed(&owner, &deleted, &rules(), world.unix()).unwrap();
     insert_directly(&mut world, closest[3], &deleted);
     assert_eq!(
         located(&mut world, 5, &owner).1,
@@ -246,7 +246,7 @@ fn a_quorum_read_over_a_stalled_link_finds_the_newest_version() {
         for (index, &holder) in closest[..20].iter().enumerate() {
             insert_directly(&mut world, holder, if index < 3 { &old } else { &new });
         }
-        let kind = Kind::Mutable;
+        let kind = Kind::Signed;
         let read = Read::Quorum(5);
         let (outcome, _) = world.ask(closest[40], Command::FindValue { key, kind, read });
         let Ok(outcome::Found { records, .. }) = outcome else {

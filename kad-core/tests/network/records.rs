@@ -5,8 +5,8 @@ use std::slice::from_ref;
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
 use kad_core::{
-    Announcement, Command, Config, Duration, Keypair, Kind, MutableVersion, NetworkId, Parameters,
-    Read, Record, Rules, StoreOp, UnixTime, Verdict, outcome,
+    Announcement, Command, Config, Duration, Keypair, Kind, NetworkId, Parameters, Read, Record,
+    Rules, SignedVersion, StoreOp, UnixTime, Verdict, outcome,
 };
 
 use crate::network::simulation::Simulation;
@@ -22,24 +22,24 @@ fn owner(number: u8) -> Keypair {
     Keypair::from_secret(&[number; 32])
 }
 
-pub(crate) fn immutable(value: &[u8], now: UnixTime, lifetime: Duration) -> Record {
-    Record::immutable(value, now + lifetime, &rules(), now).expect("a fair record")
+pub(crate) fn immutable(value: &[u8], now: UnixTime, ttl: Duration) -> Record {
+    Record::immutable(value, now + ttl, &rules(), now).expect("a fair record")
 }
 
-pub(crate) fn version(number: u8, seq: u64, value: &[u8], now: UnixTime) -> Record {
-    let version = MutableVersion {
+pub(crate) fn record_at(number: u8, version: u64, value: &[u8], now: UnixTime) -> Record {
+    let draft = SignedVersion {
         salt: b"salt",
-        seq,
+        version,
         issued: now,
         expiry: now + DAY,
         value: Some(value),
     };
-    Record::mutable(&owner(number), &version, &rules(), now).expect("a fair record")
+    Record::signed(&owner(number), &draft, &rules(), now).expect("a fair record")
 }
 
 fn announcement(number: u8, of: &Record, now: UnixTime) -> Record {
     let announcement = Announcement {
-        seq: now.as_secs(),
+        version: now.as_secs(),
         key: of.key(),
         issued: now,
         expiry: now + DAY,
@@ -52,26 +52,26 @@ pub(crate) fn put(
     world: &mut Simulation,
     node: u32,
     record: &Record,
-    pin: bool,
+    republish: bool,
 ) -> (Vec<u32>, bool) {
     let command = Command::Store {
         record: record.clone(),
         expected: None,
-        pin,
+        republish,
         quorum: usize::MAX,
     };
     match world.ask(node, command).0 {
         Ok(outcome::Stored {
             holders,
             local,
-            pinned,
+            leased,
             refused,
             ..
         }) => {
             assert_eq!(refused, [], "a node refused {record:?}");
             assert_eq!(
-                pinned.map(|said| said.is_acknowledgement()),
-                pin.then_some(true)
+                leased.map(|said| said.is_acknowledgement()),
+                republish.then_some(true)
             );
             (
                 holders.iter().map(|contact| contact.address).collect(),
@@ -96,7 +96,7 @@ fn find(world: &mut Simulation, node: u32, record: &Record, read: Read) -> Vec<R
 
 pub(crate) fn holds(world: &Simulation, node: u32, record: &Record) -> bool {
     let held = world.nodes[node as usize].store.get(&record.slot());
-    held.is_some_and(|held| held.raw.seq() >= record.seq())
+    held.is_some_and(|held| held.raw.version() >= record.version())
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn the_k_closest_nodes_hold_each_stored_record() {
     let file = immutable(b"a value", now, DAY);
     for (node, record) in [
         (3, file.clone()),
-        (50, version(1, 1, b"first", now)),
+        (50, record_at(1, 1, b"first", now)),
         (99, announcement(2, &file, now)),
     ] {
         let (mut holders, local) = put(&mut world, node, &record, false);
@@ -127,9 +127,9 @@ fn every_node_can_read_stored_records() {
     let mut world = Simulation::joined(202, 80, &Config::default());
     let now = world.unix();
     let file = immutable(b"a value", now, DAY);
-    let second = version(1, 2, b"second", now);
+    let second = record_at(1, 2, b"second", now);
     put(&mut world, 5, &file, false);
-    put(&mut world, 6, &version(1, 1, b"first", now), false);
+    put(&mut world, 6, &record_at(1, 1, b"first", now), false);
     put(&mut world, 7, &second, false);
     let providers: Vec<Record> = (10..15)
         .map(|number| announcement(number, &file, now))
@@ -236,11 +236,11 @@ fn each_of_many_providers_is_found_about_equally_often() {
 fn a_count_of_replicas_transfers_no_records() {
     let mut world = Simulation::joined(204, 60, &Config::default());
     let now = world.unix();
-    let record = version(1, 7, b"counted", now);
+    let record = record_at(1, 7, b"counted", now);
     put(&mut world, 5, &record, false);
     let command = Command::FindValue {
         key: record.key(),
-        kind: Kind::Mutable,
+        kind: Kind::Signed,
         read: Read::CountReplicas,
     };
     let Ok(outcome::Found {
@@ -250,11 +250,11 @@ fn a_count_of_replicas_transfers_no_records() {
         panic!("nothing found");
     };
     assert_eq!(records, []);
-    assert!(holders.len() >= 20, "{} copies", holders.len());
+    assert!(holders.len() >= 20, "{} replicas", holders.len());
     assert!(
         holders
             .iter()
-            .all(|holder| holder.seq == 7 && holder.digest == record.digest())
+            .all(|holder| holder.version == 7 && holder.digest == record.digest())
     );
 }
 
@@ -262,8 +262,8 @@ fn a_count_of_replicas_transfers_no_records() {
 fn a_read_repairs_holders_of_an_older_version() {
     let mut world = Simulation::joined(205, 60, &Config::default());
     let now = world.unix();
-    let first = version(1, 1, b"old", now);
-    let second = version(1, 2, b"new", now);
+    let first = record_at(1, 1, b"old", now);
+    let second = record_at(1, 2, b"new", now);
     put(&mut world, 5, &first, false);
     let key = first.key();
     let near: Vec<u32> = world.closest(key).into_iter().take(20).collect();
@@ -296,11 +296,11 @@ fn a_read_repairs_holders_of_an_older_version() {
 fn a_write_that_expects_an_earlier_version_is_a_conflict() {
     let mut world = Simulation::joined(206, 40, &Config::default());
     let now = world.unix();
-    put(&mut world, 5, &version(1, 1, b"old", now), false);
+    put(&mut world, 5, &record_at(1, 1, b"old", now), false);
     let command = Command::Store {
-        record: version(1, 3, b"new", now),
+        record: record_at(1, 3, b"new", now),
         expected: Some(0),
-        pin: false,
+        republish: false,
         quorum: usize::MAX,
     };
     let Ok(outcome::Stored {
@@ -324,7 +324,7 @@ fn reads_survive_the_sudden_failure_of_a_quarter_of_the_holders() {
     let mut world = Simulation::joined(207, 100, &Config::default());
     let now = world.unix();
     let file = immutable(b"a value", now, DAY);
-    let peer_record = version(1, 1, b"card", now);
+    let peer_record = record_at(1, 1, b"card", now);
     put(&mut world, 5, &file, false);
     put(&mut world, 5, &peer_record, false);
     for record in [&file, &peer_record] {
@@ -372,14 +372,14 @@ fn an_expired_record_is_removed_from_all_nodes() {
 }
 
 #[test]
-fn a_pinned_record_outlives_its_first_expiry() {
+fn a_leased_record_outlives_its_first_expiry() {
     let mut world = Simulation::joined(211, 30, &Config::default());
-    let pinned = immutable(b"kept", world.unix(), DAY);
+    let leased = immutable(b"kept", world.unix(), DAY);
     let left = immutable(b"left", world.unix(), DAY);
-    put(&mut world, 5, &pinned, true);
+    put(&mut world, 5, &leased, true);
     put(&mut world, 5, &left, false);
     world.run_for(Duration::from_secs(30 * 3600));
-    assert_eq!(find(&mut world, 29, &pinned, Read::First).len(), 1);
+    assert_eq!(find(&mut world, 29, &leased, Read::First).len(), 1);
     assert_eq!(find(&mut world, 29, &left, Read::First), []);
 }
 
@@ -387,7 +387,7 @@ fn a_pinned_record_outlives_its_first_expiry() {
 fn the_owner_of_a_signed_record_is_notified_before_it_expires() {
     let mut world = Simulation::joined(212, 20, &Config::default());
     let now = world.unix();
-    let record = version(1, 1, b"mine", now);
+    let record = record_at(1, 1, b"mine", now);
     put(&mut world, 5, &record, true);
     let notifications = |world: &Simulation| {
         let events = world.nodes[5].events.iter();
@@ -395,7 +395,7 @@ fn the_owner_of_a_signed_record_is_notified_before_it_expires() {
             .filter(|event| matches!(event, kad_core::Event::RepublishDue(due) if *due == record))
             .count()
     };
-    // After half of its lifetime, or somewhat sooner.
+    // After half of its TTL, or somewhat sooner.
     world.run_for(Duration::from_secs(10 * 3600));
     assert_eq!(notifications(&world), 0);
     world.run_for(Duration::from_secs(3 * 3600));
@@ -406,10 +406,10 @@ fn the_owner_of_a_signed_record_is_notified_before_it_expires() {
 fn an_expiring_signed_record_causes_no_burst_of_republishing() {
     let mut world = Simulation::joined(222, 30, &Config::default());
     let now = world.unix();
-    put(&mut world, 5, &version(1, 1, b"ends in a day", now), true);
-    let lifetime = Duration::from_secs(6 * 24 * 3600);
+    put(&mut world, 5, &record_at(1, 1, b"ends in a day", now), true);
+    let ttl = Duration::from_secs(6 * 24 * 3600);
     for number in 0..20 {
-        put(&mut world, 5, &immutable(&[number], now, lifetime), true);
+        put(&mut world, 5, &immutable(&[number], now, ttl), true);
     }
     // Until the signed one has ended.
     world.run_for(DAY);
@@ -430,31 +430,31 @@ fn an_expiring_signed_record_causes_no_burst_of_republishing() {
 }
 
 #[test]
-fn a_node_that_pins_an_older_version_catches_up_with_the_newer_one() {
+fn a_node_that_republishes_an_older_version_catches_up_with_the_newer_one() {
     let mut world = Simulation::joined(221, 60, &Config::default());
-    let old = version(1, 1, b"old", world.unix());
-    let new = version(1, 2, b"new", world.unix());
+    let old = record_at(1, 1, b"old", world.unix());
+    let new = record_at(1, 2, b"new", world.unix());
     let far = *world.closest(old.key()).last().expect("there are nodes");
     put(&mut world, far, &old, true);
     put(&mut world, 7, &new, false);
-    let seq = |world: &Simulation| {
+    let version_of = |world: &Simulation| {
         let held = world.nodes[far as usize].store.get(&old.slot());
-        held.map(|held| (held.raw.seq(), held.own.is_some()))
+        held.map(|held| (held.raw.version(), held.lease_ttl.is_some()))
     };
     assert_eq!(
-        seq(&world),
+        version_of(&world),
         Some((1, true)),
         "it is no holder, so it got no STORE"
     );
     world.run_for(Duration::from_secs(13 * 3600));
-    assert_eq!(seq(&world), Some((2, true)));
+    assert_eq!(version_of(&world), Some((2, true)));
 }
 
 #[test]
-fn a_node_asks_the_application_before_replacing_a_pinned_version() {
+fn a_node_asks_the_application_before_replacing_a_leased_version() {
     let mut world = Simulation::joined(221, 60, &Config::default());
-    let old = version(1, 1, b"old", world.unix());
-    let new = version(1, 2, b"new", world.unix());
+    let old = record_at(1, 1, b"old", world.unix());
+    let new = record_at(1, 2, b"new", world.unix());
     let far = *world.closest(old.key()).last().expect("there are nodes");
     put(&mut world, far, &old, true);
     put(&mut world, 7, &new, false);
@@ -462,7 +462,7 @@ fn a_node_asks_the_application_before_replacing_a_pinned_version() {
     world.run_for(Duration::from_secs(13 * 3600));
     let held = world.nodes[far as usize].store.get(&old.slot());
     assert_eq!(
-        held.map(|held| (held.raw.seq(), held.own.is_some())),
+        held.map(|held| (held.raw.version(), held.lease_ttl.is_some())),
         Some((1, true))
     );
     let stats = world.nodes[far as usize].machine.machine().stats();
@@ -501,7 +501,7 @@ fn a_node_with_a_broken_disk_republishes_at_most_once_a_minute() {
         .for_each(|node| node.store.broken = true);
     world.run_for(Duration::from_secs(14 * 3600));
     let stats = world.nodes[5].machine.machine().stats();
-    // Once due, after half of their lifetime, they are tried again with every scan, once a minute.
+    // Once due, after half of their TTL, they are tried again with every scan, once a minute.
     assert!(
         (1..=4 * 60).contains(&stats.regions_republished),
         "{stats:?}"
@@ -509,7 +509,7 @@ fn a_node_with_a_broken_disk_republishes_at_most_once_a_minute() {
 }
 
 #[test]
-fn a_pinned_record_with_a_short_lifetime_is_renewed_before_it_expires() {
+fn a_leased_record_with_a_short_ttl_is_republished_before_it_expires() {
     let mut world = Simulation::joined(220, 30, &Config::default());
     let record = immutable(b"short and kept", world.unix(), Duration::from_secs(1800));
     put(&mut world, 3, &record, true);
@@ -531,10 +531,10 @@ fn a_withdrawn_provider_is_not_returned_and_ends_no_search() {
     let live = announcement(1, &file, now);
     put(&mut world, 5, &live, false);
     let withdrawal = Announcement {
-        seq: now.as_secs(),
+        version: now.as_secs(),
         key: file.key(),
         issued: now,
-        expiry: now + rules().max_lifetime,
+        expiry: now + rules().max_ttl,
         payload: None,
     };
     let withdrawn = Record::provider(&owner(2), &withdrawal, &rules(), now).expect("a fair record");

@@ -8,7 +8,7 @@ use kad_core::limits::Source;
 use kad_core::protocol::{Request, Response, StoreEntry};
 use kad_core::{Command, Config, Duration, NodeId, Parameters, Record, StoreOp, Verdict, outcome};
 
-use crate::network::records::{DAY, holds, immutable, put, version};
+use crate::network::records::{DAY, holds, immutable, put, record_at};
 use crate::network::simulation::Simulation;
 
 /// A small k, so that a few hundred nodes are many.
@@ -59,8 +59,8 @@ fn the_closest_nodes_never_refuse_a_record_as_not_near() {
             let node = world.rng.below(260) as u32;
             let record = any_record(&mut world);
             let (holders, local) = put(&mut world, node, &record, false);
-            let copies = holders.len() + usize::from(local);
-            assert!(copies >= K, "round {round}: {copies} copies");
+            let replicas = holders.len() + usize::from(local);
+            assert!(replicas >= K, "round {round}: {replicas} replicas");
         }
         // Leaving nodes hand over their records; the others repair, move misplaced records and
         // republish.
@@ -234,7 +234,7 @@ fn a_record_takes_a_burst_of_versions_and_then_one_a_second() {
     let start = world.unix();
     let versions = |from: u64, to: u64| {
         (from..=to)
-            .map(|seq| version(9, seq, b"value", start))
+            .map(|version| record_at(9, version, b"value", start))
             .collect::<Vec<_>>()
     };
     let verdicts = sent(&mut world, 0, &versions(1, 20));
@@ -244,7 +244,7 @@ fn a_record_takes_a_burst_of_versions_and_then_one_a_second() {
     // delay others.
     world.run_for(Duration::from_secs(1));
     for _ in 0..50 {
-        let verdicts = sent(&mut world, 0, &[version(8, 1, b"value", start)]);
+        let verdicts = sent(&mut world, 0, &[record_at(8, 1, b"value", start)]);
         assert!(verdicts[0].is_acknowledgement(), "{verdicts:?}");
     }
     assert_eq!(
@@ -282,10 +282,10 @@ fn records_from_repair_are_not_rate_limited() {
     config.tuning.rewrite_interval = DAY;
     let mut world = Simulation::joined(613, 2, &config);
     let now = world.unix();
-    let new = version(9, 17, b"value", now);
+    let new = record_at(9, 17, b"value", now);
     for node in 0..2 {
-        for seq in 1..=16 {
-            let old = version(9, seq, b"value", now);
+        for version in 1..=16 {
+            let old = record_at(9, version, b"value", now);
             assert_eq!(sent(&mut world, node, from_ref(&old)), [Verdict::Stored]);
         }
         assert_eq!(
@@ -308,11 +308,11 @@ fn a_rate_limited_writer_learns_which_peers_refused() {
     let mut world = Simulation::joined(607, 30, &Config::default());
     let now = world.unix();
     let mut refused = Vec::new();
-    for seq in 1..=18 {
+    for version in 1..=18 {
         let command = Command::Store {
-            record: version(9, seq, b"value", now),
+            record: record_at(9, version, b"value", now),
             expected: None,
-            pin: false,
+            republish: false,
             quorum: usize::MAX,
         };
         match world.ask(3, command).0 {

@@ -8,7 +8,7 @@ use kad_core::limits::Source;
 use kad_core::protocol::StoreEntry;
 use kad_core::{Command, Config, Duration, Record, Stats, StoreOp, outcome};
 
-use crate::network::records::{DAY, holds, immutable, put, version};
+use crate::network::records::{DAY, holds, immutable, put, record_at};
 use crate::network::simulation::Simulation;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -154,8 +154,8 @@ fn fetched_and_pushed_records_count_against_the_peer_that_sent_them() {
     let passing_on =
         Vec::from_iter((0..newcomer).map(|node| Source::passed_on_by(&world.contact(node))));
     assert!(store.all().all(|held| passing_on.contains(&held.source)));
-    // What was sent to the others counts for the sender, but for the copies of those that have put
-    // it.
+    // What was sent to the others counts for the sender, but for the replicas of those that have
+    // put it.
     let others = world.nodes[..newcomer as usize].iter();
     let mut sent = 0;
     for held in others
@@ -229,8 +229,8 @@ fn a_leaving_node_hands_its_records_over_to_the_next_closest_nodes() {
 fn the_newest_version_spreads_to_all_holders() {
     let mut world = Simulation::joined(505, 50, &Config::default());
     let now = world.unix();
-    let first = version(1, 1, b"first", now);
-    let second = version(1, 2, b"second", now);
+    let first = record_at(1, 1, b"first", now);
+    let second = record_at(1, 2, b"second", now);
     put(&mut world, 5, &first, false);
     let closest = world.closest(first.key());
     insert_directly(&mut world, closest[7], &second);

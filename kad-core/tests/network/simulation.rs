@@ -359,10 +359,10 @@ impl Simulation {
     }
 
     /// Makes a node leave, and returns the result of its census.
-    pub(crate) fn leave(&mut self, node: u32) -> outcome::Copies {
+    pub(crate) fn leave(&mut self, node: u32) -> outcome::ReplicaCensus {
         self.feed(node, Input::SetLeaving { is_leaving: true });
         self.repair(node)
-            .copies
+            .census
             .expect("a leaving node takes a census")
     }
 
@@ -426,7 +426,7 @@ impl Simulation {
                 Input::Timeout
             }
             (Arrival::Request { asked, to, .. }, None) => {
-                // Half of the dead are silent, of the others the transport knows at once.
+                // Half of the dead are silent, of the others the transport knows immediately.
                 if to.to_key().to_limbs()[3] % 2 == 0 {
                     self.fail(asked, Failure::Unreachable);
                 }
@@ -523,7 +523,8 @@ impl Simulation {
 
     /// A node's immediate response to a request from outside the simulation.
     pub(crate) fn serve(&mut self, index: u32, request: Request) -> Response<u32> {
-        self.receive(index, request).expect("it answers at once")
+        self.receive(index, request)
+            .expect("it answers immediately")
     }
 
     /// Like [`serve`](Self::serve), for a request whose response may come later.

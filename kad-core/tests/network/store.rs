@@ -136,7 +136,7 @@ impl TestStore {
         }
         let records = match op {
             StoreOp::Put { entries, .. } => entries.len(),
-            StoreOp::Renew { values, .. } | StoreOp::Reschedule { values, .. } => values.len(),
+            StoreOp::ExtendTtl { values, .. } | StoreOp::Reschedule { values, .. } => values.len(),
             StoreOp::Space { .. } => return Some(StoreReply::Space(0)),
             _ => return None,
         };

@@ -12,7 +12,7 @@ use kad_core::{
 
 type Peer = Contact<SocketAddr>;
 
-/// Each host is in an address group of its own.
+/// Each host is in a subnet of its own.
 fn peer(id: u16, host: u8) -> Peer {
     let address = SocketAddr::from(([66, host, 0, 1], 2000 + id));
     Contact::new(NodeId::from_limbs([u64::from(id) << 48, 0, 0, 0]), address)
@@ -124,10 +124,10 @@ fn excess_offers_from_one_host_are_not_fetched_and_do_not_block_other_hosts() {
     assert_eq!(offer(peer(999, 99)).1, running + 1);
     let Output::Store {
         id,
-        op: StoreOp::Renew { .. },
+        op: StoreOp::ExtendTtl { .. },
     } = surplus
     else {
-        panic!("a value that the node holds is not renewed: {surplus:?}")
+        panic!("a value that the node holds is not republished: {surplus:?}")
     };
     node.handle(Input::Store {
         id,

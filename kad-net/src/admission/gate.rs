@@ -18,7 +18,7 @@ use super::known_peers::{KnownPeers, PeerGuard};
 use super::rule::GuardedRule;
 use super::{Applicant, MAX_METADATA, MAX_PROOF, PeerRule};
 
-/// Peers that are judged at once by [`Gate::recheck`].
+/// Peers that are judged concurrently by [`Gate::recheck`].
 const MAX_RECHECKS: usize = 256;
 
 /// What a node presents to its peers, and its rule for them. Default: nothing, and no rule.

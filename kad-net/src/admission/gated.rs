@@ -22,7 +22,7 @@ use crate::semaphore::FairSemaphore;
 use crate::wire::admission::Introduce;
 use crate::{Answer, Inbound, Reply as _, Transport, TransportError, TransportStats};
 
-/// Introductions and refusals that are answered at once, shared fairly between address groups.
+/// Introductions and refusals that are answered concurrently, shared fairly between subnets.
 /// Full: the request is refused as busy.
 const MAX_ANSWERS: usize = 256;
 

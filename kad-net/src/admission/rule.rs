@@ -38,7 +38,8 @@ pub struct Applicant {
 /// [judged again](super::Gate::recheck).
 ///
 /// A panic, or no decision within [`RULE_DEADLINE`], fails the current request, and changes no
-/// earlier verdict. The rule is called from several tasks at once, and must not block its thread.
+/// earlier verdict. The rule is called from several tasks concurrently, and must not block its
+/// thread.
 pub trait PeerRule: Send + Sync + 'static {
     /// Decides about a peer. The future may be dropped at any time.
     fn judge(&self, peer: Applicant) -> impl Future<Output = Access> + Send;

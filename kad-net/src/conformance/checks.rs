@@ -149,7 +149,7 @@ impl<F: Factory> Fixture<'_, F> {
         let both = echoing(&self.a, |_| Ok(()), async {
             tokio::try_join!(from_a, from_b)
         });
-        self.with_echo("many requests at once", both)
+        self.with_echo("many concurrent requests", both)
             .await
             .map(drop)
     }

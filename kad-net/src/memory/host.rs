@@ -82,7 +82,7 @@ impl Host {
         })
     }
 
-    /// Waits for a state; returns at once if it is already reached.
+    /// Waits for a state; returns immediately if it is already reached.
     pub(super) async fn wait_for(&self, wanted: State) {
         // The sender is a field of `self`, so waiting cannot fail.
         let _ = self

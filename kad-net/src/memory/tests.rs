@@ -204,7 +204,7 @@ async fn a_disconnection_during_an_exchange_ends_in_a_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_closing_peer_fails_pending_requests_at_once() {
+async fn a_closing_peer_fails_pending_requests_immediately() {
     let network = Network::new(1, Conditions::default());
     let (alice, bob) = pair(&network);
     let to = bob.local();
@@ -262,7 +262,7 @@ async fn bytes_and_connections_are_counted() {
     }
 }
 
-/// Sends several frames at once, and returns after how many milliseconds each was answered.
+/// Sends several frames concurrently, and returns after how many milliseconds each was answered.
 async fn answered_after(
     asker: &MemoryTransport,
     answerer: &MemoryTransport,

@@ -166,7 +166,7 @@ pub enum Action {
 /// The answer to a request of another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    /// It can be sent at once.
+    /// It can be sent immediately.
     Ready(NatResponse),
     /// Send DIAL_BACK to this target first, and then [`delegated`]. [`Event::Answered`] is due for
     /// the target.
@@ -332,8 +332,8 @@ impl Agent {
             && (!self.reachability.needs_no_proof() || self.mode() == Mode::Client)
     }
 
-    /// Whether a check of reachability needs more servers. Then newly dialled ones are asked at
-    /// once, as joining waits for the result.
+    /// Whether a check of reachability needs more servers. Then newly dialled ones are asked
+    /// immediately, as joining waits for the result.
     #[must_use]
     pub fn needs_servers(&self) -> bool {
         self.is_undecided() && self.queries_peers() && self.servers() < peers::WANTED_PEERS

@@ -18,7 +18,7 @@ pub struct NatConfig {
     pub reachability: ReachabilityConfig,
     /// Limits on relaying in server mode; `None`: it does not relay.
     pub relay: Option<RelayConfig>,
-    /// Whether it is the first node of a network, which enters server mode at once.
+    /// Whether it is the first node of a network, which enters server mode immediately.
     pub is_first_node: bool,
     /// Whether it skips all checks and reservations, as a short-lived client should. Default no.
     pub is_passive: bool,

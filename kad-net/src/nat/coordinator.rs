@@ -42,7 +42,7 @@ impl Coordinator {
     }
 
     /// Takes the id and round-trip time of two peers, and returns how long each waits before its
-    /// first punch. Both have to be notified at once. A refusal changes nothing.
+    /// first punch. Both have to be notified immediately. A refusal changes nothing.
     pub(super) fn introduce(
         &mut self,
         now: Instant,

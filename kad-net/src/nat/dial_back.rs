@@ -234,7 +234,7 @@ impl DialBack {
         Some(*best[self.rng.pick(best.len())?])
     }
 
-    /// Answers a DIAL_BACK of `bytes` bytes as target. The first probe is due at once.
+    /// Answers a DIAL_BACK of `bytes` bytes as target. The first probe is due immediately.
     pub(super) fn dial_back(
         &mut self,
         now: Instant,

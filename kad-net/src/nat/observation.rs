@@ -1,8 +1,8 @@
 //! Observed addresses: where peers see this node, and the mapping behaviour of its NAT.
 //!
 //! Peers report at which address they see this node (HELLO, REFRESH). A single peer may lie, so
-//! each address group has one vote, and an address counts once several groups agree. An observed
-//! address may still refuse unsolicited packets, as behind a stateful firewall:
+//! each customer prefix has one vote, and an address counts once several prefixes agree. An
+//! observed address may still refuse unsolicited packets, as behind a stateful firewall:
 //! [`reachability`](super::reachability) tests that.
 
 use std::cmp::Reverse;
@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use kad_core::{Duration, Instant};
 
 pub use super::prefix::Family;
-use super::prefix::{address_group, canonical};
+use super::prefix::{canonical, customer_prefix};
 use crate::wire::Scope;
 
 /// Votes for one address family; the oldest is dropped. More observers add no information.
@@ -22,7 +22,7 @@ const MAX_VOTES: usize = 32;
 /// addresses for each local one as well.
 const MAX_CANDIDATES: usize = 3;
 
-/// Address groups that must agree on an address; HyperDHT requires three, go-libp2p four.
+/// Prefixes that must agree on an address; HyperDHT requires three, go-libp2p four.
 const QUORUM: usize = 3;
 
 const VOTES_TO_CLASSIFY: usize = 4;
@@ -52,7 +52,7 @@ pub(super) struct Change {
 
 #[derive(Debug)]
 struct Vote {
-    /// The address group of the peer.
+    /// The customer prefix of the peer.
     observer: IpAddr,
     observed: SocketAddr,
     at: Instant,
@@ -99,7 +99,7 @@ impl Observations {
         if !is_plausible {
             return None;
         }
-        let observer = address_group(observer);
+        let observer = customer_prefix(observer);
         let observed = canonical(observed);
         let tally = self.tallies.entry(family).or_default();
         tally
@@ -162,9 +162,9 @@ impl Observations {
         votes.filter(|vote| now.since(vote.at) < window).count()
     }
 
-    /// Whether the address group of this observer has voted within the last `window`.
+    /// Whether the customer prefix of this observer has voted within the last `window`.
     pub(super) fn has_vote_of(&self, now: Instant, observer: IpAddr, window: Duration) -> bool {
-        let observer = address_group(observer);
+        let observer = customer_prefix(observer);
         self.votes()
             .any(|vote| vote.observer == observer && now.since(vote.at) < window)
     }

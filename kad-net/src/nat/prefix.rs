@@ -1,4 +1,4 @@
-//! Address groups: prefixes whose addresses belong to one host, one customer or one subnet.
+//! Prefixes whose addresses belong to one host, one customer or one subnet.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -50,7 +50,7 @@ pub(crate) fn host(ip: IpAddr) -> IpAddr {
 }
 
 /// One customer of a provider: an IPv4 address or an IPv6 /56.
-pub(crate) fn address_group(ip: IpAddr) -> IpAddr {
+pub(crate) fn customer_prefix(ip: IpAddr) -> IpAddr {
     masked(ip, 32, 56)
 }
 
@@ -74,12 +74,12 @@ mod tests {
         assert_ne!(host(ip("8.8.8.8")), host(ip("8.8.8.9")));
         assert_eq!(host(ip("::ffff:8.8.8.8")), ip("8.8.8.8"));
         assert_eq!(
-            address_group(ip("2001:db8:1:20ff::1")),
-            address_group(ip("2001:db8:1:2000::"))
+            customer_prefix(ip("2001:db8:1:20ff::1")),
+            customer_prefix(ip("2001:db8:1:2000::"))
         );
         assert_ne!(
-            address_group(ip("2001:db8:1:2100::")),
-            address_group(ip("2001:db8:1:2000::"))
+            customer_prefix(ip("2001:db8:1:2100::")),
+            customer_prefix(ip("2001:db8:1:2000::"))
         );
         assert_eq!(
             subnet(ip("8.8.8.8"), Scope::Global),

@@ -16,7 +16,7 @@
 //!   latter this ends with the first connection to the internet, unless unsolicited connections
 //!   came from there before.
 //!
-//! A change of the network discards the results at once.
+//! A change of the network discards the results immediately.
 
 mod address;
 mod config;
@@ -242,7 +242,7 @@ impl Reachability {
         let Some((candidate, check)) = find_check(&mut self.addresses, nonce) else {
             return;
         };
-        // A target in the same group as the helper proves no more than the helper itself.
+        // A target in the same subnet as the helper proves no more than the helper itself.
         if is_unsolicited && !grouping.is_same(check.helper_ip, from) {
             candidate.on_probe(now, check.helper_ip, from, grouping, &mut self.rng);
         } else {

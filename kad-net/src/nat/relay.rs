@@ -9,8 +9,8 @@
 //! if its circuit exists and it comes from one of the two ends, and otherwise dropped without an
 //! answer. The address of an end changes only with the connection of the peer. Reservations,
 //! circuits, bytes and rates are limited. Datagrams over a limit are dropped, never queued. When
-//! all reservations or all circuits are taken, the address group with the most loses one to a
-//! newcomer whose group has fewer ([`eviction_victim`]).
+//! all reservations or all circuits are taken, the subnet with the most loses one to a
+//! newcomer whose subnet has fewer ([`eviction_victim`]).
 
 mod config;
 
@@ -18,7 +18,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use kad_core::limits::{Source, TokenBucket, eviction_victim, is_within_share};
+use kad_core::limits::{Source, TokenBucket, eviction_victim, is_within_quota};
 use kad_core::{Duration, Instant, NodeId};
 
 pub use self::config::RelayConfig;
@@ -100,7 +100,7 @@ pub(super) enum CloseReason {
     Gone,
     Time,
     Bytes,
-    /// A circuit of an address group with fewer circuits has replaced it.
+    /// A circuit of a subnet with fewer circuits has replaced it.
     Evicted,
 }
 
@@ -469,8 +469,8 @@ impl Relay {
         let recent = || self.opened.grants(now);
         let to_target = recent().filter(|(peers, _)| peers[1] == to);
         recent().filter(|(peers, _)| peers[0] == peer).count() < MAX_OPENED_BY_PEER
-            && is_within_share(to_target.map(|(_, host)| *host), host, MAX_OPENED_TO_PEER)
-            && is_within_share(recent().map(|(_, host)| *host), host, MAX_OPENED)
+            && is_within_quota(to_target.map(|(_, host)| *host), host, MAX_OPENED_TO_PEER)
+            && is_within_quota(recent().map(|(_, host)| *host), host, MAX_OPENED)
     }
 
     /// Checks the limits on concurrent circuits, and evicts a circuit if the target or this relay
@@ -526,8 +526,8 @@ impl Circuit {
     }
 }
 
-/// The entry that a newcomer replaces: of the address group with the most entries, the one with the
-/// earliest time. The newcomer is refused if no group has more than its own would have.
+/// The entry that a newcomer replaces: of the subnet with the most entries, the one with the
+/// earliest time. The newcomer is refused if no subnet has more than its own would have.
 fn choose_eviction<T: Clone>(
     entries: impl Iterator<Item = (T, SocketAddr, Instant)> + Clone,
     newcomer: SocketAddr,

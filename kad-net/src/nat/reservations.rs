@@ -16,7 +16,8 @@ use super::keyed_rng::KeyedRng;
 use super::prefix::{Family, subnet};
 use crate::wire::Scope;
 
-/// Reservations that a node holds, all listed in its peer record; two relays may fail at once.
+/// Reservations that a node holds, all listed in its peer record; two relays may fail
+/// simultaneously.
 pub const MAX_RESERVED: usize = 3;
 
 /// Known relays. When full, the slowest one without a reservation is replaced.

@@ -37,7 +37,7 @@ pub struct ReachabilityHandle {
     local_network: Mutex<LocalNetwork>,
     /// Wakes the service after a change of addresses or connections.
     wakeup: Notify,
-    /// Whether each newly dialled node is queried at once.
+    /// Whether each newly dialled node is queried immediately.
     needs_servers: AtomicBool,
     /// Set by `assume_reachable`, until the service has seen it.
     is_first_node: AtomicBool,

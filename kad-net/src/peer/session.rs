@@ -13,8 +13,8 @@
 //!
 //! Both ends choose the best path by the same rule: by its kind, which the dialling end reports; of
 //! two paths of one kind, the newer one. If both ends dialled at the same time, the dial of the
-//! lower id wins. Only the lower id closes unused paths at once, so that the two ends do not close
-//! each other's choice.
+//! lower id wins. Only the lower id closes unused paths immediately, so that the two ends do not
+//! close each other's choice.
 
 pub(crate) mod accept;
 pub(crate) mod admission;
@@ -214,7 +214,7 @@ impl PeerSession {
         }
         self.all.tasks.spawn(accept::serve(self.clone(), path));
         self.wake();
-        // The caller may use it at once.
+        // The caller may use it immediately.
         self.select_path();
         true
     }

@@ -31,7 +31,7 @@ use super::sideband::routes::PEER_ADDRESS;
 use crate::quic::address::canonical;
 use crate::quic::endpoint::{ResetKey, Setup};
 
-/// Batches passed to quinn at once.
+/// Batches passed to quinn at a time.
 const BATCHES: usize = 4;
 
 /// The socket of one endpoint.
@@ -242,7 +242,7 @@ impl MigratingEndpoint {
         self.socket = socket.clone();
         self.path_counter.fetch_add(1, Ordering::Relaxed);
         // quinn sends a PING then. It shows the new path to the server, and its acknowledgement
-        // ends an outage at once.
+        // ends an outage immediately.
         let _ = self.endpoint.rebind_abstract(socket);
     }
 

@@ -19,7 +19,7 @@ use super::{admission, rpc, tls};
 use crate::semaphore::Permit;
 
 /// Concurrent handshakes from one host above which a Retry must validate the address. A node opens
-/// one or two at once, so a spoofed address costs no more than these.
+/// one or two at a time, so a spoofed address costs no more than these.
 const MAX_UNVALIDATED_PER_HOST: usize = 2;
 
 /// How long a draining connection stays open without requests, as some of the peer may be in

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use kad_core::Address;
-use kad_core::routing::{AddressGroups, MAX_HOSTS};
+use kad_core::routing::{MAX_HOSTS, Subnets};
 
 use crate::nat::prefix::Family;
 pub(crate) use crate::nat::prefix::canonical;
@@ -85,14 +85,14 @@ impl NodeAddress {
 }
 
 impl Address for NodeAddress {
-    /// The groups of the first socket address.
-    fn groups(&self) -> Option<AddressGroups> {
-        AddressGroups::of_ip(self.sockets().first()?.ip())
+    /// The subnets of the first socket address.
+    fn subnets(&self) -> Option<Subnets> {
+        Subnets::of_ip(self.sockets().first()?.ip())
     }
 
-    /// The groups of all socket addresses, as all are dialled.
-    fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
-        std::array::from_fn(|i| AddressGroups::of_ip(self.sockets().get(i)?.ip()))
+    /// The subnets of all socket addresses, as all are dialled.
+    fn all_subnets(&self) -> [Option<Subnets>; MAX_HOSTS] {
+        std::array::from_fn(|i| Subnets::of_ip(self.sockets().get(i)?.ip()))
     }
 
     fn hosts(&self) -> impl Iterator<Item = IpAddr> {
@@ -265,16 +265,16 @@ mod tests {
     }
 
     #[test]
-    fn the_groups_of_an_address_come_from_its_first_socket() {
+    fn the_subnets_of_an_address_come_from_its_first_socket() {
         let address: NodeAddress = "8.8.8.8:1,[2001:db8::1]:1".parse().unwrap();
         assert_eq!(
-            address.groups(),
-            AddressGroups::of_ip("8.8.8.8".parse().unwrap())
+            address.subnets(),
+            Subnets::of_ip("8.8.8.8".parse().unwrap())
         );
-        let both = ["8.8.8.8", "2001:db8::1"].map(|ip| AddressGroups::of_ip(ip.parse().unwrap()));
-        assert_eq!(address.all_groups(), [both[0], both[1], None, None]);
+        let both = ["8.8.8.8", "2001:db8::1"].map(|ip| Subnets::of_ip(ip.parse().unwrap()));
+        assert_eq!(address.all_subnets(), [both[0], both[1], None, None]);
         assert_eq!(
-            NodeAddress::from(SocketAddr::from(([127, 0, 0, 1], 1))).groups(),
+            NodeAddress::from(SocketAddr::from(([127, 0, 0, 1], 1))).subnets(),
             None
         );
     }

@@ -18,7 +18,7 @@ const MEMORY_PER_CONNECTION: u64 = 8 << 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuicLimits {
     /// Connections in the pool, dialled and accepted together. Default 128;
-    /// [`for_memory`](Self::for_memory) has more. Full: the address group with the most connections
+    /// [`for_memory`](Self::for_memory) has more. Full: the subnet with the most connections
     /// loses its least recently used one. A quarter is reserved for connections that this node
     /// dialled, and one host gets at most 128 inbound ones. Half as many again may be closing after
     /// their last requests.
@@ -30,8 +30,8 @@ pub struct QuicLimits {
     /// on loopback are paced as on an uplink. Default `false`, as whole test networks share
     /// loopback.
     pub limit_loopback: bool,
-    /// Concurrent requests of one peer on one connection. Default 64: more than any node sends at
-    /// once. Full: the peer's transport waits.
+    /// Concurrent requests of one peer on one connection. Default 64: more than any node sends
+    /// concurrently. Full: the peer's transport waits.
     pub streams_per_connection: u32,
     /// Complete requests of all peers that wait for their answer. Default 1024: at most 272 MiB of
     /// frames. Full: refused as busy. One connection may have its even share of one half, two by

@@ -57,7 +57,7 @@ impl AsyncUdpSocket for Adapter {
         let mut datagrams = transmit.contents.chunks(size.max(1));
         let sent =
             datagrams.try_for_each(|datagram| self.0.try_send(datagram, transmit.destination));
-        // After `WouldBlock`, quinn would try again at once.
+        // After `WouldBlock`, quinn would try again immediately.
         sent.map_err(io::Error::other)
     }
 

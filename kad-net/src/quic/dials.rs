@@ -1,12 +1,12 @@
 //! Limits concurrent dials, with a slow start for unanswered ones.
 //!
-//! A client of a small network dials all its nodes at once. Thirteen first packets are twice what a
-//! router with an uplink of 500 kbit/s buffers, and each lost one costs 300 ms. So only a few dials
-//! wait for their first answer, and more as answers arrive, as in TCP slow start.
+//! A client of a small network dials all its nodes concurrently. Thirteen first packets are twice
+//! what a router with an uplink of 500 kbit/s buffers, and each lost one costs 300 ms. So only a
+//! few dials wait for their first answer, and more as answers arrive, as in TCP slow start.
 //!
 //! The limit grows slowly while dials wait for it, because each increase then adds a packet to the
 //! queue of the uplink. Other answers raise it quickly, until a lookup can dial the k closest nodes
-//! at once.
+//! immediately.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn after_a_join_twenty_dials_start_at_once_also_on_a_long_path() {
+    async fn after_a_join_twenty_dials_start_immediately_also_on_a_long_path() {
         for rtt in [30, 100, 300].map(Duration::from_millis) {
             let dials = Dials::new(64);
             for count in [1, 3, 3, 3, 20] {

@@ -11,7 +11,7 @@ use quinn::udp::RecvMeta;
 
 use super::pool::PooledConnection;
 
-/// Sends one datagram at once, without the runtime.
+/// Sends one datagram immediately, without the runtime.
 pub(crate) type SendNow = dyn Fn(&[u8], SocketAddr) -> io::Result<()> + Send + Sync;
 
 /// A connection that a peer opened, after its handshake.
@@ -25,7 +25,7 @@ pub(crate) struct InboundConnection {
     pub(crate) is_unsolicited: bool,
 }
 
-/// Callbacks of the DHT transport. It calls them on its own tasks, so they must return at once.
+/// Callbacks of the DHT transport. It calls them on its own tasks, so they must return immediately.
 pub(crate) trait Extension: Send + Sync + 'static {
     /// The transport has opened a socket. Both arguments send from it, and only the transport keeps
     /// it open.

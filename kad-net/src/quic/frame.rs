@@ -11,7 +11,7 @@ use quinn::{Connection, ReadError, RecvStream, SendStream, VarInt};
 use super::error::code;
 use super::uplink::{SendError, SendPermit};
 
-/// Chunks read from a stream at once: one batch of packets.
+/// Chunks read from a stream at a time: one batch of packets.
 const CHUNKS_PER_READ: usize = 32;
 
 /// Interval of progress reports, below the shortest request deadline of about 100 ms.

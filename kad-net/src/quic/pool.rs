@@ -4,8 +4,8 @@
 //! same time, the one that the lower id dialled is kept. Otherwise the newer one is kept, as the
 //! peer may have restarted or moved. The other one drains: it finishes its requests and closes.
 //!
-//! A full pool still accepts every peer: it evicts a connection of the address group that has the
-//! most ([`eviction_victim`]). So a joining node gets its first answers, and no address group can
+//! A full pool still accepts every peer: it evicts a connection of the subnet that has the
+//! most ([`eviction_victim`]). So a joining node gets its first answers, and no subnet can
 //! lock others out. A quarter of the pool is reserved for outbound connections. One host gets no
 //! more inbound connections in a large pool than in a small one, so that it cannot fill more
 //! memory.
@@ -148,7 +148,7 @@ impl PooledConnection {
         self.users.load(Ordering::Acquire) > self.incomplete_requests.get()
     }
 
-    /// Within an address group, idle connections are evicted first, and of these the least recently
+    /// Within a subnet, idle connections are evicted first, and of these the least recently
     /// used one.
     fn eviction_rank(&self) -> (bool, Reverse<u64>) {
         (
@@ -317,7 +317,7 @@ impl Pool {
     ///
     /// Inbound connections are always admitted, but a quarter of the pool is reserved for outbound
     /// ones. These reclaim it from inbound ones; beyond it, they do not evict busy connections of
-    /// groups with no more than others.
+    /// subnets with no more than others.
     fn eviction_candidate(
         &self,
         inner: &Inner,
@@ -391,7 +391,7 @@ impl Pool {
                 self.drain(&mut inner, new);
                 return Some(self.touch(&old));
             }
-            // Not closed at once even if idle, as its last answer may still be queued.
+            // Not closed immediately even if idle, as its last answer may still be queued.
             self.drain(&mut inner, &old);
         } else if let Some(excess) = Self::excess_of_host(&inner, new) {
             self.evict(&mut inner, &excess);
@@ -451,7 +451,7 @@ impl Pool {
     fn keeps_old(&self, old: &PooledConnection, new: &PooledConnection) -> bool {
         let is_simultaneous =
             old.dialled != new.dialled && old.opened.elapsed() <= SIMULTANEOUS_OPEN_WINDOW;
-        // A direct connection often follows a relayed one at once.
+        // A direct connection often follows a relayed one immediately.
         let is_same_kind = is_virtual(old.address.ip()) == is_virtual(new.address.ip());
         is_simultaneous && is_same_kind && old.dialled == (self.local < old.peer)
     }

@@ -333,7 +333,7 @@ impl Reply for QuicReply {
 
     /// Sends the answer. A frame that is too large is refused as busy instead. Sending stops if the
     /// peer reads less than 64 KiB of its connection within the deadline for streams, or if its
-    /// address group has the most of 256 waiting answers above 64 KiB.
+    /// subnet has the most of 256 waiting answers above 64 KiB.
     ///
     /// # Cancel safety
     /// Dropping the future resets the stream, so that the peer never takes a part for the whole

@@ -230,7 +230,7 @@ impl UdpPoller for DemuxPoller {
     }
 }
 
-/// Requested receive buffer in bytes: the first ten packets of 64 connections at once. The
+/// Requested receive buffer in bytes: the first ten packets of 64 concurrent connections. The
 /// operating system may double or reduce it, and uses memory only for queued packets.
 const RECEIVE_BUFFER: usize = 1024 * 1024;
 

@@ -37,7 +37,7 @@ use crate::transport::{Inbound, WireAddress as _};
 /// A request of a peer.
 pub(crate) type Request = Inbound<NodeAddress, QuicReply>;
 
-/// Divisor of the free request slots that one connection may take beyond its share. With the
+/// Divisor of the free request slots that one connection may take beyond its quota. With the
 /// default limit of 1024, a single connection may have all its 64 streams, 20 greedy ones 19
 /// requests each, and 100 of them 4.
 const DYNAMIC_THRESHOLD_DIVISOR: usize = 7;
@@ -85,7 +85,7 @@ pub(crate) struct TransportState {
     pub(super) handshakes: Gauge,
     /// Permits for handshakes from addresses that a Retry has validated.
     pub(super) validated_handshakes: Arc<FairSemaphore>,
-    /// Permits for the others. They are separate, so that spoofed packets do not use up the share
+    /// Permits for the others. They are separate, so that spoofed packets do not use up the quota
     /// of the real host.
     pub(super) unvalidated_handshakes: Arc<FairSemaphore>,
 }

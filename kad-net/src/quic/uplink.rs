@@ -57,7 +57,7 @@ const QUEUE_PACKETS: u32 = 8;
 const QUEUE_DURATION: Duration = Duration::from_millis(40);
 
 /// If a peer has acknowledged nothing for this long while others have, the rest of its frame is
-/// written at once. QUIC holds it back until the peer answers.
+/// written immediately. QUIC holds it back until the peer answers.
 const PEER_SILENCE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Replaces [`PEER_SILENCE_TIMEOUT`] if no peer has acknowledged anything, as the uplink may be

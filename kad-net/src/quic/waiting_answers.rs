@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// Answers of more than 64 KiB that wait at a time: at most 68 MiB, and four times the streams of a
-/// connection. Full: the address group with the most answers loses its newest answer, which has
+/// connection. Full: the subnet with the most answers loses its newest answer, which has
 /// made the least progress. Its request is refused as busy.
 const MAX_WAITING: usize = 256;
 

@@ -17,7 +17,7 @@ use super::gauge::{Gauge, GaugeGuard};
 use super::tasks::TaskTracker;
 use super::uplink::LARGE_FRAME;
 
-/// Bytes by which the windows grow at once.
+/// Bytes by which the windows grow at a time.
 const STEP: usize = 256 * 1024;
 
 /// Steps of one connection, 16 MiB: 1 Gbit/s at a round trip of 130 ms.

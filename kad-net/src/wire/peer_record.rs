@@ -5,7 +5,7 @@
 //!   "kad-card"  version:1  flags:1  mapping:1  candidates…  relays…  extensions…
 //! ```
 //!
-//! These bytes are the value of a mutable record under the node's own id, whose signature prevents
+//! These bytes are the value of a signed record under the node's own id, whose signature prevents
 //! other nodes from changing them. A peer record may be old or wrong, so only a handshake proves
 //! that the node is there.
 
@@ -133,7 +133,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
         })
     }
 
-    /// Decodes the peer record of a node from the mutable record under its id. `None` if the owner
+    /// Decodes the peer record of a node from the signed record under its id. `None` if the owner
     /// deleted it or stored something else.
     #[must_use]
     pub fn of(record: &Record, scope: Scope) -> Option<Self> {

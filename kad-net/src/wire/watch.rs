@@ -50,8 +50,8 @@ impl Filter {
 /// The request WATCH.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Watch {
-    /// The cursor of the holder's previous answer. Without a cursor, the holder answers at once and
-    /// without records.
+    /// The cursor of the holder's previous answer. Without a cursor, the holder answers immediately
+    /// and without records.
     pub cursor: Option<u64>,
     /// The filters; at most [`MAX_FILTERS`].
     pub filters: Vec<Filter>,

@@ -313,7 +313,7 @@ async fn a_flood_of_connections_is_bounded() {
         }
         most = most.max(a.stats().connections);
     }
-    assert!(most <= 40, "{most} connections at once");
+    assert!(most <= 40, "{most} concurrent connections");
     assert!(failed > 0 && a.stats().refused > 0);
     // All have the same id, so only one stays in the pool.
     wait_until("one connection is left", || a.stats().connections == 1).await;

@@ -49,11 +49,11 @@ fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
     for record in [[2, 0, 0], [1, 9, 0], [1, 0, 99]] {
         let key = Key::default();
         let (bytes, closer) = contacts();
-        for kind in [Kind::Immutable, Kind::Mutable, Kind::Provider] {
+        for kind in [Kind::Immutable, Kind::Signed, Kind::Provider] {
             let asked = Request::FindValue(FindValue {
                 key,
                 kind,
-                min_seq: 0,
+                min_version: 0,
                 after: None,
                 want: Want::Record,
             });
@@ -134,7 +134,7 @@ fn unknown_sockets_are_skipped_in_peer_records_announcements_and_nat_messages() 
 #[test]
 fn a_filter_of_an_unknown_kind_does_not_end_the_other_watches() {
     let watch = Watch::decode(&join(&[&[1, 0x10, 0, 0, 2], &[9; 9], &[1], &[0; 8], &[0]])).unwrap();
-    assert_eq!(watch.filters, [Filter::new(Kind::Mutable, Key::default())]);
+    assert_eq!(watch.filters, [Filter::new(Kind::Signed, Key::default())]);
 }
 
 #[test]

@@ -11,8 +11,8 @@ use kad_core::replication::summary::{
     Difference, Fingerprint, MAX_COMPARED, MAX_MARKS, Prefix, Segment,
 };
 use kad_core::{
-    Announcement, Contact, Duration, Key, KeyValueVersion, Keypair, Kind, MutableVersion, NodeId,
-    Record, RecordError, RecordType as _, Subkey, UnixTime, Verdict,
+    Announcement, Contact, Duration, Key, KeyValueVersion, Keypair, Kind, NodeId, Record,
+    RecordError, RecordType as _, SignedVersion, Subkey, UnixTime, Verdict,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -93,25 +93,25 @@ pub(crate) fn record(kind: Kind) -> BoxedStrategy<Record> {
         key(),
     );
     parts
-        .prop_map(move |(payload, life, salt, seq, owner, alive, key)| {
+        .prop_map(move |(payload, life, salt, version, owner, alive, key)| {
             let issued = NOW;
             let value = alive.then_some(payload.as_slice());
             let expiry = NOW + if alive { life } else { LONGEST };
             let made = match kind {
                 Kind::Immutable => Record::immutable(&payload, NOW + life, &rules(), NOW),
-                Kind::Mutable => {
-                    let version = MutableVersion {
+                Kind::Signed => {
+                    let draft = SignedVersion {
                         salt: &salt,
-                        seq,
+                        version,
                         issued,
                         expiry,
                         value,
                     };
-                    Record::mutable(&keypair(owner), &version, &rules(), NOW)
+                    Record::signed(&keypair(owner), &draft, &rules(), NOW)
                 }
                 Kind::Provider => {
                     let announcement = Announcement {
-                        seq,
+                        version,
                         key,
                         issued,
                         expiry,
@@ -120,15 +120,15 @@ pub(crate) fn record(kind: Kind) -> BoxedStrategy<Record> {
                     Record::provider(&keypair(owner), &announcement, &rules(), NOW)
                 }
                 Kind::KeyValue => {
-                    let version = KeyValueVersion {
+                    let draft = KeyValueVersion {
                         key: &[b"key/", &salt[..]].concat(),
-                        seq: seq % (NOW.as_secs() * 1_000_000),
+                        version: version % (NOW.as_secs() * 1_000_000),
                         issued,
                         expiry: NOW + LONGEST,
                         end: NOW + life,
                         value,
                     };
-                    Record::key_value(&keypair(owner), &version, &rules(), NOW)
+                    Record::key_value(&keypair(owner), &draft, &rules(), NOW)
                 }
                 Kind::Application(id) => {
                     Record::typed(id, &key.to_bytes(), &payload, &rules(), NOW)
@@ -142,7 +142,7 @@ pub(crate) fn record(kind: Kind) -> BoxedStrategy<Record> {
 fn kind() -> impl Strategy<Value = Kind> {
     prop_oneof![
         Just(Kind::Immutable),
-        Just(Kind::Mutable),
+        Just(Kind::Signed),
         Just(Kind::Provider),
         Just(Kind::KeyValue),
         Just(Kind::Application(Tags::ID)),
@@ -168,10 +168,10 @@ fn entries() -> impl Strategy<Value = Vec<StoreEntry>> {
 
 fn find_value() -> impl Strategy<Value = FindValue> {
     (key(), kind(), want(), any::<u64>(), option::of(subkey())).prop_map(
-        |(key, kind, want, min_seq, after)| FindValue {
+        |(key, kind, want, min_version, after)| FindValue {
             key,
             kind,
-            min_seq,
+            min_version,
             after,
             want,
         },
@@ -273,7 +273,7 @@ fn record_error() -> impl Strategy<Value = RecordError> {
         Just(RecordError::WrongKey),
         Just(RecordError::BadSignature),
         Just(RecordError::Expired),
-        Just(RecordError::BadLifetime),
+        Just(RecordError::BadTtl),
         Just(RecordError::FromTheFuture),
         Just(RecordError::Denied),
         Just(RecordError::Postponed),
@@ -303,7 +303,7 @@ fn providers(key: Key) -> impl Strategy<Value = Vec<Found>> {
     vec((1..=255u8, payload(), seconds()), 0..20).prop_map(move |announced| {
         let record = |(seed, payload, life): (u8, Vec<u8>, Duration)| {
             let announcement = Announcement {
-                seq: NOW.as_secs(),
+                version: NOW.as_secs(),
                 key,
                 issued: NOW,
                 expiry: NOW + life,
@@ -320,15 +320,15 @@ fn providers(key: Key) -> impl Strategy<Value = Vec<Found>> {
 }
 
 fn found(kind: Kind) -> BoxedStrategy<(FindValue, Vec<Found>)> {
-    let asked = move |key, want, min_seq| FindValue {
+    let asked = move |key, want, min_version| FindValue {
         key,
         kind,
-        min_seq,
+        min_version,
         after: None,
         want,
     };
-    let digest =
-        (any::<u64>(), any::<[u8; 32]>()).prop_map(|(seq, digest)| Found::Digest { seq, digest });
+    let digest = (any::<u64>(), any::<[u8; 32]>())
+        .prop_map(|(version, digest)| Found::Digest { version, digest });
     let most = if kind.has_subkeys() { MAX_RECORDS } else { 1 };
     let digests = (key(), vec(digest, 0..=most))
         .prop_map(move |(key, found)| (asked(key, Want::Digest, 0), found));
@@ -346,10 +346,10 @@ fn found(kind: Kind) -> BoxedStrategy<(FindValue, Vec<Found>)> {
                 (asked, found)
             })
             .boxed(),
-        Kind::Immutable | Kind::Mutable | Kind::KeyValue | Kind::Application(_) => record(kind)
+        Kind::Immutable | Kind::Signed | Kind::KeyValue | Kind::Application(_) => record(kind)
             .prop_map(move |record| {
                 (
-                    asked(record.key(), Want::Record, record.seq()),
+                    asked(record.key(), Want::Record, record.version()),
                     vec![Found::Record(record)],
                 )
             })
@@ -380,7 +380,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
             },
         )
     });
-    let peer_record = option::of(record(Kind::Mutable));
+    let peer_record = option::of(record(Kind::Signed));
     let nodes = (key(), peer_record, contacts(family)).prop_map(|(target, peer_record, closer)| {
         let peer_record =
             peer_record.filter(|peer_record| peer_record.as_bytes().len() <= MAX_PEER_RECORD_BYTES);

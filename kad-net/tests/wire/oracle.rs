@@ -74,7 +74,7 @@ fn v6(socket: &std::net::SocketAddr) -> V6 {
 fn record(record: &Record) -> WireRecord {
     let remaining = match record.kind() {
         Kind::Immutable => record.expiry().as_secs() - NOW.as_secs(),
-        Kind::Mutable | Kind::Provider | Kind::KeyValue | Kind::Application(_) => 0,
+        Kind::Signed | Kind::Provider | Kind::KeyValue | Kind::Application(_) => 0,
     };
     (remaining, record.as_bytes().to_vec())
 }
@@ -89,7 +89,7 @@ fn find_value(find: &FindValue) -> FindValueBody {
         find.key.to_bytes(),
         find.kind.to_u8(),
         want,
-        find.min_seq,
+        find.min_version,
         find.after.map(kad_core::Subkey::to_bytes),
     )
 }
@@ -130,7 +130,7 @@ fn verdict(verdict: &Verdict) -> (u8, u64) {
         Verdict::Refused(RecordError::WrongKey) => (5, 4),
         Verdict::Refused(RecordError::BadSignature) => (5, 5),
         Verdict::Refused(RecordError::Expired) => (5, 6),
-        Verdict::Refused(RecordError::BadLifetime) => (5, 7),
+        Verdict::Refused(RecordError::BadTtl) => (5, 7),
         Verdict::Refused(RecordError::FromTheFuture) => (5, 8),
         Verdict::Refused(RecordError::Denied) => (5, 9),
         Verdict::Refused(RecordError::Postponed) => (5, 10),
@@ -253,7 +253,7 @@ proptest! {
                     );
                 } else {
                     let found = found.iter().filter_map(|found| match found {
-                        Found::Digest { seq, digest } => Some((1, (*seq, *digest))),
+                        Found::Digest { version, digest } => Some((1, (*version, *digest))),
                         Found::Record(_) => None,
                     });
                     oracle!(

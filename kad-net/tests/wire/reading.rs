@@ -103,7 +103,7 @@ pub(crate) fn questions() -> [Request; 11] {
     let find = FindValue {
         key: Key::default(),
         kind: Kind::Provider,
-        min_seq: 0,
+        min_version: 0,
         after: None,
         want: Want::Record,
     };

@@ -8,7 +8,7 @@ mod values;
 
 use bytes::Bytes;
 use kad_core::protocol::{FindValue, Found, Request, Response, Want};
-use kad_core::{Announcement, Key, MutableVersion, Record, Rules, UnixTime};
+use kad_core::{Announcement, Key, Record, Rules, SignedVersion, UnixTime};
 use kad_net::wire::{Codec, DecodeError};
 
 use super::messages::{LONGEST, NOW, Sockets, codec, keypair, rules};
@@ -26,7 +26,7 @@ fn find(record: &Record) -> FindValue {
     FindValue {
         key: record.key(),
         kind: record.kind(),
-        min_seq: 0,
+        min_version: 0,
         after: None,
         want: Want::Record,
     }
@@ -52,20 +52,20 @@ fn answered(codec_there: &Codec, then: UnixTime, record: Record, asked: FindValu
     decoded.expect_err("a bad answer")
 }
 
-fn mutable_at(issued: UnixTime, expiry: UnixTime, rules: &Rules) -> Record {
-    let version = MutableVersion {
+fn signed_at(issued: UnixTime, expiry: UnixTime, rules: &Rules) -> Record {
+    let draft = SignedVersion {
         salt: b"salt",
-        seq: 7,
+        version: 7,
         issued,
         expiry,
         value: Some(b"value"),
     };
-    Record::mutable(&keypair(1), &version, rules, issued).unwrap()
+    Record::signed(&keypair(1), &draft, rules, issued).unwrap()
 }
 
 fn provider(seed: u8) -> Record {
     let announcement = Announcement {
-        seq: NOW.as_secs(),
+        version: NOW.as_secs(),
         key: Key::default(),
         issued: NOW,
         expiry: NOW + LONGEST,

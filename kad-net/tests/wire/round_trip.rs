@@ -47,7 +47,7 @@ fn the_largest_messages_fit_into_a_frame() {
     let asked = Request::FindValue(kad_core::protocol::FindValue {
         key: record.key(),
         kind: Kind::Immutable,
-        min_seq: 0,
+        min_version: 0,
         after: None,
         want: kad_core::protocol::Want::Record,
     });
@@ -147,7 +147,7 @@ fn records_share_the_memory_of_their_frame() {
 }
 
 #[test]
-fn an_immutable_record_is_sent_with_its_remaining_lifetime() {
+fn an_immutable_record_is_sent_with_its_remaining_ttl() {
     let record = Record::immutable(b"value", NOW + LONGEST, &rules(), NOW).unwrap();
     let store = Request::Store {
         entries: vec![StoreEntry {
@@ -180,7 +180,7 @@ fn a_record_that_has_just_expired_is_left_out_of_a_response() {
     let asked = Request::FindValue(kad_core::protocol::FindValue {
         key: record.key(),
         kind: Kind::Immutable,
-        min_seq: 0,
+        min_version: 0,
         after: None,
         want: kad_core::protocol::Want::Record,
     });

@@ -9,11 +9,11 @@ use kad_core::protocol::{
     Call, CallAnswer, FindValue, Found, Offered, Rejection, Request, Response, Space, StoreEntry,
     Want,
 };
-use kad_core::record::{Content, immutable_key, mutable_key};
+use kad_core::record::{Content, immutable_key, signed_key};
 use kad_core::replication::summary::{Difference, Fingerprint, Prefix, Segment};
 use kad_core::{
-    Announcement, Contact, Duration, Key, KeyValueVersion, Kind, MutableVersion, NetworkId, NodeId,
-    Parameters, Record, RecordError, RecordType as _, Subkey, UnixTime, Verdict,
+    Announcement, Contact, Duration, Key, KeyValueVersion, Kind, NetworkId, NodeId, Parameters,
+    Record, RecordError, RecordType as _, SignedVersion, Subkey, UnixTime, Verdict,
 };
 
 use kad_net::nat::candidates::{Candidate, CandidateKind};
@@ -67,7 +67,7 @@ pub(crate) fn printed(mark: &str) -> BTreeMap<String, String> {
 const MICROS: u64 = NOW.as_secs() * 1_000_000;
 
 fn peer_record() -> Record {
-    mutable(b"", 3, Some(b"card"))
+    signed(b"", 3, Some(b"card"))
 }
 
 /// What a node behind a NAT says of itself.
@@ -88,15 +88,15 @@ fn peer_record_value() -> Vec<u8> {
     peer_record.encode().unwrap()
 }
 
-fn mutable(salt: &[u8], seq: u64, value: Option<&[u8]>) -> Record {
-    let version = MutableVersion {
+fn signed(salt: &[u8], version: u64, value: Option<&[u8]>) -> Record {
+    let draft = SignedVersion {
         salt,
-        seq,
+        version,
         issued: NOW,
         expiry: NOW + LONGEST,
         value,
     };
-    Record::mutable(&keypair(1), &version, &rules(), NOW).unwrap()
+    Record::signed(&keypair(1), &draft, &rules(), NOW).unwrap()
 }
 
 fn immutable() -> Record {
@@ -119,7 +119,7 @@ fn file_index() -> Record {
 
 fn provider(payload: Option<&[u8]>) -> Record {
     let announcement = Announcement {
-        seq: MICROS,
+        version: MICROS,
         key: immutable_key(Content::PLAIN, b"hello"),
         issued: NOW,
         expiry: NOW + LONGEST,
@@ -128,16 +128,16 @@ fn provider(payload: Option<&[u8]>) -> Record {
     Record::provider(&keypair(2), &announcement, &rules(), NOW).unwrap()
 }
 
-fn key_value(seq: u64, value: Option<&[u8]>) -> Record {
-    let version = KeyValueVersion {
+fn key_value(version: u64, value: Option<&[u8]>) -> Record {
+    let draft = KeyValueVersion {
         key: b"city",
-        seq,
+        version,
         issued: NOW,
         expiry: NOW + LONGEST,
         end: NOW + Duration::from_secs(3600),
         value,
     };
-    Record::key_value(&keypair(1), &version, &rules(), NOW).unwrap()
+    Record::key_value(&keypair(1), &draft, &rules(), NOW).unwrap()
 }
 
 fn typed() -> Record {
@@ -160,7 +160,7 @@ fn find(record: &Record) -> FindValue {
     FindValue {
         key: record.key(),
         kind: record.kind(),
-        min_seq: 0,
+        min_version: 0,
         after: None,
         want: Want::Record,
     }
@@ -195,7 +195,7 @@ fn compare() -> Request {
         (Prefix::new(0, 1).into(), Fingerprint::default()),
         (
             Prefix::new(0x9 << 60, 4).into(),
-            fingerprint(&[immutable(), mutable(b"blog", 7, Some(b"post"))]),
+            fingerprint(&[immutable(), signed(b"blog", 7, Some(b"post"))]),
         ),
     ];
     Request::Compare { parts }
@@ -237,13 +237,13 @@ fn requests() -> Vec<(&'static str, bool, Request)> {
         ..find(&provider(Some(b"here")))
     };
     let newer = FindValue {
-        min_seq: 300,
+        min_version: 300,
         want: Want::Digest,
-        ..find(&mutable(b"blog", 7, None))
+        ..find(&signed(b"blog", 7, None))
     };
     let entries = vec![
         entry(immutable(), None),
-        entry(mutable(b"blog", 7, Some(b"post")), Some(6)),
+        entry(signed(b"blog", 7, Some(b"post")), Some(6)),
     ];
     vec![
         ("ping", false, Request::Ping),
@@ -270,7 +270,7 @@ fn requests() -> Vec<(&'static str, bool, Request)> {
             Request::FindValue(find(&immutable())),
         ),
         (
-            "find_value, mutable digest",
+            "find_value, signed digest",
             false,
             Request::FindValue(newer),
         ),
@@ -356,9 +356,9 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         Verdict::KeyFull,
         Verdict::Refused(RecordError::Postponed),
     ];
-    let blog = mutable(b"blog", 7, Some(b"post"));
+    let blog = signed(b"blog", 7, Some(b"post"));
     let digest = Found::Digest {
-        seq: 7,
+        version: 7,
         digest: blog.digest(),
     };
     let digests = FindValue {
@@ -553,7 +553,7 @@ fn names() -> Vec<(String, String)> {
         key("key of the file of zeros", file_index().key()),
         key(
             "key of node id 1 and salt blog",
-            mutable_key(keypair(1).node_id(), b"blog"),
+            signed_key(keypair(1).node_id(), b"blog"),
         ),
         key("key of the chosen key city", key_value(MICROS, None).key()),
         (
@@ -576,8 +576,8 @@ fn records() -> Vec<(&'static str, Record)> {
     vec![
         ("record, immutable hello", immutable()),
         ("record, file index", file_index()),
-        ("record, mutable blog", mutable(b"blog", 7, Some(b"post"))),
-        ("record, mutable tombstone", mutable(b"blog", 8, None)),
+        ("record, signed blog", signed(b"blog", 7, Some(b"post"))),
+        ("record, signed tombstone", signed(b"blog", 8, None)),
         ("record, peer record", peer_record()),
         ("record, provider", provider(Some(b"here"))),
         ("record, provider withdrawal", provider(None)),
@@ -593,8 +593,8 @@ fn the_codec_encodes_the_documented_vectors() {
     for (name, record) in records() {
         written.push((name.into(), hex(record.as_bytes())));
     }
-    let digest = mutable(b"blog", 7, Some(b"post")).digest();
-    written.push(("digest of record, mutable blog".into(), hex(&digest)));
+    let digest = signed(b"blog", 7, Some(b"post")).digest();
+    written.push(("digest of record, signed blog".into(), hex(&digest)));
     for (name, client_mode, request) in requests() {
         let frame = codec().encode_request(NOW, client_mode, &request).unwrap();
         written.push((name.into(), hex(&frame)));
@@ -673,11 +673,11 @@ fn the_documented_limits_match_the_code() {
             kad_core::protocol::MAX_RECORD_BYTES.to_string(),
         ),
         (
-            "immutable value; mutable value; provider's payload; salt",
+            "immutable value; signed value; provider's payload; salt",
             format!(
                 "{}; {}; {}; {} bytes",
                 kad_core::record::MAX_VALUE,
-                kad_core::record::MAX_MUTABLE_VALUE,
+                kad_core::record::MAX_SIGNED_VALUE,
                 kad_core::record::MAX_PROVIDER_PAYLOAD,
                 kad_core::record::MAX_SALT
             ),
@@ -687,7 +687,7 @@ fn the_documented_limits_match_the_code() {
             format!(
                 "{}; {}; {} bytes",
                 kad_core::record::MAX_KEY,
-                kad_core::record::MAX_MUTABLE_VALUE,
+                kad_core::record::MAX_SIGNED_VALUE,
                 kad_core::record::MAX_TYPED_VALUE
             ),
         ),
@@ -713,7 +713,7 @@ fn the_documented_limits_match_the_code() {
 fn record_kinds_have_their_documented_numbers() {
     let kinds = [
         Kind::Immutable,
-        Kind::Mutable,
+        Kind::Signed,
         Kind::Provider,
         Kind::KeyValue,
         typed().kind(),

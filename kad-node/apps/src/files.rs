@@ -20,7 +20,7 @@
 //! node.joined().await?;
 //!
 //! let film = tokio::fs::File::open("film.mkv").await?;
-//! let stored = node.files().put(film, PutFileOptions::default().min_copies(3), |_| ()).await?;
+//! let stored = node.files().put(film, PutFileOptions::default().min_replicas(3), |_| ()).await?;
 //! println!("{} ({} chunks, at least {} replicas of each)", stored.key, stored.chunks, stored.min_replicas);
 //!
 //! let fetched = node
@@ -115,7 +115,7 @@ pub use self::reference::{Reference, ReferenceError};
 pub use self::state::DEFAULT_UNDO_PERIOD;
 pub(crate) use self::state::State;
 use crate::AppNode;
-use kad_dht::CopyCount;
+use kad_dht::ReplicaCount;
 
 /// The default limit on chunks in flight: 12 MiB, and three quarters of the requests that one peer
 /// accepts at a time. A transfer starts with 4 chunks, and adds more while each takes less than a
@@ -195,9 +195,9 @@ pub struct StoredFile {
     pub parity: u64,
     /// Number of index nodes; 0 if there is a single chunk, unless it is encrypted.
     pub indexes: u64,
-    /// The copies of its weakest record: a record that lacks copies if there is one, and the one
-    /// with the fewest.
-    pub copies: CopyCount,
+    /// The replicas of its weakest record: a record that lacks replicas if there is one, and the
+    /// one with the fewest.
+    pub replicas: ReplicaCount,
     /// Fewest acknowledged replicas of a record.
     pub min_replicas: usize,
     /// Mean number of acknowledged replicas of a record.
@@ -302,7 +302,7 @@ pub struct RepairStats {
     pub(crate) pinned: u64,
     /// Records whose replicas could not be counted, or that could not be stored, in any attempt.
     pub failed: u64,
-    /// Failed records that this node could not pin because its own records had reached their
+    /// Failed records that this node could not pin because its leased records had reached their
     /// limits.
     pub(crate) over_limit: u64,
 }

@@ -43,7 +43,7 @@ pub use self::adoption::AdoptionError;
 pub use self::authority::{MemberError, MemberOptions, Revoked};
 pub use self::hooks::MemberProblem;
 pub(crate) use self::hooks::State;
-pub use self::join_file::{DEFAULT_COPIES, JoinFile};
+pub use self::join_file::{DEFAULT_REPLICATION_FACTOR, JoinFile};
 use self::membership::Membership;
 pub use self::membership::{Certificate, InvalidMemberName, MAX_MEMBERS, MemberName};
 pub(crate) use self::pin_list::PinList;

@@ -60,10 +60,10 @@ impl Apps {
     /// fails if either is set.
     ///
     /// The file replaces [`Builder::keypair`], [`Builder::network`] and [`Builder::parameters`], adds
-    /// bootstrap nodes, and has the defaults of [`Builder::copies`] and of the
+    /// bootstrap nodes, and has the defaults of [`Builder::replication_factor`] and of the
     /// [`parity`](Self::parity). The kind of network is
-    /// [`NetworkKind::Own`](kad_dht::NetworkKind::Own). The node stores for others only if its
-    /// certificate says so.
+    /// [`NetworkKind::Cluster`](kad_dht::NetworkKind::Cluster). The node stores for others only if
+    /// its certificate says so.
     ///
     /// Members reach each other by id, also behind NATs. So the [`mode`](Builder::mode) is always
     /// server mode, no peer record is published, the default [`scope`](Builder::scope) is

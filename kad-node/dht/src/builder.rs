@@ -75,7 +75,7 @@ pub struct Builder {
     /// At the start of the node, it is removed unless the node is standalone.
     standalone_key: Option<Keypair>,
     parameters: Parameters,
-    copies: Option<usize>,
+    replication_factor: Option<usize>,
 
     listen: Vec<SocketAddr>,
     default_port: u16,
@@ -125,7 +125,7 @@ impl Default for Builder {
             network_kind: None,
             standalone_key: None,
             parameters: Parameters::default(),
-            copies: None,
+            replication_factor: None,
 
             listen: Vec::new(),
             default_port: 0,
@@ -189,13 +189,13 @@ impl Builder {
         self
     }
 
-    /// Whether the peers are trusted with the whole store or get shares, and whether an absent node
+    /// Whether the peers are trusted with the whole store or get quotas, and whether an absent node
     /// counts against a write. A data directory records the kind at the first start, and only this setting
     /// changes it.
     ///
-    /// Default: [`NetworkKind::Own`] with a membership. [`NetworkKind::Private`] if the network has a
-    /// name, a bootstrap node or a listening address, and all its addresses are private. A wildcard
-    /// address counts as the addresses of the machine. Otherwise, and with
+    /// Default: [`NetworkKind::Cluster`] with a membership. [`NetworkKind::Private`] if the network
+    /// has a name, a bootstrap node or a listening address, and all its addresses are private. A
+    /// wildcard address counts as the addresses of the machine. Otherwise, and with
     /// [`spawn_with`](Self::spawn_with), [`NetworkKind::Open`].
     #[must_use]
     pub fn network_kind(mut self, kind: NetworkKind) -> Self {
@@ -229,13 +229,13 @@ impl Builder {
         self
     }
 
-    /// The copies of each record of the class [`Chunk`](crate::ReplicaClass::Chunk), such as the
+    /// The replicas of each record of the class [`Chunk`](crate::ReplicaClass::Chunk), such as the
     /// chunks of files, from 1 to k. Default: a quarter of k, so 5. Give all nodes of a network the
-    /// same number. Keys do not depend on it: after an increase, repair makes the missing copies,
-    /// and after a decrease, the surplus copies expire.
+    /// same number. Keys do not depend on it: after an increase, repair makes the missing replicas,
+    /// and after a decrease, the surplus replicas expire.
     #[must_use]
-    pub fn copies(mut self, copies: usize) -> Self {
-        self.copies = Some(copies);
+    pub fn replication_factor(mut self, replication_factor: usize) -> Self {
+        self.replication_factor = Some(replication_factor);
         self
     }
 
@@ -330,7 +330,7 @@ impl Builder {
     }
 
     /// Whether the node stores records for others. Default true. Otherwise it still routes, and
-    /// stores its own records. A network of such nodes stores nothing
+    /// stores its leased records. A network of such nodes stores nothing
     /// (`docs/reference/security.md`).
     #[must_use]
     pub fn stores(mut self, stores: bool) -> Self {
@@ -366,8 +366,8 @@ impl Builder {
         self
     }
 
-    /// Adds a key with which the node renews [pinned](crate::PutOptions::pin) records, besides its
-    /// own key. Add it at each start, as the node does not save it.
+    /// Adds a key with which the node republishes [leased](crate::PutOptions::republish) records,
+    /// besides its own key. Add it at each start, as the node does not save it.
     #[must_use]
     pub fn signer(mut self, keypair: Keypair) -> Self {
         self.signers.push(keypair);
@@ -386,7 +386,7 @@ impl Builder {
     ///
     /// The handler returns at most 256 KiB, or `None` if it has no answer. It has 10 s for a call and
     /// 2 s for a query, and must not block its thread. A panic, or a missed deadline, fails only that
-    /// request. Up to 128 requests run at once, of which one subnet gets half at most; further
+    /// request. Up to 128 requests run concurrently, of which one subnet gets half at most; further
     /// requests are answered as busy.
     ///
     /// ```
@@ -434,7 +434,7 @@ impl Builder {
         self
     }
 
-    /// The space for all records, pinned ones included, in bytes. The default is recorded when the
+    /// The space for all records, leased ones included, in bytes. The default is recorded when the
     /// data directory is created: half of the free disk, and at most 5 GB in an open network.
     /// Without a data directory, or with another [`store`](Self::store), it is 1 GB.
     #[must_use]
@@ -462,7 +462,7 @@ impl Builder {
 
     /// Whether to accept a store of another node or network, and to record this node and network in
     /// it: after the loss of a key, or to move to another network. Pinned files stay. Signed
-    /// records of the old key are no longer renewed, and signed records of the old network are
+    /// records of the old key are no longer republished, and signed records of the old network are
     /// invalid. The store of a member always needs a membership, and brings its
     /// pins and names into that network. Default false.
     #[must_use]

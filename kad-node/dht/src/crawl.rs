@@ -6,7 +6,7 @@
 //! result.
 //!
 //! Each request is a [`Command::QueryPeer`](kad_core::Command::QueryPeer) and subject to the
-//! dial limits of lookups. In global scope, only a few unverified nodes of an address group are
+//! dial limits of lookups. In global scope, only a few unverified nodes of a subnet are
 //! dialled at a time, so a crawl of many nodes at one address is slow. If many contacts that only
 //! one node has named do not answer, its other contacts are not asked, as it may direct crawlers at
 //! a victim. Nodes that were not asked are counted as [`unknown`](CrawlReport::unknown).
@@ -24,9 +24,7 @@ use kad_net::quic::NodeAddress;
 use tokio::time::Instant;
 
 use self::crawler::Crawler;
-pub use self::report::{
-    AddressGroupStats, BucketStats, CrawlReport, GroupSizes, Latency, MAX_GROUPS,
-};
+pub use self::report::{BucketStats, CrawlReport, Latency, MAX_SUBNETS, SubnetSizes, SubnetStats};
 use crate::{Node, NodeError};
 
 /// The default of [`CrawlOptions::max_nodes`]: more nodes than any public network has, which take

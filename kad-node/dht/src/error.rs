@@ -11,7 +11,7 @@ use kad_net::admission::InvalidGateConfig;
 use kad_net::quic::BindError;
 use kad_store::StoreError;
 
-use crate::{CopyCount, PeerError, Refusal};
+use crate::{PeerError, Refusal, ReplicaCount};
 
 /// Why a node could not be started. No task is left running.
 #[derive(Debug, thiserror::Error)]
@@ -101,26 +101,26 @@ pub enum NodeError {
     #[error(transparent)]
     Record(#[from] RecordError),
     /// Too few nodes acknowledged the record. Those that did store it until it expires.
-    #[error("{}", .copies.shortfall(*.needed))]
-    TooFewCopies {
-        /// The copies that were made, and why others are missing.
-        copies: CopyCount,
+    #[error("{}", .replicas.shortfall(*.needed))]
+    TooFewReplicas {
+        /// The replicas that were made, and why others are missing.
+        replicas: ReplicaCount,
         /// The number that was needed.
         needed: usize,
     },
-    /// This node could not pin the record. Other nodes may have stored it.
+    /// This node could not lease the record. Other nodes may have stored it.
     #[error(
-        "the local store could not pin it: the disk failed, or the store is overloaded; try again"
+        "the local store could not lease it: the disk failed, or the store is overloaded; try again"
     )]
-    NotPinned,
-    /// The lifetime of a pinned record is too short to renew it in time. No node has stored it.
-    #[error("a pinned record must live for at least {} s to be renewed in time; give a longer \
+    NotLeased,
+    /// The TTL of a leased record is too short to republish it in time. No node has stored it.
+    #[error("a republished record needs a TTL of at least {} s; give a longer \
              ttl", .min.as_secs())]
-    LifetimeTooShort {
-        /// The shortest lifetime that can be renewed.
+    TtlTooShort {
+        /// The shortest TTL that can be republished.
         min: std::time::Duration,
     },
-    /// This node could not pin the record, because its store has reached `Limits::max_bytes`, or
+    /// This node could not lease the record, because its store has reached `Limits::max_bytes`, or
     /// its disk is nearly full. Other nodes may have stored it.
     #[error("the local store is full")]
     StoreFull,
@@ -131,21 +131,21 @@ pub enum NodeError {
         /// The newest version that a holder reported; 0 if there is none.
         current: u64,
     },
-    /// The record changes too fast. A node writes 14 versions of a record at once, and then one
-    /// version a second.
-    #[error("the record is rewritten too often; wait a second before the next write")]
+    /// The record changes too fast. A node is limited to 1 write/s per key, with a burst of
+    /// 14.
+    #[error("rate limit exceeded: 1 write/s per key; wait a second before the next write")]
     RateLimited,
     /// A write has failed for this reason after the record was sent. Some nodes may have stored the
-    /// new version, which may still spread to the other holders and reach readers. This node renews
-    /// the record only if it has renewed an earlier version.
+    /// new version, which may still spread to the other holders and reach readers. This node
+    /// republishes the record only if it has republished an earlier version.
     #[error("the write is not confirmed, but its value may still spread")]
     Unconfirmed(#[source] Box<Self>),
-    /// This node could not renew a record that is to be pinned.
+    /// This node could not republish a record that is to be leased.
     #[error(
-        "this node cannot renew the record, as it lacks the signing key or the type returns no \
-         fresh value; write the record without a pin"
+        "this node cannot republish the record, as it lacks the signing key or the type returns no \
+         fresh value; write the record without a lease"
     )]
-    NotRenewable,
+    NotRepublishable,
     /// The validator of this node has postponed the record, has panicked, or has missed its deadline.
     #[error("the validator of this node has not decided about the record; try again later")]
     Undecided,

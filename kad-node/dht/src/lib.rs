@@ -52,11 +52,11 @@ pub use self::engine::join_state::JoinState;
 pub use self::error::{JoinError, NodeError, NodeFailure, SpawnError};
 pub use self::node::{
     Answers, ApplicationProblem, Ban, BatchReport, CallError, Change, Closest, ConnectError,
-    CopyCount, DEFAULT_LIFETIME, Destination, ForgetError, Health, HealthState, KeyOutcome,
-    KeyValueStore, KvOptions, LeaveError, LeaveProgress, LocalRecord, MutableOptions, MutableValue,
-    Node, NodeLocation, NodeStats, Pair, PeerAnswer, PeerContacts, PeerInfo, Pong, Problem,
-    Provider, PutOptions, Records, Revalidated, ShutdownReport, Stored, Value, Watch, WatchOptions,
-    topic_key,
+    DEFAULT_TTL, Destination, ForgetError, Health, HealthState, KeyOutcome, KeyValueStore,
+    KvOptions, LeaveError, LeaveProgress, LocalRecord, MutableOptions, MutableValue, Node,
+    NodeLocation, NodeStats, Pair, PeerAnswer, PeerContacts, PeerInfo, Pong, Problem, Provider,
+    PutOptions, Records, ReplicaCount, Revalidated, ShutdownReport, Stored, Value, Watch,
+    WatchOptions, topic_key,
 };
 pub use self::peer::{Peer, PeerError, PeerErrorKind};
 pub use self::storage::StorageStats;
@@ -68,10 +68,10 @@ pub use self::storage::validator::{
 // Types of the other crates in signatures of this one.
 pub use bytes::Bytes;
 pub use kad_core::outcome::{
-    Copies, Finished, Holder, QueryStats, RequestOutcome, Traced, TracedRequest,
+    Finished, Holder, QueryStats, ReplicaCensus, RequestOutcome, Traced, TracedRequest,
 };
 pub use kad_core::protocol::{Failure, MAX_CALL_BYTES, Rejection, Space};
-pub use kad_core::record::{Content, ReplicaClass, mutable_key};
+pub use kad_core::record::{Content, ReplicaClass, signed_key};
 pub use kad_core::replication::StoringNode;
 pub use kad_core::{
     Access, BanTarget, Checked, Config, Contact, ErrorChain, Event, Key, Keypair, Kind, Listing,

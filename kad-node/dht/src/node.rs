@@ -4,23 +4,23 @@ mod announcer;
 mod call;
 mod capacity;
 mod connect;
-mod copies;
+mod extend_ttl;
 mod external_address;
 mod health;
 pub(super) mod holders;
 pub(super) mod hooks;
 mod key_value;
+mod leasing_writes;
 mod leave;
 mod local;
 mod locate;
 mod many;
-mod mutable;
 mod peers;
-mod pinning_writes;
 mod query;
 mod records;
-mod renew;
+mod replicas;
 mod results;
+mod signed;
 mod survey;
 mod typed;
 mod version_cache;
@@ -54,23 +54,23 @@ use tokio::time::Instant;
 pub use self::call::CallError;
 pub(crate) use self::connect::PeerConnector;
 pub use self::connect::{ConnectError, Destination};
-pub use self::copies::CopyCount;
+pub use self::extend_ttl::Extended;
 pub use self::health::{ApplicationProblem, Health, HealthState, Problem};
 pub(super) use self::hooks::Applications;
 pub use self::key_value::{KeyValueStore, KvOptions, Pair};
+pub(super) use self::leasing_writes::LeasingWrites;
 pub use self::leave::{ForgetError, LeaveError, LeaveProgress};
 pub use self::local::{LocalRecord, Revalidated};
 pub use self::locate::NodeLocation;
 pub use self::many::{BatchReport, KeyOutcome};
-pub use self::mutable::MutableOptions;
 pub use self::peers::Ban;
-pub(super) use self::pinning_writes::PinningWrites;
 pub use self::query::{Answers, PeerAnswer};
 pub use self::records::topic_key;
-pub use self::renew::Renewed;
+pub use self::replicas::ReplicaCount;
 pub use self::results::{
     Closest, MutableValue, PeerContacts, PeerInfo, Pong, Provider, Stored, Value,
 };
+pub use self::signed::MutableOptions;
 pub(super) use self::typed::CatchPanics;
 pub use self::typed::Records;
 pub(crate) use self::version_cache::VersionCache;
@@ -125,13 +125,14 @@ pub(super) struct Inner {
     pub(super) reachability: Option<Receiver<Reachability>>,
     /// `None` if the node publishes no peer record.
     pub(super) publisher: Option<PublisherHandle>,
-    /// The newest versions of mutable records and key-value pairs that this node has read or written.
+    /// The newest versions of signed records and key-value pairs that this node has read or
+    /// written.
     pub(super) version_cache: Mutex<VersionCache>,
     pub(super) subscriptions: Subscriptions,
-    /// The keys that sign renewals of pinned records.
+    /// The keys that sign republications of leased records.
     pub(super) signers: Arc<[Keypair]>,
     pub(super) record_locks: RecordLocks,
-    pub(super) pinning_writes: PinningWrites,
+    pub(super) leasing_writes: LeasingWrites,
     /// The rates at which this node has written its records.
     pub(super) write_limits: Mutex<WriteLimits>,
     /// The origin of the clock of `write_limits`.
@@ -299,8 +300,8 @@ impl Node {
     /// An application may remove further records, such as the chunks of a denied file. Those are
     /// not refused, so they return from nodes that do not deny the file.
     ///
-    /// The new list applies at once. Removing records reads the whole store; it continues if this
-    /// future is dropped.
+    /// The new list applies immediately. Removing records reads the whole store; it continues if
+    /// this future is dropped.
     ///
     /// # Errors
     /// [`NodeError::Store`] if the store could not be read or written: the list applies, but some
@@ -338,7 +339,7 @@ impl Node {
         self.inner.network
     }
 
-    /// Whether the peers are one's own machines or strangers; see
+    /// Whether the peers are a cluster or strangers; see
     /// [`Builder::network_kind`](crate::Builder::network_kind).
     #[must_use]
     pub fn network_kind(&self) -> NetworkKind {
@@ -406,8 +407,8 @@ impl Node {
 
     /// Waits until this node's peer record was published for the first time: from then on, peers
     /// find a client by its id. Use a timeout, as a server that is in the routing tables of others
-    /// may publish none. Returns at once with [`Builder::peer_record`](crate::Builder::peer_record)
-    /// off.
+    /// may publish none. Returns immediately with
+    /// [`Builder::peer_record`](crate::Builder::peer_record) off.
     pub async fn published(&self) {
         if let Some(publisher) = &self.inner.publisher {
             let _ = publisher
@@ -533,7 +534,7 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError::Query`]: with [`QueryError::Unanswered`](kad_core::QueryError) if it does not answer, with
-    /// `Refused` if it refuses, with `NotAsked` if the dial limit of its address group prevented
+    /// `Refused` if it refuses, with `NotAsked` if the dial limit of its subnet prevented
     /// the request.
     pub async fn ask_closest(
         &self,
@@ -682,5 +683,5 @@ impl fmt::Debug for Node {
     }
 }
 
-/// The default lifetime of records, 24 hours (Kademlia paper, section 2.5).
-pub const DEFAULT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+/// The default TTL of records, 24 hours (Kademlia paper, section 2.5).
+pub const DEFAULT_TTL: Duration = Duration::from_secs(24 * 3600);

@@ -177,9 +177,9 @@ impl Storage {
         })
     }
 
-    /// Extends the lifetimes of immutable values; `done` is called as for [`put`](Self::put).
+    /// Extends the TTLs of immutable values; `done` is called as for [`put`](Self::put).
     #[must_use]
-    pub(super) fn renew(
+    pub(super) fn extend_ttl(
         &self,
         values: Vec<(Key, UnixTime)>,
         source: Source,
@@ -188,12 +188,12 @@ impl Storage {
         let reads = Prefetch::for_values(values.iter().map(|(key, _)| *key));
         self.send(Write::new(
             reads,
-            move |writer| Ok(writer.renew(&values, source)),
+            move |writer| Ok(writer.extend_ttl(&values, source)),
             done,
         ))
     }
 
-    /// Records that pinned values were republished; `done` is called as for [`put`](Self::put).
+    /// Records that leased values were republished; `done` is called as for [`put`](Self::put).
     #[must_use]
     pub(super) fn reschedule(
         &self,
@@ -209,7 +209,7 @@ impl Storage {
         ))
     }
 
-    /// Calls `done` with the space for new data of an address group, once all earlier writes are
+    /// Calls `done` with the space for new data of a subnet, once all earlier writes are
     /// applied.
     #[must_use]
     pub(super) fn space(
@@ -267,22 +267,23 @@ impl Storage {
         self.submit(Write::Removal, change).await.await
     }
 
-    /// Removes the records in these slots if they still have these marks, and are neither pinned nor
-    /// retained. Returns their number once that is durable.
-    pub(super) async fn remove_unpinned(
+    /// Removes the records in these slots if they still have these marks, and are neither leased
+    /// nor retained. Returns their number once that is durable.
+    pub(super) async fn remove_unleased(
         &self,
         records: Vec<(Slot, u128)>,
     ) -> Result<u64, NodeError> {
-        let change = Box::new(move |writer: &mut Writer| writer.remove_unpinned(&records));
+        let change = Box::new(move |writer: &mut Writer| writer.remove_unleased(&records));
         self.submit(Write::Removal, change).await.await
     }
 
-    /// Ends the pins of the records in these slots, and returns the number of pins that have ended.
-    pub(super) async fn unpin(&self, slots: Vec<Slot>) -> Result<usize, NodeError> {
+    /// Ends the leases of the records in these slots, and returns the number of leases that have
+    /// ended.
+    pub(super) async fn stop_republishing(&self, slots: Vec<Slot>) -> Result<usize, NodeError> {
         let change = move |writer: &mut Writer| {
             let mut count = 0;
             for slot in &slots {
-                count += usize::from(writer.unpin(slot)?);
+                count += usize::from(writer.stop_republishing(slot)?);
             }
             Ok(count)
         };
@@ -360,7 +361,7 @@ impl Storage {
             match (reply.await.map_err(|_| NodeError::Stopped)?, result.await) {
                 (_, Ok(Err(error))) => Err(NodeError::Store(error)),
                 (StoreReply::Failed, _) | (_, Err(_)) => {
-                    Err(self.error().map_or(NodeError::NotPinned, NodeError::Store))
+                    Err(self.error().map_or(NodeError::NotLeased, NodeError::Store))
                 }
                 (_, Ok(Ok(value))) => Ok(value),
             }

@@ -1,4 +1,4 @@
-//! Whole nodes in virtual time, for the tests of an application.
+//! Whole nodes in a deterministic simulation, for the tests of an application.
 //!
 //! A [`Network`] starts real [`Node`]s with your own [`Builder`] settings, on a transport in
 //! memory. A test sets latency and loss, makes and heals partitions, crashes nodes, moves their
@@ -19,7 +19,7 @@
 //!
 //!     let options = PutOptions::default().ttl(HOUR);
 //!     let note = nodes[0].put("for an hour", options).await?;
-//!     let pinned = nodes[0].put("for good", options.pin(true)).await?;
+//!     let leased = nodes[0].put("for good", options.republish(true)).await?;
 //!
 //!     // The writer loses its power for a while, and returns with its store.
 //!     network.crash(&nodes[0]).await;
@@ -27,10 +27,10 @@
 //!     assert!(nodes[1].get(note.key).await?.is_some());
 //!     network.restart(&nodes[0]).await?;
 //!
-//!     // Two days later, only the pinned value is left.
+//!     // Two days later, only the leased value is left.
 //!     network.sleep(48 * HOUR).await;
 //!     assert!(nodes[1].get(note.key).await?.is_none());
-//!     assert!(nodes[1].get(pinned.key).await?.is_some());
+//!     assert!(nodes[1].get(leased.key).await?.is_some());
 //!     Ok::<_, Box<dyn std::error::Error>>(())
 //! })?;
 //! # Ok::<_, Box<dyn std::error::Error>>(())
@@ -55,8 +55,8 @@
 //! - The checks of the handshake: nodes connect even if their [network names](Builder::network) or
 //!   their parameters differ, or if they have the same key.
 //! - Packets: whole requests and answers are lost, and fail after a timeout.
-//! - Disks: a store is in memory, and answers at once. [`Builder::data`] has no effect. Packing a
-//!   directory and saving a download use the real file system and real threads, which time waits
+//! - Disks: a store is in memory, and answers immediately. [`Builder::data`] has no effect. Packing
+//!   a directory and saving a download use the real file system and real threads, which time waits
 //!   for, and whose order does not repeat.
 //! - The time of computations.
 
@@ -84,7 +84,8 @@ use crate::{Builder, Node, SpawnError};
 /// The running nodes through which a new node joins, unless its builder has bootstrap nodes.
 const BOOTSTRAP_NODES: usize = 3;
 
-/// Runs a test in virtual time, on a new runtime with one thread, and returns its result.
+/// Runs a test by deterministic simulation, on a new runtime with one thread, and returns its
+/// result.
 ///
 /// # Panics
 /// If the test panics, or if it is called within another runtime.
@@ -99,8 +100,8 @@ pub fn run<T>(seed: u64, test: impl AsyncFnOnce(Network) -> T) -> T {
     runtime.block_on(async { test(Network::new(seed)).await })
 }
 
-/// A network of nodes in virtual time. It has no latency and no loss at first. Clones refer to the
-/// same network.
+/// A network of nodes in a deterministic simulation. It has no latency and no loss at first. Clones
+/// refer to the same network.
 ///
 /// A node runs until it is shut down or crashed, or until the last clone of its network and the
 /// last of its handles are dropped. A method that takes a node panics if the node is from another

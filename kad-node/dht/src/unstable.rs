@@ -14,7 +14,7 @@ use std::any::Any;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kad_core::outcome::{Copies, Synchronized};
+use kad_core::outcome::{ReplicaCensus, Synchronized};
 use kad_core::record::ReplicaClass;
 use kad_core::{Command, Config, Contact, Key, NodeId, Parameters, Read, Record, UnixTime};
 use kad_net::quic::NodeAddress;
@@ -25,15 +25,15 @@ pub use crate::builder::{Attachment, ClosedNetwork};
 pub use crate::connectivity::mdns::fuzzing as mdns_fuzzing;
 pub use crate::engine::holdings::Check;
 pub use crate::environment::Environment;
-pub use crate::node::Renewed;
+pub use crate::node::Extended;
 pub use crate::node::holders::{HolderCount, HolderCounter};
 pub use crate::node::hooks::{Application, HookFuture};
 pub use crate::storage::Storage;
 pub use crate::storage::hooks::StoreHooks;
 pub use crate::tasks::{TaskGuard, Tasks};
 use crate::{
-    ApplicationProblem, Builder, CopyCount, HealthState, Node, NodeError, PutOptions, SpawnError,
-    Value,
+    ApplicationProblem, Builder, HealthState, Node, NodeError, PutOptions, ReplicaCount,
+    SpawnError, Value,
 };
 
 pub mod atomic_file;
@@ -61,7 +61,7 @@ pub fn problem(
 
 /// Explains why a write has fewer than `needed` replicas, in the words of the node's own errors.
 #[must_use]
-pub fn shortfall(count: &CopyCount, needed: usize) -> String {
+pub fn shortfall(count: &ReplicaCount, needed: usize) -> String {
     count.shortfall(needed)
 }
 
@@ -192,14 +192,14 @@ impl<'a> Internals<'a> {
     ///
     /// # Errors
     /// [`NodeError::Stopped`]. The result has the errors of single keys.
-    pub async fn renew(
+    pub async fn extend_ttl(
         self,
         keys: Vec<Key>,
         class: ReplicaClass,
         expiry: UnixTime,
         options: PutOptions,
-    ) -> Result<Renewed, NodeError> {
-        self.node.renew(keys, class, expiry, options).await
+    ) -> Result<Extended, NodeError> {
+        self.node.extend_ttl(keys, class, expiry, options).await
     }
 
     /// Stores a record on this node, which republishes it from `due` on.
@@ -207,7 +207,7 @@ impl<'a> Internals<'a> {
     /// # Errors
     /// If the store refuses the record, or fails.
     pub async fn republish_from(self, record: Record, due: UnixTime) -> Result<(), NodeError> {
-        self.node.pin_record(record, due).await
+        self.node.lease_record(record, due).await
     }
 
     /// The bytes of new records of a class that writes with these options can still store. `None`
@@ -216,11 +216,11 @@ impl<'a> Internals<'a> {
         self.node.capacity(class, options).await
     }
 
-    /// Like [`Node::copies`], for only the records that this node republishes.
+    /// Like [`Node::replicas`], for only the records that this node republishes.
     ///
     /// # Errors
-    /// As for [`Node::copies`].
-    pub async fn count_republished(self) -> Result<Copies, NodeError> {
+    /// As for [`Node::replicas`].
+    pub async fn count_republished(self) -> Result<ReplicaCensus, NodeError> {
         self.node.count(true).await
     }
 

@@ -4,7 +4,7 @@
         await node.put("city", "Paris")
         assert (await node.get("city")).value == b"Paris"
 
-`Node` starts the program `kad-node`, or attaches to a running node. `nautilus_kad.sync.Node` blocks instead.
+`Node` starts the binary `kad-node`, or attaches to a running node. `nautilus_kad.sync.Node` blocks instead.
 The applications on the DHT are `node.files` and `node.services`.
 """
 
@@ -19,7 +19,7 @@ from ._errors import (
     NotRunning,
     PartialTree,
     StartFailed,
-    TooFewCopies,
+    TooFewReplicas,
     Unavailable,
 )
 from ._files import Files
@@ -67,7 +67,7 @@ __all__ = [
     "StartFailed",
     "Status",
     "StoredFile",
-    "TooFewCopies",
+    "TooFewReplicas",
     "Unavailable",
     "Written",
     "program",

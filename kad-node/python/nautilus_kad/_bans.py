@@ -1,7 +1,7 @@
 """Bans of peers."""
 
 from ._http import Client, segment
-from ._types import Ban, Lifetime, parse
+from ._types import Ban, Ttl, parse
 
 
 class Bans:
@@ -9,10 +9,10 @@ class Bans:
 
     _client: Client
 
-    async def ban(self, target: str, ttl: Lifetime) -> Ban:
+    async def ban(self, target: str, ttl: Ttl) -> Ban:
         """Bans peers for `ttl`, in seconds or as a text such as "24h". The ban outlasts a restart.
 
-        The node closes their connections and answers none of their requests. Repair replaces their copies.
+        The node closes their connections and answers none of their requests. Repair replaces their replicas.
 
         Raises:
             Conflict: If the node has 16,384 bans.

@@ -25,7 +25,7 @@ SYSTEM_CONFIG = Path("/etc/kad-node.toml")
 
 @dataclass(frozen=True)
 class DataDirectory:
-    """A data directory. Its choice and its checks are those of `data_directory.rs` of the command."""
+    """A data directory. Its choice and its checks are those of `data_directory.rs` of the CLI."""
 
     path: Path
     is_default: bool = False
@@ -66,7 +66,7 @@ class DataDirectory:
         return sock
 
     def _connect(self, sock: socket.socket) -> None:
-        """A Unix socket connects at once, or fails."""
+        """A Unix socket connects immediately, or fails."""
         sock.setblocking(False)
         path = self.path / SOCKET
         try:

@@ -6,8 +6,8 @@ from typing import Any
 class KadError(Exception):
     """A failed call. `code` is the stable code of the HTTP API; `detail` and `hint` are for people."""
 
-    copies: int | None = None
-    """The copies that a failed write has made."""
+    replicas: int | None = None
+    """The replicas that a failed write has made."""
     may_spread: bool = False
     """Whether a failed write of a pair, a record or an announcement was sent, so that readers may still get it."""
     reference: str | None = None
@@ -52,8 +52,8 @@ class Unavailable(KadError):
     """The call may succeed later. A write may have taken effect."""
 
 
-class TooFewCopies(Unavailable):
-    """Too few nodes have acknowledged a write; `copies` has their number."""
+class TooFewReplicas(Unavailable):
+    """Too few nodes have acknowledged a write; `replicas` has their number."""
 
 
 class NotRunning(Unavailable):
@@ -61,7 +61,7 @@ class NotRunning(Unavailable):
 
 
 class StartFailed(KadError):
-    """The program was not found, or has refused to start."""
+    """The binary was not found, or has refused to start."""
 
 
 class PartialTree(KadError):
@@ -81,7 +81,7 @@ _CODES: dict[type[KadError], str] = {
     NoSpace: "no_space",
     Unavailable: "client_too_slow connection_failed incomplete no_answer no_peers rate_limited store_failed "
     "unavailable",
-    TooFewCopies: "too_few_copies",
+    TooFewReplicas: "too_few_replicas",
     NotRunning: "not_running",
 }
 _CLASSES = {code: kind for kind, codes in _CODES.items() for code in codes.split()}
@@ -90,7 +90,7 @@ _CLASSES = {code: kind for kind, codes in _CODES.items() for code in codes.split
 def from_problem(problem: dict[str, Any]) -> KadError:
     """The exception for a problem document. Other codes, also those of later versions, give a plain `KadError`."""
     error = _CLASSES.get(problem["code"], KadError)(problem["code"], problem["detail"], problem.get("hint"))
-    error.copies = (problem.get("copies") or {}).get("copies")
+    error.replicas = (problem.get("replicas") or {}).get("replicas")
     error.may_spread = problem.get("may_spread", False)
     error.reference = problem.get("reference")
     return error

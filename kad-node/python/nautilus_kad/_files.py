@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote_to_bytes
 from ._errors import check_tree, invalid
 from ._http import PIECE, Body, Client, Fields, segment
 from ._process import flags, run_command
-from ._types import Entry, Lifetime, NameVersion, Pin, StoredFile, StrPath, parse
+from ._types import Entry, NameVersion, Pin, StoredFile, StrPath, Ttl, parse
 
 # The largest page that the API allows.
 PAGE = 1000
@@ -63,32 +63,34 @@ class Files:
         name: str | None = None,
         keep: int | None = None,
         allow_empty: bool = False,
-        ttl: Lifetime | None = None,
+        ttl: Ttl | None = None,
         encrypt: bool = False,
         secret: str | None = None,
-        min_copies: int | None = None,
+        min_replicas: int | None = None,
         local: bool = False,
     ) -> StoredFile:
-        """Stores bytes, or an async iterable of bytes, and returns once the file has its copies.
+        """Stores bytes, or an async iterable of bytes, and returns once the file has its replicas.
 
         An upload that fails or is cancelled before its end leaves no pin.
 
         Args:
             label: The label of the pin.
             name: A name that then points to the file.
-            keep: Unpins all but this number of the last versions, if the file gets all its copies. By default all
+            keep: Unpins all but this number of the last versions, if the file gets all its replicas. By default all
                 versions stay.
             allow_empty: Lets empty data replace a version with content.
             ttl: Lets the file expire, in seconds or as a text such as "24h". By default the file is pinned.
             encrypt: Encrypts with a new secret, which only the result has.
             secret: Encrypts with this earlier secret. All versions of a name need the same secret.
-            min_copies: The nodes that must acknowledge; by default more than half of the wanted copies.
+            min_replicas: The nodes that must acknowledge; by default a majority of the replica set.
             local: Keeps a full copy on this member. Other nodes always keep one.
 
         Raises:
-            TooFewCopies, NoSpace: If the network has not taken the file.
+            TooFewReplicas, NoSpace: If the network has not taken the file.
         """
-        query = dict(label=label, name=name, keep=keep, ttl=ttl, encrypt=encrypt, min_copies=min_copies, local=local)
+        query = dict(
+            label=label, name=name, keep=keep, ttl=ttl, encrypt=encrypt, min_replicas=min_replicas, local=local
+        )
         return await self._upload(data, query | {"allow_empty": allow_empty}, {"Kad-Secret": secret and secret.strip()})
 
     async def put_path(
@@ -99,17 +101,17 @@ class Files:
         name: str | None = None,
         keep: int | None = None,
         allow_empty: bool = False,
-        ttl: Lifetime | None = None,
+        ttl: Ttl | None = None,
         encrypt: bool = False,
         secret: str | None = None,
-        min_copies: int | None = None,
+        min_replicas: int | None = None,
         local: bool = False,
         exclude: Sequence[str] = (),
     ) -> StoredFile:
         """Stores a file or a directory of any size, with the options of `put`. The default label is its name.
 
-        The program packs a directory, which gets the same key as with `kad-node file put`. A node that is attached by
-        URL takes a directory only as a ZIP file. Without encryption, the program's key files, secret files, tokens and
+        The binary packs a directory, which gets the same key as with `kad-node file put`. A node that is attached by
+        URL takes a directory only as a ZIP file. Without encryption, the binary's key files, secret files, tokens and
         join files are refused, or skipped in a directory. `exclude` has the patterns of `kad-node file put --exclude`.
 
         Raises:
@@ -120,7 +122,9 @@ class Files:
         path, secret = Path(path).absolute(), secret and secret.strip()
         if label is None and name is None and ttl is None:
             label = os.fsencode(path.name).decode(errors="replace")
-        query: dict[str, object] = dict(label=label, name=name, keep=keep, ttl=ttl, min_copies=min_copies, local=local)
+        query: dict[str, object] = dict(
+            label=label, name=name, keep=keep, ttl=ttl, min_replicas=min_replicas, local=local
+        )
         query["allow_empty"] = allow_empty
         if not path.is_dir():
             headers = {"Kad-Secret": secret, "Kad-Size": path.stat().st_size or None}
@@ -191,7 +195,7 @@ class Files:
     async def extract(self, reference: str, destination: StrPath, *, path: str = "") -> None:
         """Restores a directory, or its subdirectory `path`, as `destination`, which must be new or empty.
 
-        The program does this, with the checks of `kad-node file get --extract`. It cannot for a node attached by URL.
+        The binary does this, with the checks of `kad-node file get --extract`. It cannot for a node attached by URL.
 
         Raises:
             PartialTree: If entries were left out, for example because their chunks are lost. The others are restored.

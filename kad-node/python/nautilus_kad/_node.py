@@ -18,7 +18,7 @@ from ._records import Records
 from ._services import Services
 from ._types import Member, Status, StrPath, parse
 
-# Seconds that `attach` waits for a node that was started just before, as the command does.
+# Seconds that `attach` waits for a node that was started just before, as the CLI does.
 ATTACH_TIMEOUT = 1
 
 POLL_INTERVAL = 0.1
@@ -92,7 +92,7 @@ class Node(Pairs, Records, Bans):
         `nautilus_kad.node`. Without `listen`, `bootstrap`, `network` and `join`, a new node has no peers.
 
         Args:
-            data: The directory for its id, pins and copies. By default a temporary directory, which `close` deletes.
+            data: The directory for its id, pins and replicas. By default a temporary directory, which `close` deletes.
                 It saves the other arguments for later starts; the option `--reset=KEY` returns one to its default.
             listen: UDP addresses such as "0.0.0.0:4000". By default port 4000 with `data`, or else any free port.
             bootstrap: Nodes of the network, as `HOST:PORT`.
@@ -101,7 +101,7 @@ class Node(Pairs, Records, Bans):
             options: Further flags of `kad-node run`, such as `["--max-storage", "5GB"]`.
 
         Raises:
-            StartFailed: With the reason that the program gives.
+            StartFailed: With the reason that the binary gives.
         """
 
         async def open_node() -> Node:
@@ -125,7 +125,7 @@ class Node(Pairs, Records, Bans):
         """Uses a running node, which `close` does not stop.
 
         Args:
-            node: A data directory, or `http://HOST:PORT` of `kad-node run --api`. By default the node that the command
+            node: A data directory, or `http://HOST:PORT` of `kad-node run --api`. By default the node that the CLI
                 uses: in `KAD_DATA`, or else the user's own node, or else the system service.
             token: The output of `kad-node admin token`, for a URL.
 

@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from ._http import Client, segment
-from ._types import Lifetime, Record, Written, parse, read_record
+from ._types import Record, Ttl, Written, parse, read_record
 
 
 class Pairs:
@@ -17,23 +17,23 @@ class Pairs:
         key: str | bytes,
         value: str | bytes,
         *,
-        ttl: Lifetime | None = None,
-        renew: bool = False,
-        min_copies: int | None = None,
+        ttl: Ttl | None = None,
+        republish: bool = False,
+        min_replicas: int | None = None,
     ) -> Written:
         """Stores up to 64 KiB under a key. Any node may write any key, and the last write wins.
 
         Args:
-            ttl: Lets the value expire, in seconds or as a text such as "24h". By default the node renews it until a
-                node overwrites or deletes it.
-            renew: Renews it despite `ttl`, which then is the time for which it outlasts the node.
-            min_copies: The nodes that must acknowledge; by default more than half of the wanted copies.
+            ttl: Lets the value expire, in seconds or as a text such as "24h". By default the node republishes it until
+                a node overwrites or deletes it.
+            republish: Republishes it despite `ttl`, which then is the time for which it outlasts the node.
+            min_replicas: The nodes that must acknowledge; by default a majority of the replica set.
 
         Raises:
-            Unavailable: If too few nodes have answered, or the key is rewritten too often; see `may_spread`.
+            Unavailable: If too few nodes have answered, or 1 write/s per key is exceeded; see `may_spread`.
         """
         body = value.encode() if isinstance(value, str) else value
-        query = dict(ttl=ttl, renew=renew, min_copies=min_copies)
+        query = dict(ttl=ttl, republish=republish, min_replicas=min_replicas)
         return parse(Written, await self._client.json("PUT", f"/v1/kv/{segment(key)}", query, body))
 
     async def get(self, key: str | bytes) -> Record:

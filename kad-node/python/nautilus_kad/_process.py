@@ -1,4 +1,4 @@
-"""The program `kad-node` as a child process: a node, or one command."""
+"""The binary `kad-node` as a child process: a node, or one command."""
 
 import asyncio
 import atexit
@@ -31,13 +31,13 @@ TEMPORARY_PREFIX = "nautilus-kad-temporary-"
 LEVELS = {"ERROR": logging.ERROR, "WARN": logging.WARNING, "INFO": logging.INFO}
 
 log = logging.getLogger("nautilus_kad.node")
-# A node warns of ordinary events, such as a peer that stops. Its log appears once the program configures logging.
+# A node warns of ordinary events, such as a peer that stops. Its log appears once the binary configures logging.
 log.addHandler(logging.NullHandler())
 
 
 @functools.cache
 def program() -> Path:
-    """The path of `kad-node`: the program of this wheel, or else that on PATH. Raises `StartFailed` without either."""
+    """The path of `kad-node`: the binary of this wheel, or else that on PATH. Raises `StartFailed` without either."""
     site = Path(__file__).parents[1]
     wheels = metadata.distributions(name="nautilus-kad", path=[str(site)])
     installed = [str(file.locate()) for wheel in wheels for file in wheel.files or [] if file.name == "kad-node"]
@@ -45,7 +45,7 @@ def program() -> Path:
     for candidate in (*installed, str(site / "bin/kad-node"), "kad-node"):
         if found := shutil.which(candidate):
             return Path(found).resolve()
-    raise StartFailed("not_running", "the program kad-node was not found", "install the wheel, or put it on PATH")
+    raise StartFailed("not_running", "the binary kad-node was not found", "install the wheel, or put it on PATH")
 
 
 def flags(**values: object) -> list[str]:

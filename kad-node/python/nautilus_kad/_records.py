@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from ._http import Client, segment
-from ._types import Lifetime, Providers, Record, Written, parse, read_record
+from ._types import Providers, Record, Ttl, Written, parse, read_record
 
 
 def _condition(version: int | None) -> dict[str, str]:
@@ -24,24 +24,24 @@ class Records:
         value: bytes,
         *,
         if_version: int | None = None,
-        ttl: Lifetime | None = None,
-        renew: bool = False,
-        min_copies: int | None = None,
+        ttl: Ttl | None = None,
+        republish: bool = False,
+        min_replicas: int | None = None,
     ) -> Written:
         """Signs and stores the next version of a record of this node, with up to 64 KiB.
 
         Args:
             if_version: The version that the record must have; 0 for a new record. A deleted record has the
                 version of its deletion. The comparison is atomic among the clients of this node.
-            ttl: Lets the record expire, in seconds or as a text such as "24h". By default the node renews it.
-            renew: Renews it despite `ttl`, which then is the time for which it outlasts the node.
-            min_copies: The nodes that must acknowledge; by default more than half of the wanted copies.
+            ttl: Lets the record expire, in seconds or as a text such as "24h". By default the node republishes it.
+            republish: Republishes it despite `ttl`, which then is the time for which it outlasts the node.
+            min_replicas: The nodes that must acknowledge; by default a majority of the replica set.
 
         Raises:
             Conflict: If the record has another version than `if_version`.
-            Unavailable: If too few nodes have answered, or the record is rewritten too often; see `may_spread`.
+            Unavailable: If too few nodes have answered, or 1 write/s per key is exceeded; see `may_spread`.
         """
-        route, query = f"/v1/records/{segment(name)}", dict(ttl=ttl, renew=renew, min_copies=min_copies)
+        route, query = f"/v1/records/{segment(name)}", dict(ttl=ttl, republish=republish, min_replicas=min_replicas)
         return parse(Written, await self._client.json("PUT", route, query, value, _condition(if_version)))
 
     async def get_record(self, record: str) -> Record:
@@ -70,15 +70,16 @@ class Records:
         topic: str,
         value: bytes = b"",
         *,
-        ttl: Lifetime | None = None,
-        renew: bool = False,
-        min_copies: int | None = None,
+        ttl: Ttl | None = None,
+        republish: bool = False,
+        min_replicas: int | None = None,
     ) -> Written:
         """Announces this node under a key or any text, with up to 1 KiB. The options are those of `put_record`.
 
-        By default the announcement of a text is renewed until `withdraw`, and outlasts the node by up to 10 minutes.
+        By default the announcement of a text is republished until `withdraw`, and outlasts the node by up to
+        10 minutes.
         """
-        query = dict(ttl=ttl, renew=renew, min_copies=min_copies)
+        query = dict(ttl=ttl, republish=republish, min_replicas=min_replicas)
         return parse(Written, await self._client.json("PUT", f"/v1/providers/{segment(topic)}", query, value))
 
     async def withdraw(self, topic: str) -> Written:

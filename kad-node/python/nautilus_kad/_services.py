@@ -9,7 +9,7 @@ from typing import Any
 from ._errors import NotFound, NotRunning, Unavailable, from_problem, invalid
 from ._http import Client, log, segment
 from ._tunnels import Handler, TunnelReader, listen
-from ._types import Lifetime, Provider, Providers, Service, parse
+from ._types import Provider, Providers, Service, Ttl, parse
 
 # Seconds after which `serve` no longer waits for the first announcement, and between its lookups.
 ANNOUNCE_TIMEOUT = 5
@@ -31,7 +31,7 @@ class Services:
         allow: str | Sequence[str] | None = None,
         shared: bool = False,
         max_connections: int | None = None,
-        half_close_timeout: Lifetime | None = None,
+        half_close_timeout: Ttl | None = None,
     ) -> str:
         """Adds or replaces a service, which the node remembers. Returns its address for callers, `NAME@PROVIDER`.
 
@@ -76,7 +76,7 @@ class Services:
         allow: str | Sequence[str] | None = None,
         shared: bool = False,
         max_connections: int | None = None,
-        half_close_timeout: Lifetime | None = None,
+        half_close_timeout: Ttl | None = None,
     ) -> AsyncIterator[str]:
         """Provides a service during an `async with` block, and yields its address. `add` has the options.
 

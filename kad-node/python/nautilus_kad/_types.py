@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any, TypeAlias, TypeVar
 
 StrPath: TypeAlias = str | os.PathLike[str]
-Lifetime: TypeAlias = int | str
+Ttl: TypeAlias = int | str
 """Seconds, or a text such as "10m", "24h" or "7d"."""
 
 T = TypeVar("T")
@@ -15,18 +15,18 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class StoredFile:
-    """A file or directory that has its copies. `repr` omits the secret, so that it does not end up in logs."""
+    """A file or directory that has its replicas. `repr` omits the secret, so that it does not end up in logs."""
 
     key: str
     reference: str = field(repr=False)
     """What `files.get` needs: `KEY`, or `KEY#SECRET` for an encrypted file."""
     secret: str | None = field(repr=False)
     size: int
-    copies: int
-    """The copies of the chunk with the fewest."""
-    wanted: int
+    replicas: int
+    """The replicas of the chunk with the fewest."""
+    replication_factor: int
     warning: str | None
-    """Why there are fewer copies than wanted."""
+    """Why there are fewer replicas than the replication factor."""
     pinned: bool
     expires: datetime | None
     name: str | None
@@ -74,7 +74,7 @@ class NameVersion:
 
 @dataclass(frozen=True)
 class Written:
-    """A key-value pair, a signed record, an announcement or a deletion that has its copies."""
+    """A key-value pair, a signed record, an announcement or a deletion that has its replicas."""
 
     key: str
     name: str | None
@@ -84,10 +84,10 @@ class Written:
     """The version of the value that a pair or a record had before."""
     superseded: bool
     """Whether a concurrent write of the pair has replaced this version already."""
-    copies: int
-    wanted: int
+    replicas: int
+    replication_factor: int
     warning: str | None
-    renewed: bool
+    republished: bool
     expires: datetime
 
 

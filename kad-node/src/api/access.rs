@@ -87,7 +87,7 @@ impl Access {
         }
     }
 
-    /// Admits only the sessions of the web page.
+    /// Admits only the sessions of the dashboard.
     pub(super) const fn sessions_only(hosts: Hosts) -> Self {
         Self {
             hosts,

@@ -1,8 +1,8 @@
-//! The web page: its embedded files, and the permissions of browsers.
+//! The dashboard: its embedded files, and the permissions of browsers.
 //!
-//! A URL stays in the history of a browser, so it carries only tickets that work once. The page
-//! trades the code in its address for the token of a session, and that token for a link to each
-//! download.
+//! A URL stays in the history of a browser, so it carries only tickets that work once. The
+//! dashboard trades the code in its address for the token of a session, and that token for a link
+//! to each download.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -25,11 +25,11 @@ const CODE_LIFETIME: Duration = Duration::from_secs(600);
 /// Limits the use of a forgotten tab.
 const SESSION_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// A browser follows a download link at once.
+/// A browser follows a download link immediately.
 const LINK_LIFETIME: Duration = Duration::from_secs(60);
 
-/// Peers choose many texts of the page, so the browser must refuse to turn any text into markup or
-/// code.
+/// Peers choose many texts of the dashboard, so the browser must refuse to turn any text into
+/// markup or code.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
@@ -69,8 +69,8 @@ const FILES: &[(&str, &str, &str)] = &[
 ];
 
 /// What the node has granted to browsers.
-pub(super) struct Page {
-    /// The listener of `POST /v1/page`, with its task.
+pub(super) struct Dashboard {
+    /// The listener of `POST /v1/dashboard`, with its task.
     pub(super) listener: Mutex<Option<(SocketAddr, AbortHandle)>>,
     pub(super) codes: Tickets<()>,
     pub(super) sessions: Tickets<()>,
@@ -83,7 +83,7 @@ pub(super) struct Download {
     pub(super) secret: Option<HeaderValue>,
 }
 
-impl Default for Page {
+impl Default for Dashboard {
     fn default() -> Self {
         Self {
             listener: Mutex::default(),

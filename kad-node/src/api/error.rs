@@ -8,11 +8,11 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use kad_core::{ErrorChain, QueryError, RecordError};
 
-use super::types::{Code, Copies, MissingCopies, Problem};
+use super::types::{Code, MissingReplicas, Problem, Replicas};
 use crate::files::directory::DirectoryError;
 use crate::files::pins::PinError;
 use crate::files::{GetFileError, PutFileError};
-use crate::{CopyCount, JoinError, NodeError};
+use crate::{JoinError, NodeError, ReplicaCount};
 
 pub(super) const STORE_REMEDY: &str = "make space on its disk, or replace the disk";
 
@@ -22,7 +22,7 @@ const LOCAL_SPACE_REMEDY: &str = "raise --max-storage, make space on the disk, o
 pub const EMPTY_REMEDY: &str = "check the source, such as a disk that is not mounted; to store it \
     anyway, add --allow-empty (in the HTTP API: allow_empty=true)";
 
-const LIFETIME_REMEDY: &str = "give a shorter lifetime with --ttl: at most 7 days by default";
+const TTL_REMEDY: &str = "give a shorter TTL with --ttl: at most 7 days by default";
 
 impl Problem {
     /// A problem without a hint.
@@ -37,7 +37,7 @@ impl Problem {
             code,
             detail: detail.to_string(),
             hint: None,
-            copies: None,
+            replicas: None,
             reference: None,
             may_spread: false,
         }
@@ -69,7 +69,7 @@ impl Problem {
         let problem = match reason {
             // The status 429 tells a client that nothing was written.
             NodeError::RateLimited => {
-                Self::new(Code::TooFewCopies, detail).with_hint("write the record less often")
+                Self::new(Code::TooFewReplicas, detail).with_hint("write the record less often")
             }
             _ => Self::caused_by(reason.clone(), detail),
         };
@@ -136,7 +136,7 @@ impl From<NodeError> for Problem {
                 problem(Code::NoPeers).with_hint("'kad-node status' says how to get peers")
             }
             NodeError::Query(QueryError::TooMany)
-            | NodeError::NotPinned
+            | NodeError::NotLeased
             | NodeError::Undecided
             | NodeError::Stopped => problem(Code::Unavailable),
             NodeError::Query(QueryError::NotAdmitted) => problem(Code::NoAnswer).with_hint(
@@ -146,31 +146,31 @@ impl From<NodeError> for Problem {
                 .with_hint("check this machine's connection, and that other nodes are running"),
             NodeError::Record(RecordError::BadKeyLength) => problem(Code::InvalidRequest),
             NodeError::Record(RecordError::TooLarge) => problem(Code::TooLarge),
-            NodeError::Record(RecordError::BadLifetime) => {
-                problem(Code::NetworkLimit).with_hint(LIFETIME_REMEDY)
+            NodeError::Record(RecordError::BadTtl) => {
+                problem(Code::NetworkLimit).with_hint(TTL_REMEDY)
             }
             NodeError::TooManyBans(_) => problem(Code::Conflict),
-            NodeError::LifetimeTooShort { .. } => problem(Code::NetworkLimit),
+            NodeError::TtlTooShort { .. } => problem(Code::NetworkLimit),
             NodeError::Denied(_) | NodeError::Record(RecordError::Denied) => problem(Code::Denied),
             NodeError::Record(_) => problem(Code::InvalidRecord),
-            NodeError::TooFewCopies { copies, .. } => {
-                let code = match copies {
-                    _ if copies.copies > 0 && copies.is_complete() => Code::NetworkLimit,
-                    CopyCount {
+            NodeError::TooFewReplicas { replicas, .. } => {
+                let code = match replicas {
+                    _ if replicas.replicas > 0 && replicas.is_complete() => Code::NetworkLimit,
+                    ReplicaCount {
                         full: 1..,
                         failing: 0,
                         unreachable: 0,
                         ..
                     } => Code::NoSpace,
-                    _ => Code::TooFewCopies,
+                    _ => Code::TooFewReplicas,
                 };
-                let made = Some(Box::new(Copies {
+                let made = Some(Box::new(Replicas {
                     warning: None,
-                    ..copies.into()
+                    ..replicas.into()
                 }));
                 Self {
-                    copies: made,
-                    ..problem(code).with_hint(remedy(&copies))
+                    replicas: made,
+                    ..problem(code).with_hint(remedy(&replicas))
                 }
             }
             NodeError::StoreFull => problem(Code::NoSpace).with_hint(LOCAL_SPACE_REMEDY),
@@ -179,8 +179,8 @@ impl From<NodeError> for Problem {
             NodeError::Unconfirmed(ref reason) => {
                 Self::unconfirmed(reason, ErrorChain(&error).to_string())
             }
-            NodeError::NotRenewable => {
-                problem(Code::NotOwner).with_hint("give a lifetime with --ttl")
+            NodeError::NotRepublishable => {
+                problem(Code::NotOwner).with_hint("give a TTL with --ttl")
             }
             NodeError::Panicked(_) => problem(Code::Internal),
             NodeError::Store(_) => problem(Code::StoreFailed).with_hint(STORE_REMEDY),
@@ -230,7 +230,7 @@ impl From<PutFileError> for Problem {
             PutFileError::Chunk { source, .. }
             | PutFileError::Parity { source, .. }
             | PutFileError::Index { source, .. }
-            | PutFileError::Renewal { source, .. }
+            | PutFileError::Extension { source, .. }
             | PutFileError::Pin(source) => Self::caused_by(source, detail),
             PutFileError::NoSpace { .. } => Self::new(Code::NoSpace, detail).with_hint(
                 "raise --max-storage on the full nodes, make space on their disks, or run \
@@ -238,11 +238,11 @@ impl From<PutFileError> for Problem {
                  unpinned chunks stay until they expire, by default within 24 hours; with --local, \
                  or outside a network of members, a pin also needs a full copy on this node",
             ),
-            PutFileError::LifetimeTooLong => {
-                Self::new(Code::NetworkLimit, detail).with_hint(LIFETIME_REMEDY)
+            PutFileError::TtlTooLong => {
+                Self::new(Code::NetworkLimit, detail).with_hint(TTL_REMEDY)
             }
             PutFileError::MaxValueTooSmall { .. } => Self::new(Code::NetworkLimit, detail),
-            PutFileError::Lost { .. } => Self::new(Code::TooFewCopies, detail),
+            PutFileError::Lost { .. } => Self::new(Code::TooFewReplicas, detail),
             PutFileError::TooLarge => Self::new(Code::TooLarge, detail),
             _ => Self::new(Code::Internal, detail),
         }
@@ -358,7 +358,7 @@ impl From<PinError> for Problem {
             ),
             PinError::MayLackPins => Self::new(Code::Conflict, error).with_hint(
                 "'kad-node status' says why: no other member answers, a pinned file is unreadable, or the \
-                 disk has no space for new pins; --force may delete the last copy of a pinned chunk",
+                 disk has no space for new pins; --force may delete the last replica of a pinned chunk",
             ),
             PinError::Unconfirmed { ref file, ref source } | PinError::NotShared { ref file, ref source } => {
                 Self {
@@ -378,11 +378,11 @@ _ => Self::new(Code::Internal, error),
     }
 }
 
-impl From<CopyCount> for Copies {
-    fn from(count: CopyCount) -> Self {
-        let CopyCount {
-            copies,
-            wanted,
+impl From<ReplicaCount> for Replicas {
+    fn from(count: ReplicaCount) -> Self {
+        let ReplicaCount {
+            replicas,
+            replication_factor,
             subnets,
             full,
             key_full,
@@ -391,7 +391,7 @@ impl From<CopyCount> for Copies {
             unreachable,
             ..
         } = count;
-        let missing = (!count.is_complete()).then_some(MissingCopies {
+        let missing = (!count.is_complete()).then_some(MissingReplicas {
             full,
             key_full,
             failing,
@@ -402,8 +402,8 @@ impl From<CopyCount> for Copies {
             .is_some()
             .then(|| format!("stored with only {count}; {}", remedy(&count)));
         Self {
-            copies,
-            wanted,
+            replicas,
+            replication_factor,
             subnets,
             missing,
             warning,
@@ -411,8 +411,8 @@ impl From<CopyCount> for Copies {
     }
 }
 
-/// What to do about the nodes that took no copy.
-fn remedy(count: &CopyCount) -> String {
+/// What to do about the nodes that took no replica.
+fn remedy(count: &ReplicaCount) -> String {
     let remedies = match count.subnets {
         None => [
             "raise --max-storage on the full nodes, make space on their disks, or add a node",

@@ -26,7 +26,7 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     Health,
     Leaving,
     Left,
-    Lifetime,
+    Ttl,
     Link,
     Listing,
     Lookup,
@@ -34,11 +34,11 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     Members,
     Membership,
     NameVersion,
-    PageAddress,
+    DashboardAddress,
     Peers,
     Pin,
     PinChange,
-    PinCopies,
+    PinReplicas,
     Pins,
     Problem,
     Providers,
@@ -73,7 +73,7 @@ fn operations() -> Vec<Operation> {
         op("get /v1/peers", "listPeers", "List the routing table").json::<Peers>(200),
         op("delete /v1/peers/{id}", "forgetPeer", "Stop counting a machine that is gone for good").json::<Forgotten>(200),
         op("get /v1/bans", "listBans", "List the timed bans").json::<Bans>(200),
-        op("put /v1/bans/{target}", "ban", "Ban a node or a subnet for a time: close its connections, and replace its copies")
+        op("put /v1/bans/{target}", "ban", "Ban a node or a subnet for a time: close its connections, and replace its replicas")
             .query::<BanQuery>().json::<Ban>(200),
         op("delete /v1/bans/{target}", "unban", "Lift a timed ban").json::<Ban>(200),
         op("post /v1/network", "createNetwork", "Create a network of members with a new authority key, and restart as its first member")
@@ -84,7 +84,7 @@ fn operations() -> Vec<Operation> {
         op("get /v1/members/{member}", "getMember", "Ask one member for its state").json::<Member>(200),
         op("post /v1/members/{member}", "addMember", "Add a member; the response is its join file")
             .authority().query::<AddMemberQuery>().content(200, "application/json", json!({ "type": "object" })),
-        op("delete /v1/members/{member}", "revokeMember", "Revoke a member, unless it has the last copy of a pinned chunk")
+        op("delete /v1/members/{member}", "revokeMember", "Revoke a member, unless it has the last replica of a pinned chunk")
             .authority().query::<RevokeQuery>().json::<Revoked>(200),
         op("post /v1/members/{member}/restorations", "restoreMemberPins", "Pin again what a revoked member had at a given time")
             .authority().query::<RecoverQuery>().json::<Recovered>(200),
@@ -102,18 +102,18 @@ fn operations() -> Vec<Operation> {
         op("post /v1/links/{file}", "linkFile", "Make a link for one download without a token").secret().json::<Link>(200),
         op("post /v1/links/{file}/{path}", "linkEntry", "Make a link for one download of a file of a directory")
             .secret().json::<Link>(200),
-        op("post /v1/page", "openPage", "Serve the web page on loopback, and make a sign-in code; only on the Unix socket")
-            .query::<PageQuery>().json::<PageAddress>(200),
+        op("post /v1/dashboard", "openDashboard", "Serve the dashboard on loopback, and make a sign-in code; only on the Unix socket")
+            .query::<DashboardQuery>().json::<DashboardAddress>(200),
         op("get /v1/pins", "listPins", "List pins").query::<PinsQuery>().json::<Pins>(200),
         op("get /v1/pins/{key}", "getPin", "Show the first pin of a key").json::<Pin>(200),
         op("put /v1/pins/{key}", "addPin", "Pin a stored file").query::<AddPinQuery>().json::<Pin>(200).json::<Pin>(202),
         op("delete /v1/pins/{key}", "removePin", "Remove pins").authority().query::<RemovePinQuery>().json::<Unpinned>(200),
         op("post /v1/restorations", "restorePins", "Undo the removal of pins")
             .authority().query::<SelectionQuery>().json::<Pins>(200),
-        op("get /v1/copies", "countCopies", "Count the copies of all chunks of pinned files")
-            .query::<SelectionQuery>().json::<PinCopies>(200),
+        op("get /v1/replicas", "countReplicas", "Count the replicas of all chunks of pinned files")
+            .query::<SelectionQuery>().json::<PinReplicas>(200),
         op("post /v1/verifications", "verifyPins",
-            "Let the holders read their copies, and repair what is damaged. Events: progress (Verified), \
+            "Let the holders read their replicas, and repair what is damaged. Events: progress (Verified), \
              and at last verified (Verified) or problem (Problem)")
             .query::<SelectionQuery>().events(),
         op("delete /v1/garbage", "collectGarbage", "Delete expired records and the chunks of removed pins from this node now")
@@ -133,7 +133,7 @@ fn operations() -> Vec<Operation> {
             .query::<WriteQuery>().body().json::<Written>(200),
         op("delete /v1/kv/{pair}", "deletePair", "Delete the value of a key").json::<Written>(200),
         op("get /v1/watch/kv/{pair}", "watchPair", "Events: record (Record), problem (Problem)").resumable(),
-        op("post /v1/records", "postSignedRecord", "Store a record that the client has signed; it is not renewed")
+        op("post /v1/records", "postSignedRecord", "Store a record that the client has signed; it is not republished")
             .body().json::<Written>(200),
         op("get /v1/records/{record}", "getRecord", "Read the value of a signed record; its ETag is its version")
             .bytes(200).cached(),

@@ -30,7 +30,7 @@ use super::{Api, OPENAPI, extract, metrics};
 use crate::{PutOptions, Stored};
 
 /// The largest k of any network.
-const MAX_COPIES: usize = 32;
+const MAX_REPLICAS: usize = 32;
 
 /// Stored content must never run with the origin of the API.
 const ATTACHMENT: [(HeaderName, &str); 4] = [
@@ -49,7 +49,7 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/pins", get(pins::list))
         .route("/v1/pins/{key}", get(pins::get).put(pins::add).delete(pins::remove))
         .route("/v1/restorations", post(pins::restore))
-        .route("/v1/copies", get(pins::copies))
+        .route("/v1/replicas", get(pins::replicas))
         .route("/v1/verifications", post(pins::verify))
         .route("/v1/members/{member}/restorations", post(members::recover))
         .route("/v1/names/{name}/versions", delete(pins::prune))
@@ -72,7 +72,7 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/events", get(node::events))
         .route("/v1/files/{*path}", get(files::get))
         .route("/v1/links/{*path}", post(browsers::create_link))
-        .route("/v1/page", post(browsers::open_page))
+        .route("/v1/dashboard", post(browsers::open_dashboard))
         .route("/v1/garbage", delete(pins::collect_garbage))
         .route("/v1/kv/{*key}", get(key_value::get).put(key_value::put).delete(key_value::delete))
         .route("/v1/watch/kv/{*key}", get(key_value::watch))
@@ -118,7 +118,7 @@ impl Api {
     fn check_lasting(&self) -> Result<(), Problem> {
         if self.shared.options.is_temporary {
             Err(
-                Problem::invalid("pins, names and renewals need a running node")
+                Problem::invalid("pins, names and republications need a running node")
                     .with_hint("start a node with 'kad-node run', and leave out --bootstrap"),
             )
         } else {
@@ -126,7 +126,7 @@ impl Api {
         }
     }
 
-    /// Waits until the node knows how many copies a write should have.
+    /// Waits until the node knows how many replicas a write should have.
     async fn prepare_write(&self) -> Result<(), Problem> {
         // A node that is still joining would count too few storing nodes. If joining fails, the
         // write decides.
@@ -141,44 +141,50 @@ impl Api {
     async fn write_options(
         &self,
         query: &WriteQuery,
-        renewed_ttl: Duration,
+        republished_ttl: Duration,
     ) -> Result<PutOptions, Problem> {
-        let options = self.put_options(query, renewed_ttl)?;
+        let options = self.put_options(query, republished_ttl)?;
         self.prepare_write().await?;
         Ok(options)
     }
 
-    /// The options of a write, which is pinned unless it has a lifetime. `renewed_ttl` is the
-    /// default lifetime of a pinned write.
+    /// The options of a write, which is republished unless it has a TTL. `republished_ttl` is the
+    /// default TTL of a republished write.
     fn put_options(
         &self,
         query: &WriteQuery,
-        renewed_ttl: Duration,
+        republished_ttl: Duration,
     ) -> Result<PutOptions, Problem> {
-        let min_copies = extract::count("min_copies", query.min_copies, MAX_COPIES)?;
-        if query.renew {
+        let min_replicas = extract::count("min_replicas", query.min_replicas, MAX_REPLICAS)?;
+        if query.republish {
             self.check_lasting()?;
         }
-        // The response counts the copies, so all holders are awaited.
+        // The response counts the replicas, so all holders are awaited.
         let options = PutOptions::default()
             .wait_for_all(true)
-            .min_copies(min_copies);
-        let pin = query.renew || query.ttl.is_none() && !self.shared.options.is_temporary;
-        let default =
-            if pin { renewed_ttl } else { options.ttl }.min(self.node.rules().max_lifetime);
-        Ok(options.pin(pin).ttl(query.ttl.map_or(default, |ttl| ttl.0)))
+            .min_replicas(min_replicas);
+        let republish = query.republish || query.ttl.is_none() && !self.shared.options.is_temporary;
+        let default = if republish {
+            republished_ttl
+        } else {
+            options.ttl
+        }
+        .min(self.node.rules().max_ttl);
+        Ok(options
+            .republish(republish)
+            .ttl(query.ttl.map_or(default, |ttl| ttl.0)))
     }
 
-    fn written(&self, stored: &Stored, owner: NodeId, is_pinned: bool) -> Written {
+    fn written(&self, stored: &Stored, owner: NodeId, is_leased: bool) -> Written {
         Written {
             key: stored.key.to_string(),
             owner: owner.to_string(),
             name: None,
-            version: stored.seq,
+            version: stored.version,
             previous: stored.previous,
             superseded: stored.is_superseded,
-            copies: stored.copies.into(),
-            renewed: is_pinned && !stored.is_superseded,
+            replicas: stored.replicas.into(),
+            republished: is_leased && !stored.is_superseded,
             expires: Timestamp(stored.expires),
         }
     }

@@ -33,8 +33,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The buffer of a connection in bytes, which also limits the headers.
 const MAX_BUFFER: usize = 64 * 1024;
 
-/// How long the rest of a refused upload is discarded. Closing at once could reset the connection
-/// before the client has read the error (RFC 9112, section 9.6).
+/// How long the rest of a refused upload is discarded. Closing immediately could reset the
+/// connection before the client has read the error (RFC 9112, section 9.6).
 const LINGER: Duration = Duration::from_secs(2);
 
 /// The pause while no further connection fits.

@@ -60,7 +60,7 @@ impl Api {
             mode: mode_of(node),
             mode_reason: options.mode_reason(node),
             network_kind: match node.network_kind() {
-                crate::NetworkKind::Own => NetworkKind::Own,
+                crate::NetworkKind::Cluster => NetworkKind::Cluster,
                 crate::NetworkKind::Private => NetworkKind::Private,
                 crate::NetworkKind::Open => NetworkKind::Open,
             },
@@ -126,7 +126,7 @@ impl Api {
         if self.node.is_standalone() {
             STANDALONE_HINT
         } else if self.node.is_member() {
-            "start another member that holds copies, or add a member with 'kad-node member add \
+            "start another member that holds replicas, or add a member with 'kad-node member add \
              NAME'"
         } else {
             "start a second node with --bootstrap and an address of this one; it must be a server, \
@@ -135,7 +135,7 @@ impl Api {
     }
 }
 
-/// A full store is not a problem of health, because other nodes take its copies.
+/// A full store is not a problem of health, because other nodes take its replicas.
 fn space_warning(storage: &StorageStats) -> Option<String> {
     let warning = if storage.is_disk_full {
         "the disk is nearly full, so the node refuses new data; make space on it"
@@ -157,13 +157,13 @@ fn space_warning(storage: &StorageStats) -> Option<String> {
     ))
 }
 
-/// The warning for records whose missing copies no node accepts.
+/// The warning for records whose missing replicas no node accepts.
 pub(super) fn short_of_space_warning(records: u64) -> Option<String> {
     let noun = if records == 1 { "record" } else { "records" };
     let remedy = "raise --max-storage on the full nodes, or add a node";
     (records > 0).then(|| {
         format!(
-            "nodes are full or refuse records, so there are fewer copies than wanted of {records} \
+            "nodes are full or refuse records, so there are fewer replicas than the replication factor for {records} \
              {noun}; {remedy}"
         )
     })
@@ -221,7 +221,7 @@ impl From<StorageStats> for Storage {
             storage_used_bytes: storage.counted_bytes,
             storage_limit_bytes: storage.max_bytes,
             storage_free_bytes: storage.free_bytes,
-            storage_pinned_bytes: storage.pinned_bytes,
+            storage_leased_bytes: storage.leased_bytes,
             storage_waiting_bytes: storage.expired_bytes,
             storage_disk_bytes: storage.disk_bytes,
         }

@@ -58,7 +58,7 @@ pub(crate) struct JoinArgs {
     /// Disable mDNS discovery on the local network
     #[arg(long)]
     no_mdns: bool,
-    /// Whose machines the peers are [default: own for members; private at
+    /// Whose machines the peers are [default: cluster for members; private at
     /// private addresses, with a network name, a bootstrap node or a listening address; else open]
     #[arg(long, value_enum, value_name = "KIND", hide_possible_values = true)]
     pub(crate) network_kind: Option<KindSetting>,
@@ -86,10 +86,10 @@ pub(crate) struct PeerArgs {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Redundancy of files")]
 pub(crate) struct ChunkArgs {
-    /// Copies of each chunk of a file, or one on each node of a smaller network; give all nodes the
-    /// same number [default: 5; 3 for members]
+    /// Replicas of each chunk of a file, or one on each node of a smaller network; give all nodes
+    /// the same number [default: 5; 3 for members]
     #[arg(long, value_name = "N", value_parser = parse_count)]
-    copies: Option<usize>,
+    replication_factor: Option<usize>,
     /// Parity of new files: 20+5 adds 5 parity chunks to every 20, and any 20 of the 25 restore the
     /// data; or none [default: 20+5, none for members, or that of the running node]
     #[arg(long, value_name = "DATA+PARITY", value_parser = parse_parity)]
@@ -97,10 +97,10 @@ pub(crate) struct ChunkArgs {
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct CopiesArgs {
-    /// Nodes that must acknowledge [default: more than half of the wanted copies]
+pub(crate) struct ReplicasArgs {
+    /// Nodes that must acknowledge [default: a majority of the replica set]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
-    pub(crate) min_copies: Option<u8>,
+    pub(crate) min_replicas: Option<u8>,
 }
 
 impl NodeArgs {
@@ -141,7 +141,7 @@ impl NetworkArgs {
 
 impl ChunkArgs {
     pub(crate) fn apply(&self, settings: &mut Settings) {
-        settings.copies = self.copies.or(settings.copies);
+        settings.replication_factor = self.replication_factor.or(settings.replication_factor);
         settings.parity = self.parity.or(settings.parity);
     }
 }

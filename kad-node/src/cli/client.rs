@@ -227,7 +227,7 @@ pub(crate) fn invalid_response(error: impl Display) -> Failure {
         Code::Internal,
         format!("invalid response from the node: {error}"),
     )
-    .with_hint("restart the node if it has another version than this command")
+    .with_hint("restart the node if it has another version than this CLI")
 }
 
 pub(crate) fn disconnected(error: impl Display) -> Failure {

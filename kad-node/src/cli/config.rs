@@ -60,7 +60,7 @@ pub(crate) struct Settings {
     #[serde(skip_serializing)]
     pub(crate) join: Option<PathBuf>,
     pub(crate) network_kind: Option<KindSetting>,
-    pub(crate) copies: Option<usize>,
+    pub(crate) replication_factor: Option<usize>,
     #[serde(
         serialize_with = "values::optional_text",
         deserialize_with = "values::parity"
@@ -135,7 +135,7 @@ impl Default for Settings {
             network: None,
             join: None,
             network_kind: None,
-            copies: None,
+            replication_factor: None,
             parity: None,
             membership: None,
             standalone_key: None,
@@ -192,18 +192,19 @@ impl From<ModeSetting> for ModePolicy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum KindSetting {
-    /// A fixed set of your own machines: as private, but a machine that is down counts against writes
-    Own,
+    /// A fixed set of trusted machines: as private, but a machine that is down counts against
+    /// writes
+    Cluster,
     /// Trusted machines that come and go: a peer may use all the space of this node
     Private,
-    /// Strangers: each subnet gets a share of the space and of the copies
+    /// Strangers: each subnet gets a quota of the space and of the replicas
     Open,
 }
 
 impl From<KindSetting> for NetworkKind {
     fn from(kind: KindSetting) -> Self {
         match kind {
-            KindSetting::Own => Self::Own,
+            KindSetting::Cluster => Self::Cluster,
             KindSetting::Private => Self::Private,
             KindSetting::Open => Self::Open,
         }
@@ -213,7 +214,7 @@ impl From<KindSetting> for NetworkKind {
 impl From<NetworkKind> for KindSetting {
     fn from(kind: NetworkKind) -> Self {
         match kind {
-            NetworkKind::Own => Self::Own,
+            NetworkKind::Cluster => Self::Cluster,
             NetworkKind::Private => Self::Private,
             NetworkKind::Open => Self::Open,
         }
@@ -242,7 +243,7 @@ struct ParametersTable {
         serialize_with = "values::duration_text",
         deserialize_with = "values::duration"
     )]
-    max_lifetime: Duration,
+    max_ttl: Duration,
     max_value: u32,
 }
 
@@ -366,7 +367,7 @@ impl Settings {
                 "--network-kind",
                 self.network_kind
                     .take()
-                    .is_some_and(|kind| kind != KindSetting::Own),
+                    .is_some_and(|kind| kind != KindSetting::Cluster),
             ),
             ("--identity", self.identity.take().is_some()),
             (
@@ -386,8 +387,8 @@ impl Settings {
         }
         self.network = Some(file.network.to_string());
         self.parameters = file.parameters;
-        self.copies
-            .get_or_insert_with(|| file.copies.min(file.parameters.k.into()));
+        self.replication_factor
+            .get_or_insert_with(|| file.replication_factor.min(file.parameters.k.into()));
         // The node refuses to start with an invalid parity.
         self.parity = self.parity.or_else(|| file.parity.parse().ok());
     }
@@ -404,17 +405,20 @@ impl Settings {
     /// A node of this network with these limits, without bootstrap nodes.
     pub(crate) fn network_builder(&self) -> Result<Builder, Failure> {
         let k = usize::from(self.parameters.k);
-        if let Some(copies) = self.copies.filter(|copies| !(1..=k).contains(copies)) {
-            return Err(
-                Failure::usage(format!("a chunk cannot have {copies} copies"))
-                    .with_hint(format!("give 1 to {k} with --copies")),
-            );
+        if let Some(replication_factor) = self
+            .replication_factor
+            .filter(|replication_factor| !(1..=k).contains(replication_factor))
+        {
+            return Err(Failure::usage(format!(
+                "a chunk cannot have {replication_factor} replicas"
+            ))
+            .with_hint(format!("give 1 to {k} with --replication-factor")));
         }
         let core = self.core();
         let mut builder = daemon::builder()
             .network(self.network())
             .parameters(self.parameters)
-            .copies(core.chunk_replicas)
+            .replication_factor(core.chunk_replicas)
             .stores(core.stores)
             .tune(move |config| {
                 config.refresh_interval = core.refresh_interval;
@@ -485,7 +489,7 @@ impl Settings {
         core.republish_interval = intervals.republish;
         core.max_queries = limits.queries;
         core.stores = self.store;
-        core.chunk_replicas = self.copies.unwrap_or(core.chunk_replicas);
+        core.chunk_replicas = self.replication_factor.unwrap_or(core.chunk_replicas);
         core
     }
 }

@@ -223,6 +223,6 @@ async fn opening<T>(
 }
 
 fn unsupported(engine: &str) -> Failure {
-    Failure::usage(format!("this program was built without {engine}"))
+    Failure::usage(format!("this binary was built without {engine}"))
         .with_hint("build it with 'cargo build --release --features postgres,s3'")
 }

@@ -9,7 +9,7 @@ use tokio::signal::unix::SignalKind;
 use crate::api::types::{Code, Problem};
 use crate::cli::daemon;
 
-/// Exit status: not found, too few copies, or no answer.
+/// Exit status: not found, too few replicas, or no answer.
 pub(crate) const EXIT_FAILURE: u8 = 1;
 /// Exit status: wrong usage or input.
 pub(crate) const EXIT_USAGE: u8 = 2;
@@ -104,7 +104,7 @@ impl Failure {
 
 impl From<Problem> for Failure {
     fn from(problem: Problem) -> Self {
-        let made = problem.copies.as_ref().map_or(0, |made| made.copies);
+        let made = problem.replicas.as_ref().map_or(0, |made| made.replicas);
         let status = match problem.code {
             Code::InvalidRequest
             | Code::InvalidRecord
@@ -126,7 +126,9 @@ impl From<Problem> for Failure {
         };
         match made {
             0 => failure,
-            _ => failure.with_hint(format!("or accept fewer copies with --min-copies {made}")),
+            _ => failure.with_hint(format!(
+                "or accept fewer replicas with --min-replicas {made}"
+            )),
         }
     }
 }

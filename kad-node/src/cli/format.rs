@@ -6,7 +6,7 @@ use std::time::Duration;
 use comfy_table::{Table, presets};
 use kad_core::UnixTime;
 
-use crate::api::types::{Contact, Copies, Mode, Timestamp};
+use crate::api::types::{Contact, Mode, Replicas, Timestamp};
 use crate::cli::untrusted::Untrusted;
 use crate::files::directory::Totals;
 
@@ -112,7 +112,7 @@ pub(crate) fn round(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }
 
-/// A count with a regular noun: "1 file", "2 files", "2 copies".
+/// A count with a regular noun: "1 file", "2 files", "2 replicas".
 pub(crate) fn counted(count: u64, noun: &str) -> String {
     match noun.strip_suffix('y') {
         _ if count == 1 => format!("1 {noun}"),
@@ -121,15 +121,15 @@ pub(crate) fn counted(count: u64, noun: &str) -> String {
     }
 }
 
-pub(crate) fn copies(copies: &Copies) -> String {
-    match (copies.subnets, &copies.missing) {
+pub(crate) fn replicas(replicas: &Replicas) -> String {
+    match (replicas.subnets, &replicas.missing) {
         (Some(subnets), _) => format!(
             "{}, in {}",
-            copies.copies,
+            replicas.replicas,
             counted(subnets as u64, "subnet")
         ),
-        (None, Some(_)) => format!("{} of {}", copies.copies, copies.wanted),
-        (None, None) => copies.copies.to_string(),
+        (None, Some(_)) => format!("{} of {}", replicas.replicas, replicas.replication_factor),
+        (None, None) => replicas.replicas.to_string(),
     }
 }
 
@@ -161,8 +161,8 @@ mod tests {
             ["1 second", "90 seconds", "10 minutes", "24 hours", "7 days"]
         );
         assert_eq!(
-            [1, 2].map(|count| counted(count, "copy")),
-            ["1 copy", "2 copies"]
+            [1, 2].map(|count| counted(count, "entry")),
+            ["1 entry", "2 entries"]
         );
     }
 

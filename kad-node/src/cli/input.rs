@@ -9,7 +9,7 @@ use std::path::Path;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use glob::{MatchOptions, Pattern};
-use kad_core::record::MAX_MUTABLE_VALUE;
+use kad_core::record::MAX_SIGNED_VALUE;
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
@@ -31,12 +31,12 @@ impl ValueArg {
     pub(crate) async fn read(self) -> Result<Vec<u8>, Failure> {
         if self.value == "-" {
             let input = Input::open(Path::new("-")).await?;
-            return input.read_all(MAX_MUTABLE_VALUE).await;
+            return input.read_all(MAX_SIGNED_VALUE).await;
         }
 
         // The node would close the connection before it has read a longer value.
-        if self.value.len() > MAX_MUTABLE_VALUE {
-            let message = format!("the value has more than the limit of {MAX_MUTABLE_VALUE} bytes");
+        if self.value.len() > MAX_SIGNED_VALUE {
+            let message = format!("the value has more than the limit of {MAX_SIGNED_VALUE} bytes");
             return Err(Failure::new(Code::TooLarge, message));
         }
         Ok(self.value.into_vec())

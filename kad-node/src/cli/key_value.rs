@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use kad_core::record::MAX_KEY;
 
-use crate::api::types::{Code, Lifetime, WriteQuery, Written};
-use crate::cli::arguments::{CopiesArgs, JoinArgs};
+use crate::api::types::{Code, Ttl, WriteQuery, Written};
+use crate::cli::arguments::{JoinArgs, ReplicasArgs};
 use crate::cli::client::segment;
 use crate::cli::format::Columns;
 use crate::cli::input::ValueArg;
@@ -27,7 +27,7 @@ Examples:
   kad-node put city Paris
   kad-node put session/42 - --ttl 1h < session.json
 
-Without --ttl, the running node renews the value until a node overwrites or deletes it.
+Without --ttl, the running node republishes the value until a node overwrites or deletes it.
 
 Any node may write or delete any key, and the last write wins. For a value that only its owner can change, use \
 'kad-node record put'. For a file, use 'kad-node file put'.")]
@@ -59,16 +59,16 @@ pub(crate) struct KeyArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PutArgs {
-    /// Let it expire after a time such as 90s, 10m, 24h or 7d [default: renewed, or 24h with a
+    /// Let it expire after a time such as 90s, 10m, 24h or 7d [default: republished, or 24h with a
     /// temporary node]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
-    /// Renew it despite --ttl, which then is the longest time for which it outlasts the node: at
-    /// least 10s
+    /// Republish it despite --ttl, which then is the longest time for which it outlasts the node:
+    /// at least 10s
     #[arg(long)]
-    renew: bool,
+    republish: bool,
     #[command(flatten)]
-    copies: CopiesArgs,
+    replicas: ReplicasArgs,
     #[command(flatten)]
     pair: KeyArgs,
     #[command(flatten)]
@@ -107,9 +107,9 @@ async fn put(args: PutArgs) -> CommandResult {
     let session = Session::open(&args.pair.join).await?;
     let value = args.value.read().await?;
     let query = WriteQuery {
-        ttl: args.ttl.map(Lifetime),
-        renew: args.renew,
-        min_copies: args.copies.min_copies,
+        ttl: args.ttl.map(Ttl),
+        republish: args.republish,
+        min_replicas: args.replicas.min_replicas,
     };
     let describe = |written: &Written| {
         if written.superseded {
@@ -118,7 +118,7 @@ async fn put(args: PutArgs) -> CommandResult {
         let mut text = Columns::new();
         text.field("key", args.pair.shown());
         text.field("version", written.version);
-        signed::describe_copies(&mut text, written, "it is overwritten or deleted");
+        signed::describe_replicas(&mut text, written, "it is overwritten or deleted");
         text.to_string()
     };
     signed::write(

@@ -117,7 +117,7 @@ fn closest(key: Key, lookup: &Lookup) -> String {
     let mut table = Columns::with_head(&[
         "closest peers",
         "shared bits",
-        "copy",
+        "replica",
         "addresses",
         metadata,
     ]);
@@ -126,7 +126,7 @@ fn closest(key: Key, lookup: &Lookup) -> String {
             .id
             .parse()
             .map_or(0, |id: NodeId| id.distance(key).leading_zeros());
-        let copy = if lookup.holders.contains(&peer.id) {
+        let replica = if lookup.holders.contains(&peer.id) {
             "yes"
         } else {
             "-"
@@ -134,7 +134,7 @@ fn closest(key: Key, lookup: &Lookup) -> String {
         table.row([
             peer.name.as_deref().unwrap_or(&peer.id),
             &bits.to_string(),
-            copy,
+            replica,
             &peer.addresses.join(", "),
             &format::metadata(peer),
         ]);

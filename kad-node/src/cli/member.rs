@@ -59,13 +59,13 @@ Examples:
 Its pins and names remain, and its name can be given again. To retire a working machine, run 'kad-node admin leave' \
 on it first.
 
-Before a member that holds copies is revoked, the other members read their copies of all pinned files. The command \
+Before a member that holds replicas is revoked, the other members read their replicas of all pinned files. The command \
 fails if they lack a chunk.")]
     Revoke {
         /// Name or id of the member
         #[arg(value_name = "NAME")]
         member: NameOrId,
-        /// Revoke at once and ask no member first, as for a stolen machine
+        /// Revoke immediately and ask no member first, as for a stolen machine
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -99,7 +99,7 @@ To correct the time, repeat the command.")]
 pub(crate) struct AddArgs {
     /// Name of the new member
     name: MemberName,
-    /// The member holds no copies for others, as for a laptop
+    /// The member holds no replicas for others, as for a laptop
     #[arg(long)]
     no_store: bool,
     /// The member replaces the revoked member with this name, and owns its pins and names
@@ -252,7 +252,9 @@ async fn revoke(member: &NameOrId, force: bool, args: &AuthorityArgs) -> Command
     let explanation = async {
         sleep(NOTICE_INTERVAL).await;
         if !force {
-            notice("the other members are reading their copies first; --force revokes at once");
+            notice(
+                "the other members are reading their replicas first; --force revokes immediately",
+            );
         }
     };
     let revoked: Revoked = alongside(request.json(), explanation).await?;
@@ -335,7 +337,7 @@ pub(crate) fn table(members: &[Member]) -> String {
                 .storage_free_bytes
                 .map(|bytes| DecimalBytes(bytes).to_string())
         } else {
-            Some("holds no copies".to_owned())
+            Some("holds no replicas".to_owned())
         };
         let round_trip = member.round_trip_ms.map(|time| format!("{time:.1} ms"));
         let details =

@@ -12,8 +12,8 @@ use crate::cli::progress::Progress;
 use crate::cli::signals::Signals;
 use crate::{AppNode, Builder, Mdns, Mode, ModePolicy, SpawnError};
 
-/// Limit on the shutdown of a node. Peers are notified at once; the rest only waits for unanswered
-/// dials.
+/// Limit on the shutdown of a node. Peers are notified immediately; the rest only waits for
+/// unanswered dials.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Starts a node whose builder comes from the [`Settings`], and so has the applications.
@@ -65,7 +65,7 @@ pub(crate) async fn run<T>(
 
 fn duplicate_key() -> Failure {
     Failure::usage("another running process uses the key of this node").with_hint(
-        "for several sessions at once, start 'kad-node run --identity FILE', and leave \
+        "for several concurrent sessions, start 'kad-node run --identity FILE', and leave \
                     out --identity and --bootstrap here",
     )
 }

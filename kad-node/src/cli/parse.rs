@@ -22,7 +22,7 @@ pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     })
 }
 
-/// A duration of at least one second, the resolution of lifetimes.
+/// A duration of at least one second, the resolution of TTLs.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let duration = humantime::parse_duration(text)
         .map_err(|_| "expected a duration such as 90s, 10m, 24h or 7d")?;

@@ -11,17 +11,17 @@ use crate::cli::format::{Columns, time_left};
 use crate::cli::output::{CommandResult, Output, warn};
 use crate::cli::parse::{parse_short, parse_topic};
 use crate::cli::session::Session;
-use crate::cli::signed::{self, LifetimeArgs, SignerArgs};
+use crate::cli::signed::{self, SignerArgs, TtlArgs};
 use crate::cli::untrusted::Untrusted;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   kad-node provide my-service --payload http://192.0.2.7:8080
-  kad-node provide my-service --ttl 30s --renew
+  kad-node provide my-service --ttl 30s --republish
   kad-node provide my-service --withdraw
 
-A node has one announcement for each topic, and renews it until it is withdrawn. By default, a topic outlasts its node \
+A node has one announcement for each topic, and republishes it until it is withdrawn. By default, a topic outlasts its node \
 by at most 10 minutes, and a key by 24 hours.")]
 pub(crate) struct ProvideArgs {
     /// Any text as a topic, or the key of a file
@@ -31,10 +31,10 @@ pub(crate) struct ProvideArgs {
     #[arg(long, value_name = "TEXT", value_parser = |text: &str| parse_short(text, MAX_PROVIDER_PAYLOAD))]
     payload: Option<String>,
     /// Withdraw the announcement
-    #[arg(long, conflicts_with_all = ["payload", "ttl", "renew", "min_copies"])]
+    #[arg(long, conflicts_with_all = ["payload", "ttl", "republish", "min_replicas"])]
     withdraw: bool,
     #[command(flatten)]
-    lifetime: LifetimeArgs,
+    ttl: TtlArgs,
     #[command(flatten)]
     signer: SignerArgs,
 }
@@ -77,7 +77,7 @@ pub(crate) async fn provide(args: ProvideArgs) -> CommandResult {
         |client| {
             client
                 .put(url)
-                .query(&args.lifetime.query())
+                .query(&args.ttl.query())
                 .body(args.payload.unwrap_or_default())
         },
         |written| signed::describe(written, "kad-node provide --withdraw"),

@@ -13,21 +13,21 @@ use crate::cli::input::ValueArg;
 use crate::cli::location::Target;
 use crate::cli::output::{CommandResult, warn};
 use crate::cli::session::Session;
-use crate::cli::signed::{self, LifetimeArgs, SignerArgs};
+use crate::cli::signed::{self, SignerArgs, TtlArgs};
 use crate::cli::versions::{self, WatchArgs};
 use crate::files::Name;
 use crate::members::NameOrId;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Write a new version of a record, which the running node renews
+    /// Write a new version of a record, which the running node republishes
     #[command(after_help = "\
 Examples:
   kad-node record put state idle --expected 0
   kad-node record put profile - < profile.json")]
     Put {
         #[command(flatten)]
-        lifetime: LifetimeArgs,
+        ttl: TtlArgs,
         #[command(flatten)]
         record: WriteArgs,
         #[command(flatten)]
@@ -107,11 +107,7 @@ impl<T: Display> Display for WithOwner<T> {
 
 pub(crate) async fn execute(command: Command) -> CommandResult {
     match command {
-        Command::Put {
-            lifetime,
-            record,
-            value,
-        } => record.put(value, &lifetime).await,
+        Command::Put { ttl, record, value } => record.put(value, &ttl).await,
         Command::Get(record) => record.with_url(get).await,
         Command::Watch { watch, record } => {
             record
@@ -123,7 +119,7 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
 }
 
 impl WriteArgs {
-    async fn put(&self, value: ValueArg, lifetime: &LifetimeArgs) -> CommandResult {
+    async fn put(&self, value: ValueArg, ttl: &TtlArgs) -> CommandResult {
         let session = self.signer.open().await?;
         let writing = async {
             let value = value.read().await?;
@@ -132,7 +128,7 @@ impl WriteArgs {
                 |client| {
                     client
                         .put(self.url())
-                        .query(&lifetime.query())
+                        .query(&ttl.query())
                         .header(IF_MATCH, self.etag())
                         .body(value)
                 },

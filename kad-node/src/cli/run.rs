@@ -76,7 +76,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         tracing::warn!(%error, "the limit on open files could not be raised");
     }
 
-    // The listeners come first: a port in use is reported at once, and commands wait while the
+    // The listeners come first: a port in use is reported immediately, and commands wait while the
     // store opens.
     let data = start.data.as_ref();
     let starting = systemd::StartGuard::new();
@@ -126,7 +126,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     }
     systemd::report_stopping();
     let has_left = stop == Stop::Left;
-    tracing::info!("stopping; a second signal ends the process at once");
+    tracing::info!("stopping; a second signal ends the process immediately");
     if has_left {
         // The socket stays open, because `leave` takes its end for the release of the directory.
         sleep(RESPONSE_DELAY).await;

@@ -44,7 +44,7 @@ const NETWORK_KEYS: [&str; 7] = [
     "network_kind",
     "parameters",
     "identity",
-    "copies",
+    "replication_factor",
     "parity",
     "bootstrap",
 ];
@@ -250,16 +250,21 @@ impl SavedSettings {
     ) -> Result<(), Failure> {
         let saved = self.keys.settings();
         check_command(&saved, settings, &format!("the node in {data}"))?;
-        let copies = saved.core().chunk_replicas;
-        if settings.copies.is_some_and(|given| given != copies) {
-            return Err(
-                Failure::usage(format!("the node in {data} runs with --copies {copies}"))
-                    .with_hint("leave out --copies, or give it to 'kad-node run' on all nodes"),
-            );
+        let replication_factor = saved.core().chunk_replicas;
+        if settings
+            .replication_factor
+            .is_some_and(|given| given != replication_factor)
+        {
+            return Err(Failure::usage(format!(
+                "the node in {data} runs with --replication-factor {replication_factor}"
+            ))
+            .with_hint(
+                "leave out --replication-factor, or give it to 'kad-node run' on all nodes",
+            ));
         }
         settings.network = saved.network;
         settings.parameters = saved.parameters;
-        settings.copies = Some(copies);
+        settings.replication_factor = Some(replication_factor);
         settings.parity = settings.parity.or(saved.parity);
         settings.network_kind = Some(self.state.network_kind);
         settings.allow_private_addresses |= saved.allow_private_addresses;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::api::types::{
-    AddServiceQuery, ChangedService, Lifetime, Naming, Service, ServiceState, Services,
+    AddServiceQuery, ChangedService, Naming, Service, ServiceState, Services, Ttl,
 };
 use crate::cli::arguments::NodeArgs;
 use crate::cli::format::Columns;
@@ -110,7 +110,7 @@ async fn add(args: AddArgs) -> CommandResult {
         allow: allow_list(&args.allow),
         shared: Some(args.shared),
         max_connections: args.max_connections,
-        half_close_timeout: args.half_close_timeout.map(Lifetime),
+        half_close_timeout: args.half_close_timeout.map(Ttl),
     };
     let client = running_node(&args.node)?;
     let added: ChangedService = client

@@ -68,7 +68,7 @@ pub(crate) async fn join_settings(args: &JoinArgs) -> Result<Settings, Failure> 
 
 /// Runs `work` with a node that has tunnels. A key file or a listening address needs a temporary
 /// node. `work` handles signals, so that a temporary node still shuts down, which notifies its peer
-/// at once.
+/// immediately.
 pub(crate) async fn with_peer_node(
     args: &PeerArgs,
     role: Role<'_>,
@@ -186,7 +186,7 @@ impl Session {
             None => Err(Failure::usage(
                 "this write must be signed, and a temporary node has no lasting key",
             )
-            .with_hint("use a running node ('kad-node run'), which signs and renews it")
+            .with_hint("use a running node ('kad-node run'), which signs and republishes it")
             .with_hint("or give --sign-with FILE, with a key file from 'kad-node admin key new'")),
         }
     }

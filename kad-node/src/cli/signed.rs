@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::UnixTime;
-use crate::api::types::{Lifetime, WriteQuery, Written};
-use crate::cli::arguments::{CopiesArgs, JoinArgs};
+use crate::api::types::{Ttl, WriteQuery, Written};
+use crate::cli::arguments::{JoinArgs, ReplicasArgs};
 use crate::cli::client::{Client, Request};
 use crate::cli::failure::Failure;
 use crate::cli::format::{self, Columns, time_left, until};
@@ -15,8 +15,8 @@ use crate::cli::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SignerArgs {
-    /// Sign with this key file from 'kad-node admin key new'; nothing is renewed then [default: the key
-    /// of the running node]
+    /// Sign with this key file from 'kad-node admin key new'; nothing is republished then [default:
+    /// the key of the running node]
     #[arg(long, value_name = "FILE")]
     sign_with: Option<PathBuf>,
     #[command(flatten)]
@@ -24,16 +24,16 @@ pub(crate) struct SignerArgs {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct LifetimeArgs {
-    /// Let it expire after a time such as 90s, 10m, 24h or 7d [default: renewed, or 24h with
+pub(crate) struct TtlArgs {
+    /// Let it expire after a time such as 90s, 10m, 24h or 7d [default: republished, or 24h with
     /// --sign-with]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
-    /// Renew it despite --ttl, which then is the longest time for which it outlasts the node
+    /// Republish it despite --ttl, which then is the longest time for which it outlasts the node
     #[arg(long, conflicts_with = "sign_with")]
-    renew: bool,
+    republish: bool,
     #[command(flatten)]
-    copies: CopiesArgs,
+    replicas: ReplicasArgs,
 }
 
 impl SignerArgs {
@@ -42,17 +42,17 @@ impl SignerArgs {
     }
 }
 
-impl LifetimeArgs {
+impl TtlArgs {
     pub(crate) fn query(&self) -> WriteQuery {
         WriteQuery {
-            ttl: self.ttl.map(Lifetime),
-            renew: self.renew,
-            min_copies: self.copies.min_copies,
+            ttl: self.ttl.map(Ttl),
+            republish: self.republish,
+            min_replicas: self.replicas.min_replicas,
         }
     }
 }
 
-/// Sends a write, and warns if copies are missing.
+/// Sends a write, and warns if replicas are missing.
 pub(crate) async fn write(
     session: Session,
     request: impl FnOnce(&Client) -> Request<'_>,
@@ -61,7 +61,7 @@ pub(crate) async fn write(
     session
         .run(async |client| {
             let written: Written = request(client).json().await?;
-            if let Some(warning) = &written.copies.warning {
+            if let Some(warning) = &written.replicas.warning {
                 warn(warning);
             }
             Ok(Output::new(&written, describe(&written)))
@@ -69,7 +69,7 @@ pub(crate) async fn write(
         .await
 }
 
-/// Describes a record or an announcement. `removal` is the command that ends its renewal.
+/// Describes a record or an announcement. `removal` is the command that ends its republication.
 pub(crate) fn describe(written: &Written, removal: &str) -> String {
     let mut text = Columns::new();
     match &written.name {
@@ -80,16 +80,16 @@ pub(crate) fn describe(written: &Written, removal: &str) -> String {
         None => text.field("provider", &written.owner),
     }
     text.field("key", &written.key);
-    describe_copies(&mut text, written, &format!("'{removal}'"));
+    describe_replicas(&mut text, written, &format!("'{removal}'"));
     text.to_string()
 }
 
-/// Adds the copies and the lifetime of a write. `end` is the event that ends its renewal.
-pub(crate) fn describe_copies(text: &mut Columns, written: &Written, end: &str) {
-    text.field("copies", format::copies(&written.copies));
-    if written.renewed {
+/// Adds the replicas and the TTL of a write. `end` is the event that ends its republication.
+pub(crate) fn describe_replicas(text: &mut Columns, written: &Written, end: &str) {
+    text.field("replicas", format::replicas(&written.replicas));
+    if written.republished {
         text.field(
-            "renewed",
+            "republished",
             format!(
                 "until {end}; it outlasts the node by at most {}",
                 time_left(written.expires)
@@ -97,13 +97,11 @@ pub(crate) fn describe_copies(text: &mut Columns, written: &Written, end: &str) 
         );
     } else {
         if written.expires.0 <= UnixTime::system() {
-            warn(
-                "the lifetime has ended while the write waited for its copies; give a longer --ttl",
-            );
+            warn("the TTL has ended while the write waited for its replicas; give a longer --ttl");
         }
         text.field(
             "expires",
-            format!("{}; it is not renewed", until(written.expires)),
+            format!("{}; it is not republished", until(written.expires)),
         );
     }
 }

@@ -37,7 +37,7 @@ Examples:
 
 Exit status:
   0  healthy: every pin can be read, and any one machine may now be lost
-  1  degraded: chunks lack copies or are left to fetch, a pin is incomplete or unreadable, or a machine does not answer
+  1  degraded: chunks lack replicas or are left to fetch, a pin is incomplete or unreadable, or a machine does not answer
   3  unhealthy: the node is not running, its store fails, or it cannot join its network")]
 pub(crate) struct Args {
     /// Wait until the node is running and healthy
@@ -115,7 +115,7 @@ fn describe(status: &Status) -> String {
         match health.health {
             HealthState::Healthy => "healthy",
             HealthState::Degraded if health.unreadable_pins > 0 => "degraded: unreadable files",
-            HealthState::Degraded if health.only_here > 0 => "degraded: one copy",
+            HealthState::Degraded if health.only_here > 0 => "degraded: one replica",
             HealthState::Degraded => "degraded",
             HealthState::Unhealthy => "unhealthy",
         },
@@ -130,15 +130,17 @@ fn describe(status: &Status) -> String {
         "network",
         match status.network_kind {
             _ if status.membership.is_some() => {
-                "own: only members are admitted, and may use all the space"
+                "cluster: only members are admitted, and may use all the space"
             }
             _ if status.standalone => {
-                "own: standalone, so only the commands of this machine use it"
+                "cluster: standalone, so only the commands of this machine use it"
             }
-            NetworkKind::Own => "own: peers are your own machines, and may use all the space",
+            NetworkKind::Cluster => {
+                "cluster: peers are a fixed set of machines, and may use all the space"
+            }
             NetworkKind::Private => "private: peers come and go, and may use all the space",
             NetworkKind::Open => {
-                "open: peers are strangers, and each subnet gets a share of the space"
+                "open: peers are strangers, and each subnet gets a quota of the space"
             }
         },
     );
@@ -172,7 +174,7 @@ fn describe(status: &Status) -> String {
             .map(|free| format!("{} free", DecimalBytes(free))),
     );
     text.field(
-        "copies",
+        "replicas",
         format!(
             "{} with too few, {} left to fetch",
             counted(health.under_replicated, "record"),
@@ -202,7 +204,7 @@ fn describe_storage(storage: &Storage) -> String {
     let [used, limit, pinned, waiting, on_disk] = [
         storage.storage_used_bytes,
         storage.storage_limit_bytes,
-        storage.storage_pinned_bytes,
+        storage.storage_leased_bytes,
         storage.storage_waiting_bytes,
         storage.storage_disk_bytes,
     ]

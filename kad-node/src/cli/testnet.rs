@@ -1,5 +1,5 @@
 //! `testnet`: a demo of Kademlia that checks itself. Nodes in one process join, store a value, look
-//! it up, lose a quarter of their number, read the value, and restore its copies.
+//! it up, lose a quarter of their number, read the value, and restore its replicas.
 
 mod content;
 mod keep;
@@ -39,7 +39,7 @@ Examples:
   kad-node testnet --file holiday.jpg --kill 0.5
 
 The nodes have the default settings, and use QUIC on loopback. Nothing stays on the disk when the command ends.
-Exit status 0: the data was read back unchanged after the nodes were killed, and its copies have returned.")]
+Exit status 0: the data was read back unchanged after the nodes were killed, and its replicas have returned.")]
 pub(crate) struct Args {
     /// Key to store, of 1 to 1024 bytes; it needs a VALUE [default: city, with the value Paris]
     #[arg(requires = "value")]
@@ -61,7 +61,7 @@ pub(crate) struct Args {
     keep: bool,
 }
 
-/// The result for `--json`. Copies are summed over all records of a file.
+/// The result for `--json`. Replicas are summed over all records of a file.
 #[derive(Serialize)]
 struct Report {
     network: String,
@@ -75,9 +75,9 @@ struct Report {
     bytes: usize,
     records: usize,
     hops: usize,
-    copies_stored: usize,
-    copies_after_kill: usize,
-    copies_after_repair: usize,
+    replicas_stored: usize,
+    replicas_after_kill: usize,
+    replicas_after_repair: usize,
 }
 
 fn share(text: &str) -> Result<f64, String> {
@@ -163,9 +163,9 @@ async fn demonstrate(
         bytes: content.bytes().len(),
         records: stored.records(),
         hops,
-        copies_stored: stored.copies(),
-        copies_after_kill: surviving.copies(),
-        copies_after_repair: repaired.copies(),
+        replicas_stored: stored.replicas(),
+        replicas_after_kill: surviving.replicas(),
+        replicas_after_repair: repaired.replicas(),
     };
     Ok((report, network))
 }
@@ -209,7 +209,7 @@ async fn kill(
 ) -> Result<(Holders, Holders), Failure> {
     let step = Step::begin("4. Nodes fail").await?;
     // Both results come from one count. New nodes are still running their first repair, and the
-    // copies that they fetch between two counts would hide the loss.
+    // replicas that they fetch between two counts would hide the loss.
     let stored = network.holders().await?;
     network.kill(victims);
     let surviving = stored.without(victims);
@@ -217,10 +217,10 @@ async fn kill(
         "No node was killed.".to_owned()
     } else {
         format!(
-            "Killed {} without warning, including the writer.\nCopies left: {} of {}.",
+            "Killed {} without warning, including the writer.\nReplicas left: {} of {}.",
             counted(victims.len() as u64, "node"),
-            surviving.copies(),
-            stored.copies()
+            surviving.replicas(),
+            stored.replicas()
         )
     };
     step.end(text).await?;
@@ -243,22 +243,22 @@ async fn repair(
     stored: &Holders,
     surviving: &Holders,
 ) -> Result<Holders, Failure> {
-    let step = Step::begin("6. The copies return").await?;
+    let step = Step::begin("6. The replicas return").await?;
     let repaired = network.repair().await?;
-    let mut text = if repaired.copies() == surviving.copies() {
-        "The remaining nodes have all copies that they should have.".to_owned()
+    let mut text = if repaired.replicas() == surviving.replicas() {
+        "The remaining nodes have all replicas that they should have.".to_owned()
     } else {
         format!(
             "Nodes ping their contacts and repair their records once an hour. The demo has started \
-             that now.\nCopies: {} before, {} after the repair. No further copy is needed.",
-            surviving.copies(),
-            repaired.copies()
+             that now.\nReplicas: {} before, {} after the repair. No further replica is needed.",
+            surviving.replicas(),
+            repaired.replicas()
         )
     };
     let lost = stored.records().saturating_sub(repaired.records());
     if lost > 0 {
         text += &format!(
-            "\n{} lost all copies. Readers compute such chunks from the file's parity.",
+            "\n{} lost all replicas. Readers compute such chunks from the file's parity.",
             counted(lost as u64, "chunk")
         );
     }

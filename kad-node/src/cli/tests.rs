@@ -1,4 +1,4 @@
-//! Tests of the command tree and of its flags.
+//! Tests of the CLI tree and of its flags.
 
 use clap::error::ErrorKind;
 
@@ -75,7 +75,7 @@ fn the_help_of_get_is_short() {
 
 #[test]
 fn only_commands_that_store_chunks_take_the_flags_for_chunks() {
-    assert_eq!(commands_with_flag("copies"), ["run", "file put"]);
+    assert_eq!(commands_with_flag("replicas"), ["run", "file put"]);
     assert_eq!(commands_with_flag("parity"), ["run", "file put"]);
 }
 

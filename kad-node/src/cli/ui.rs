@@ -1,4 +1,4 @@
-//! `ui`: makes the running node serve its web page, and opens the page in a browser.
+//! `ui`: makes the running node serve its dashboard, and opens it in a browser.
 
 use std::env;
 use std::os::unix::process::CommandExt as _;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::api::types::{Code, PageAddress, PageQuery};
+use crate::api::types::{Code, DashboardAddress, DashboardQuery};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::failure::Failure;
 use crate::cli::output::{CommandResult, Output, is_json, notice};
@@ -39,11 +39,11 @@ pub(crate) struct Args {
 pub(crate) async fn execute(args: Args) -> CommandResult {
     let client = running_node(&args.node)?;
     let request = client
-        .post("/v1/page")
-        .query(&PageQuery { port: args.port });
+        .post("/v1/dashboard")
+        .query(&DashboardQuery { port: args.port });
     let silent =
         |_| Failure::new(Code::Unavailable, "the node does not answer").with_hint("restart it");
-    let page: PageAddress = timeout(ANSWER_TIMEOUT, request.json())
+    let page: DashboardAddress = timeout(ANSWER_TIMEOUT, request.json())
         .await
         .map_err(silent)??;
     Output::new(&page, page.url.clone()).print().await?;

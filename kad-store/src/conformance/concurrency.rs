@@ -21,7 +21,7 @@ pub(super) fn whole_values(backend: &Tested) {
         check(
             found == [some(&value(number))],
             true,
-            "a commit can be read at once",
+            "a commit can be read immediately",
         );
     };
     commit(0);

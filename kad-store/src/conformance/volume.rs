@@ -52,7 +52,7 @@ pub(super) fn many_changes(backend: &Tested) {
         .into_iter()
         .flatten()
         .count();
-    check(left, 0, "many keys are removed at once");
+    check(left, 0, "many keys are removed at a time");
 }
 
 pub(super) fn many_bytes(backend: &Tested) {

@@ -26,9 +26,9 @@ const PACK_BYTES: u64 = 64 << 20;
 /// A pack with less garbage than this is not worth a compaction.
 const MIN_GARBAGE_BYTES: u64 = 1 << 20;
 
-/// The holes that a removal punches at once. A hole takes from 0.05 to 2 ms, during which no record
-/// is written. The other holes wait for [`Packs::punch`], and are never punched if their whole pack
-/// becomes empty meanwhile.
+/// The holes that a removal punches at a time. A hole takes from 0.05 to 2 ms, during which no
+/// record is written. The other holes wait for [`Packs::punch`], and are never punched if their
+/// whole pack becomes empty meanwhile.
 const IMMEDIATE_HOLES: usize = 64;
 
 /// The error number of a sector that cannot be read, on all Unix systems.

@@ -234,7 +234,7 @@ fn allocated_records(path: &Path) -> u64 {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: holes in files")]
-fn removed_bodies_return_their_space_at_once() {
+fn removed_bodies_return_their_space_immediately() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records");
     let mut store = filled(

@@ -1,6 +1,6 @@
 //! Decides whether a store has space for a record. An admitted record stays until it expires.
 
-use kad_core::limits::{Shares, Source};
+use kad_core::limits::{Quotas, Source};
 use kad_core::record::{MAX_RECORD, ReplicaClass, Slot};
 use kad_core::{Kind, Subkey, Verdict};
 
@@ -12,14 +12,14 @@ use crate::{Entry, MIN_COUNTED_BYTES, Scan, StoreError};
 pub(super) enum Full {
     Store,
     Disk,
-    Share,
+    Quota,
     Key,
 }
 
 impl Full {
     pub(super) const fn verdict(self) -> Verdict {
         match self {
-            Self::Store | Self::Disk | Self::Share => Verdict::Full,
+            Self::Store | Self::Disk | Self::Quota => Verdict::Full,
             Self::Key => Verdict::KeyFull,
         }
     }
@@ -30,18 +30,18 @@ impl Full {
 pub(super) type Obsolete = Vec<(Slot, Entry)>;
 
 impl Store {
-    /// Bytes of new data that the store would admit from an address group now. [`Source::UNKNOWN`]
+    /// Bytes of new data that the store would admit from a subnet now. [`Source::UNKNOWN`]
     /// is this node.
     #[must_use]
     pub fn space(&self, source: Source) -> u64 {
-        let shares = self.totals.shares();
+        let quotas = self.totals.quotas();
         let capacity = self.limits.max_bytes - self.limits.reserve();
         let source = self.share_of(source);
-        let first_record = (MAX_RECORD as u64).min(capacity.saturating_sub(shares.total()));
-        let available = if shares.admits(source, first_record, capacity) {
-            shares.available(source, capacity).max(first_record)
+        let first_record = (MAX_RECORD as u64).min(capacity.saturating_sub(quotas.total()));
+        let available = if quotas.admits(source, first_record, capacity) {
+            quotas.available(source, capacity).max(first_record)
         } else {
-            shares.available(source, capacity)
+            quotas.available(source, capacity)
         };
         let space = available.min(self.disk.data);
         if space < MIN_COUNTED_BYTES { 0 } else { space }
@@ -79,7 +79,7 @@ impl Store {
             Some(before) if growth == 0 => {
                 let source = self.share_of(new.source);
                 let bytes = new.counted_bytes();
-                let is_admitted = self.totals.shares().admits_renewal(
+                let is_admitted = self.totals.quotas().admits_republication(
                     source,
                     before.source,
                     bytes,
@@ -88,14 +88,14 @@ impl Store {
                 if is_admitted {
                     Ok(())
                 } else {
-                    Err(Full::Share)
+                    Err(Full::Quota)
                 }
             }
             _ => self.admit_growth(slot.kind, new.source, new.counted_bytes(), growth),
         };
         self.totals.replace(None, before);
         match admitted {
-            Ok(()) if slot.subkey != Subkey::NONE && new.own.is_none() => {
+            Ok(()) if slot.subkey != Subkey::NONE && new.lease_ttl.is_none() => {
                 self.admit_subkey(slot, old, new)
             }
             admitted => Ok(admitted.map(|()| Vec::new())),
@@ -111,7 +111,7 @@ impl Store {
         bytes: u64,
         growth: u64,
     ) -> Result<(), Full> {
-        let shares = self.totals.shares();
+        let quotas = self.totals.quotas();
         let source = self.share_of(source);
         let (capacity, disk) = if kind != Kind::Immutable && bytes == MIN_COUNTED_BYTES {
             (self.limits.max_bytes, self.disk.small_signed)
@@ -121,18 +121,18 @@ impl Store {
                 self.disk.data,
             )
         };
-        if !shares.admits(Source::UNKNOWN, bytes, capacity) {
+        if !quotas.admits(Source::UNKNOWN, bytes, capacity) {
             Err(Full::Store)
         } else if growth > disk {
             Err(Full::Disk)
-        } else if !shares.admits(source, bytes, capacity) {
-            Err(Full::Share)
+        } else if !quotas.admits(source, bytes, capacity) {
+            Err(Full::Quota)
         } else {
             Ok(())
         }
     }
 
-    /// Address groups share the subkeys of a key like the bytes of the store. Withdrawals do not
+    /// Subnets share the subkeys of a key like the bytes of the store. Withdrawals do not
     /// count against an announcement: at a full key, the withdrawal that expires first is deleted
     /// for it.
     fn admit_subkey(
@@ -143,16 +143,16 @@ impl Store {
     ) -> Result<Result<Obsolete, Full>, StoreError> {
         let source = self.share_of(new.source);
         let max = self.limits.max_subkeys;
-        let renewed = old.filter(|old| old.is_tombstone == new.is_tombstone);
-        if renewed.is_some() && source.is_unknown() {
+        let extended = old.filter(|old| old.is_tombstone == new.is_tombstone);
+        if extended.is_some() && source.is_unknown() {
             return Ok(Ok(Vec::new()));
         }
-        let mut shares = Shares::default();
+        let mut quotas = Quotas::default();
         let mut others = Vec::new();
         let mut expired = Vec::new();
         for item in self.entries(Scan::slots_of(slot.key, slot.kind, None, max as usize)) {
             match item? {
-                (other, Some(entry)) if other != *slot && entry.own.is_none() => {
+                (other, Some(entry)) if other != *slot && entry.lease_ttl.is_none() => {
                     if entry.has_expired(self.totals.now()) {
                         expired.push((other, entry));
                     } else {
@@ -166,11 +166,11 @@ impl Store {
             .iter()
             .filter(|(_, entry)| new.is_tombstone || !entry.is_tombstone)
         {
-            shares.add(entry.source, 1);
+            quotas.add(entry.source, 1);
         }
-        let is_admitted = match renewed {
-            Some(old) => shares.admits_renewal(source, old.source, 1, max.into()),
-            None => shares.admits(source, 1, max.into()),
+        let is_admitted = match extended {
+            Some(old) => quotas.admits_republication(source, old.source, 1, max.into()),
+            None => quotas.admits(source, 1, max.into()),
         };
         if !is_admitted {
             return Ok(Err(Full::Key));
@@ -188,9 +188,9 @@ impl Store {
         Ok(Ok(obsolete))
     }
 
-    /// The group whose share applies to a sender.
+    /// The subnet whose quota applies to a sender.
     const fn share_of(&self, source: Source) -> Source {
-        if self.limits.has_shares {
+        if self.limits.has_quotas {
             source
         } else {
             Source::UNKNOWN

@@ -1,4 +1,4 @@
-//! The end of a pin, and updates of the rows that are not records.
+//! The end of a lease, and updates of the rows that are not records.
 
 use kad_core::UnixTime;
 use kad_core::record::Slot;
@@ -45,40 +45,41 @@ impl Store {
         self.meta_updates
     }
 
-    /// Whether this node has pinned the record in a slot, with the changes since the last flush. A
-    /// pinned tombstone does not count.
+    /// Whether this node has leased the record in a slot, with the changes since the last flush. A
+    /// leased tombstone does not count.
     ///
     /// # Errors
     /// Errors of the backend.
-    pub fn is_pinned(&mut self, slot: &Slot) -> Result<bool, StoreError> {
-        Ok(self.entry_of(slot)?.is_some_and(|entry| entry.is_pinned()))
+    pub fn is_leased(&mut self, slot: &Slot) -> Result<bool, StoreError> {
+        Ok(self.entry_of(slot)?.is_some_and(|entry| entry.is_leased()))
     }
 
-    /// Ends the pin of a record.
+    /// Ends the lease of a record.
     ///
     /// The record stays until its expiry if `keep` is set, or if it
-    /// [was also stored without a pin](Entry::is_held). Otherwise it is removed, or expires at once
-    /// if it is [protected](Self::protect). A record that is not pinned does not change.
+    /// [was also stored without a lease](Entry::is_held). Otherwise it is removed, or expires
+    /// immediately if it is [protected](Self::protect). A record that is not leased does not
+    /// change.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
-    pub fn unpin(&mut self, slot: &Slot, keep: bool) -> Result<(), StoreError> {
-        let Some(old) = self.entry_of(slot)?.filter(|old| old.own.is_some()) else {
+    pub fn stop_republishing(&mut self, slot: &Slot, keep: bool) -> Result<(), StoreError> {
+        let Some(old) = self.entry_of(slot)?.filter(|old| old.lease_ttl.is_some()) else {
             return Ok(());
         };
         self.check_batch([slot], 0)?;
-        let unpinned = Entry {
-            own: None,
+        let unleased = Entry {
+            lease_ttl: None,
             due: UnixTime::default(),
             is_held: keep || old.is_held,
             ..old
         };
-        let new = if unpinned.is_held {
-            Some(unpinned)
+        let new = if unleased.is_held {
+            Some(unleased)
         } else if old.is_protected {
             Some(Entry {
                 expiry: old.expiry.min(self.totals.now()),
-                ..unpinned
+                ..unleased
             })
         } else {
             None
@@ -87,7 +88,7 @@ impl Store {
         Ok(())
     }
 
-    /// Records that a write without a pin was acknowledged, because the store had the record
+    /// Records that a write without a lease was acknowledged, because the store had the record
     /// already.
     pub(super) fn hold(&mut self, slot: Slot) -> Result<(), StoreError> {
         if let Some(old) = self

@@ -21,7 +21,7 @@ pub struct Prefetch {
 
 impl Prefetch {
     /// For [`Store::put`] of these records, which reads the stored records to replace damaged
-    /// copies.
+    /// replicas.
     #[must_use]
     pub fn for_puts(puts: &[StoreEntry], origin: Origin) -> Self {
         let slots = puts
@@ -40,8 +40,8 @@ impl Prefetch {
         }
     }
 
-    /// For [`Store::renew`], [`Store::reschedule`] and [`Store::unpin`] of these immutable values,
-    /// which read no body.
+    /// For [`Store::extend_ttl`], [`Store::reschedule`] and [`Store::stop_republishing`] of these
+    /// immutable values, which read no body.
     #[must_use]
     pub fn for_values(keys: impl IntoIterator<Item = Key>) -> Self {
         let entries = keys

@@ -24,7 +24,7 @@ impl Store {
     }
 
     /// Keeps an immutable value until [`end_retention`](Self::end_retention), whatever its expiry.
-    /// Unlike a pinned value, it is never due to be republished. Returns whether the store has the
+    /// Unlike a leased value, it is never due to be republished. Returns whether the store has the
     /// value. An expired value whose bytes are not deleted yet returns, even if the store is full.
     ///
     /// # Errors
@@ -54,7 +54,7 @@ impl Store {
 
     /// Sets whether the bytes of an immutable value outlast its expiry. An expired value is absent
     /// for readers and peers in any case, but a protected value can still be
-    /// [retained](Self::retain) or [extended](Self::extend). Pinning or retaining a value ends its
+    /// [retained](Self::retain) or [extended](Self::extend). Leasing or retaining a value ends its
     /// protection.
     ///
     /// # Errors
@@ -68,8 +68,8 @@ impl Store {
     }
 
     /// Leaves an immutable value that expires by `latest` out of fingerprints and lists, unless it is
-    /// pinned or retained. So repair does not spread it, although readers get it until its expiry. The next
-    /// put, renewal or retention lists it again.
+    /// leased or retained. So repair does not spread it, although readers get it until its expiry.
+    /// The next put, republication or retention lists it again.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -94,7 +94,7 @@ impl Store {
         self.update_value(key, extend).map(drop)
     }
 
-    /// Removes an immutable value that expires by `latest`, unless it is pinned, retained or
+    /// Removes an immutable value that expires by `latest`, unless it is leased, retained or
     /// protected.
     ///
     /// # Errors

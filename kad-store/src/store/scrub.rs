@@ -56,7 +56,7 @@ pub(super) struct Scrub {
     /// When the next record is due, unless the store no longer has `paused_bytes`.
     due: Duration,
     paused_bytes: u64,
-    /// Records whose bodies the backend has missed. They are checked at once.
+    /// Records whose bodies the backend has missed. They are checked immediately.
     lost: Vec<Slot>,
 }
 

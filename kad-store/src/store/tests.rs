@@ -62,7 +62,7 @@ fn a_batch_of_too_many_slots_asks_for_a_flush() {
     }
     store.flush().unwrap();
     assert_eq!(store.usage().records, MAX_BATCH_SLOTS as u64);
-    // More than a batch can remove at once ends in two flushes.
+    // More than a batch can remove at a time ends in two flushes.
     let end = NOW + Duration::from_secs(60);
     assert_eq!(store.expire(end, usize::MAX).unwrap(), MAX_BATCH_SLOTS);
     store.flush().unwrap();
@@ -93,7 +93,7 @@ fn unchanged_records_are_not_written() {
     store.flush().unwrap();
     assert_eq!(store.put(put(&record)).unwrap(), Verdict::Unchanged);
     assert!(store.to_commit().is_empty());
-    let own = Put::pinned(&record, NOW);
+    let own = Put::leased(&record, NOW);
     store.put(own).unwrap();
     let tables: Vec<Table> = store
         .to_commit()
@@ -108,12 +108,14 @@ fn unchanged_records_are_not_written() {
 }
 
 #[test]
-fn a_value_that_is_renewed_before_its_first_flush_is_written() {
+fn a_value_whose_ttl_is_extended_before_its_first_flush_is_written() {
     let mut store = Store::in_memory(Limits::default());
     let record = record(1, 5000);
     let later = NOW + Duration::from_secs(600);
     store.put(put(&record)).unwrap();
-    store.renew(record.key(), later, Source::UNKNOWN).unwrap();
+    store
+        .extend_ttl(record.key(), later, Source::UNKNOWN)
+        .unwrap();
     store.flush().unwrap();
     let stored = store.reader().get(&record.slot()).unwrap().unwrap();
     assert_eq!(stored.raw, record.as_raw().with_expiry(later));

@@ -1,8 +1,8 @@
-//! Counts the unexpired records of a store, and the stored bytes of each address group.
+//! Counts the unexpired records of a store, and the stored bytes of each subnet.
 
 use std::collections::BTreeMap;
 
-use kad_core::limits::Shares;
+use kad_core::limits::Quotas;
 use kad_core::record::ReplicaClass;
 use kad_core::{Duration, UnixTime};
 
@@ -16,9 +16,9 @@ pub(super) struct Totals {
     usage: Usage,
     /// The records that expire or have expired.
     by_expiry: BTreeMap<UnixTime, Usage>,
-    /// The counted bytes of all records. An expired record stays in the share of its address group,
-    /// or one group could fill the store with records that wait for their deletion.
-    shares: Shares,
+    /// The counted bytes of all records. An expired record stays in the quota of its subnet,
+    /// or one subnet could fill the store with records that wait for their deletion.
+    quotas: Quotas,
 }
 
 /// Whether an amount is added or subtracted.
@@ -41,7 +41,7 @@ impl Sign {
         self.apply(&mut sum.records, amount.records);
         self.apply(&mut sum.bytes, amount.bytes);
         self.apply(&mut sum.counted_bytes, amount.counted_bytes);
-        self.apply(&mut sum.pinned_bytes, amount.pinned_bytes);
+        self.apply(&mut sum.leased_bytes, amount.leased_bytes);
         self.apply(&mut sum.unlisted_bytes, amount.unlisted_bytes);
     }
 }
@@ -94,9 +94,9 @@ impl Totals {
         self.usage
     }
 
-    /// The counted bytes of each address group.
-    pub(super) const fn shares(&self) -> &Shares {
-        &self.shares
+    /// The counted bytes of each subnet.
+    pub(super) const fn quotas(&self) -> &Quotas {
+        &self.quotas
     }
 
     fn change(&mut self, sign: Sign, entry: &Entry) {
@@ -104,7 +104,7 @@ impl Totals {
             records: (entry.replicas != ReplicaClass::Shared).into(),
             bytes: entry.length,
             counted_bytes: entry.counted_bytes(),
-            pinned_bytes: if entry.own.is_some() || entry.is_retained {
+            leased_bytes: if entry.lease_ttl.is_some() || entry.is_retained {
                 entry.counted_bytes()
             } else {
                 0
@@ -112,8 +112,8 @@ impl Totals {
             unlisted_bytes: u64::from(entry.is_unlisted) * entry.counted_bytes(),
         };
         match sign {
-            Sign::Plus => self.shares.add(entry.source, amount.counted_bytes),
-            Sign::Minus => self.shares.subtract(entry.source, amount.counted_bytes),
+            Sign::Plus => self.quotas.add(entry.source, amount.counted_bytes),
+            Sign::Minus => self.quotas.subtract(entry.source, amount.counted_bytes),
         }
         if !entry.has_expired(self.now) {
             sign.apply_to_usage(&mut self.usage, amount);

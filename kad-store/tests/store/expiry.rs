@@ -41,15 +41,15 @@ impl View<'_> {
         .expect("read failed")
     }
 
-    fn listed(&self, pinned_only: bool) -> Vec<u128> {
+    fn listed(&self, leased_only: bool) -> Vec<u128> {
         let segment = Prefix::ALL.into();
         let StoreReply::Listed(listed) = self.read(&StoreOp::List {
             segment,
-            pinned_only,
+            leased_only,
         }) else {
             panic!("another reply");
         };
-        if !pinned_only {
+        if !leased_only {
             let expected = Fingerprint::of(listed.iter().map(|held| (held.key(), held.mark())));
             same(
                 &self.store.0.reader().fingerprint(segment).ok(),
@@ -77,7 +77,7 @@ impl View<'_> {
         let query = FindValue {
             key: record.key(),
             kind: record.kind(),
-            min_seq: 0,
+            min_version: 0,
             after: None,
             want: Want::Record,
         };
@@ -110,8 +110,8 @@ impl View<'_> {
 
 pub(super) fn versions(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    store.keep(&samples.mutable_until(b"a", 2, Some(b"brief"), at(5)));
-    let first = samples.mutable(b"a", 1, Some(b"again"));
+    store.keep(&samples.signed_until(b"a", 2, Some(b"brief"), at(5)));
+    let first = samples.signed(b"a", 1, Some(b"again"));
     let put = Put {
         expected: Some(0),
         ..Put::sent_by(&first, Source::new(1))
@@ -165,14 +165,16 @@ pub(super) fn absent(samples: &Samples, open: Open<'_>) {
             "all decisions agree on what has expired",
         );
     }
-    let renew = |store: &mut Tested| {
-        let verdict = store.0.renew(value.key(), END + DAY * 2, Source::new(1));
+    let extend_ttl = |store: &mut Tested| {
+        let verdict = store
+            .0
+            .extend_ttl(value.key(), END + DAY * 2, Source::new(1));
         verdict.ok()
     };
     same(
-        &renew(&mut store),
+        &extend_ttl(&mut store),
         &Some(Verdict::Full),
-        "an expired value is not renewed, and takes space",
+        "an expired value is not republished, and takes space",
     );
     same(
         &store.expire(END, 9),
@@ -180,7 +182,7 @@ pub(super) fn absent(samples: &Samples, open: Open<'_>) {
         "the bytes wait for their deletion",
     );
     same(
-        &renew(&mut store),
+        &extend_ttl(&mut store),
         &Some(Verdict::Wanted),
         "the deletion frees the space",
     );
@@ -218,25 +220,25 @@ pub(super) fn expiring(samples: &Samples, open: Open<'_>) {
         "a FETCH ignores the expiring bit",
     );
     same(
-        &store.0.renew(value.key(), END, Source::new(1)).ok(),
+        &store.0.extend_ttl(value.key(), END, Source::new(1)).ok(),
         &Some(Verdict::Stored),
-        "a value is renewed by its key",
+        "a value is republished by its key",
     );
     same(
         &store.flushed(&value).source,
         &Source::new(1),
-        "a renewal counts for the group that renews",
+        "a republication counts for the subnet that republishes",
     );
     same(
         &view(&store, samples, at(1)).listed(false),
         &vec![lasting],
-        "a renewed value is lasting",
+        "a republished value is lasting",
     );
     rule(
         view(&store, samples, at(1)).listed(true).is_empty(),
-        "the value is not pinned",
+        "the value is not leased",
     );
-    store.put_with(Put::pinned(&value, NOW));
+    store.put_with(Put::leased(&value, NOW));
     store.flush();
     for now in [END + DAY, NOW - DAY * 30] {
         same(
@@ -247,23 +249,23 @@ pub(super) fn expiring(samples: &Samples, open: Open<'_>) {
     }
 }
 
-pub(super) fn pinned(samples: &Samples, open: Open<'_>) {
+pub(super) fn leased(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let record = samples.mutable_until(b"a", 2, Some(b"pinned"), END);
+    let record = samples.signed_until(b"a", 2, Some(b"pinned"), END);
     let now = END + DAY;
-    store.put_with(Put::pinned(&record, at(1)));
+    store.put_with(Put::leased(&record, at(1)));
     store.flush();
     store.0.set_time(now);
     same(
         &store.expire(now, 9),
         &0,
-        "a pinned signed record is not deleted",
+        "a leased signed record is not deleted",
     );
     let stranger = view(&store, samples, now);
     same(
         &stranger.due_expiries(),
         &vec![END],
-        "an expired pin of another key is due as it is",
+        "an expired lease of another key is due as it is",
     );
     rule(
         stranger.served_expiry(&record).is_none() && stranger.listed(false).is_empty(),
@@ -277,19 +279,19 @@ pub(super) fn pinned(samples: &Samples, open: Open<'_>) {
     same(
         &owner.due_expiries(),
         &vec![now + DAY],
-        "the owner signs an expired pin again",
+        "the owner signs an expired lease again",
     );
     same(
         &owner.served_expiry(&record),
         &Some(now + DAY),
-        "the owner serves it at once",
+        "the owner serves it immediately",
     );
-    let older = samples.mutable(b"a", 1, Some(b"older"));
+    let older = samples.signed(b"a", 1, Some(b"older"));
     let replayed = store.put_with(Put::sent_by(&older, Source::new(1)));
     same(
         &replayed,
         &Verdict::Stale { current: 2 },
-        "a peer cannot roll an expired pin back",
+        "a peer cannot roll an expired lease back",
     );
     store.keep(&older);
 }
@@ -318,9 +320,9 @@ pub(super) fn protected(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let value = samples.immutable(b"value", END);
     let key = value.key();
-    store.put_with(Put::pinned(&value, NOW));
+    store.put_with(Put::leased(&value, NOW));
     store.0.protect(key, true).unwrap();
-    store.0.unpin(&value.slot(), false).unwrap();
+    store.0.stop_republishing(&value.slot(), false).unwrap();
     store.flush();
     drop(store);
     let mut store = Tested(open(unlimited()));
@@ -329,7 +331,7 @@ pub(super) fn protected(samples: &Samples, open: Open<'_>) {
     let seen = view(&store, samples, NOW);
     rule(
         seen.served_expiry(&value).is_none() && seen.listed(false).is_empty(),
-        "the value has ended with its pin",
+        "the value has ended with its lease",
     );
     store.0.extend(key, END).unwrap();
     store.flush();

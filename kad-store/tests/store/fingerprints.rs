@@ -79,7 +79,7 @@ pub(super) fn summaries(samples: &Samples, open: Open<'_>) {
     agree(&store);
     store.flush();
     agree(&store);
-    // Another version, a longer lifetime, an expiry, and a removal.
+    // Another version, a longer TTL, an expiry, and a removal.
     store.keep(&samples.provider(5, key(3), 1, None));
     store.keep(&samples.provider(6, key(3), 1, Some(b"moved")));
     let _ = store.put(&samples.immutable(&7u64.to_be_bytes(), at(200_000)));

@@ -7,9 +7,9 @@ use super::{Open, Put, Scan, Tested, Usage, rule, same, scan_pages, unlimited};
 
 pub(super) fn visibility(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let version = |seq| samples.mutable(b"seen", seq, Some(b"value"));
-    let first = version(1);
-    let second = version(2);
+    let record_at = |version| samples.signed(b"seen", version, Some(b"value"));
+    let first = record_at(1);
+    let second = record_at(2);
     let slot = first.slot();
     let reader = store.0.reader();
     let clone = reader.clone();
@@ -22,7 +22,7 @@ pub(super) fn visibility(samples: &Samples, open: Open<'_>) {
             &both[0].as_ref(),
             "get and scan see the same",
         );
-        both[0].as_ref().map(|stored| stored.raw.seq())
+        both[0].as_ref().map(|stored| stored.raw.version())
     };
     store.flush();
     store.keep(&first);
@@ -77,8 +77,8 @@ pub(super) fn usage(samples: &Samples, open: Open<'_>) {
         &Usage::default(),
         "an empty store holds nothing",
     );
-    let small = samples.mutable(b"counted", 1, Some(&[0; 10]));
-    let large = samples.mutable(b"counted", 2, Some(&[0; 1000]));
+    let small = samples.signed(b"counted", 1, Some(&[0; 10]));
+    let large = samples.signed(b"counted", 2, Some(&[0; 1000]));
     let other = samples.provider(1, key(1), 0, Some(b"here"));
     let of = |records: &[&kad_core::Record]| Usage {
         unlisted_bytes: 0,
@@ -88,7 +88,7 @@ pub(super) fn usage(samples: &Samples, open: Open<'_>) {
             .map(|record| record.as_bytes().len() as u64)
             .sum(),
         counted_bytes: 2048 * records.len() as u64,
-        pinned_bytes: 0,
+        leased_bytes: 0,
     };
     let mut check = |step: &dyn Fn(&mut Tested), right: Usage| {
         step(&mut store);
@@ -142,9 +142,9 @@ pub(super) fn usage(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn reopen(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let flushed = samples.mutable(b"reopen", 1, Some(b"flushed"));
+    let flushed = samples.signed(b"reopen", 1, Some(b"flushed"));
     let due = at(7);
-    store.put_with(Put::pinned(&flushed, due));
+    store.put_with(Put::leased(&flushed, due));
     store.flush();
     let before = store.get(&flushed.slot());
     let usage = store.usage();
@@ -160,7 +160,7 @@ pub(super) fn reopen(samples: &Samples, open: Open<'_>) {
         &usage,
         "usage is the same after an unclean stop",
     );
-    store.keep(&samples.mutable(b"reopen", 2, Some(b"not flushed")));
+    store.keep(&samples.signed(b"reopen", 2, Some(b"not flushed")));
     store.keep(&samples.numbered(1));
     drop(store);
     let mut store = Tested(open(unlimited()));
@@ -234,7 +234,7 @@ pub(super) fn indexes(samples: &Samples, open: Open<'_>) {
     for i in 0..30u64 {
         let record = samples.immutable(&i.to_be_bytes(), at(1000 + i));
         store.put_with(if i % 2 == 0 {
-            Put::pinned(&record, at(i))
+            Put::leased(&record, at(i))
         } else {
             Put::new(&record)
         });
@@ -246,14 +246,14 @@ pub(super) fn indexes(samples: &Samples, open: Open<'_>) {
     same(&due.len(), &5, "the due index comes back");
     rule(
         due.iter().all(|record| {
-            record.own.is_some() == (record.due.as_secs() % 2 == at(0).as_secs() % 2)
+            record.lease_ttl.is_some() == (record.due.as_secs() % 2 == at(0).as_secs() % 2)
         }),
-        "own comes back",
+        "the lease comes back",
     );
     same(
         &store.expire(at(1004), 100),
         &2,
-        "the index of expiries comes back, without own values",
+        "the index of expiries comes back, without leased values",
     );
     store.flush();
     drop(store);
@@ -266,6 +266,6 @@ pub(super) fn indexes(samples: &Samples, open: Open<'_>) {
     same(
         &store.scan(Scan::all(100).due_by(at(9))).len(),
         &5,
-        "pinned records stay due",
+        "leased records stay due",
     );
 }

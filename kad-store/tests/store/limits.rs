@@ -13,8 +13,8 @@ pub(super) fn records(samples: &Samples, open: Open<'_>) {
         max_bytes: 3 * 2048 + 100,
         ..unlimited()
     }));
-    let version = |seq| samples.mutable(b"one of three", seq, Some(b"value"));
-    store.keep(&version(1));
+    let record_at = |version| samples.signed(b"one of three", version, Some(b"value"));
+    store.keep(&record_at(1));
     store.keep(&samples.numbered(1));
     store.flush();
     store.keep(&samples.numbered(2));
@@ -30,17 +30,17 @@ pub(super) fn records(samples: &Samples, open: Open<'_>) {
         "a refused record leaves no trace",
     );
     same(
-        &store.put(&version(2)),
+        &store.put(&record_at(2)),
         &Verdict::Stored,
         "a new version is stored when all records are taken",
     );
     same(
-        &store.put(&version(2)),
+        &store.put(&record_at(2)),
         &Verdict::Unchanged,
         "an unchanged record is acknowledged when full",
     );
     same(
-        &store.put(&version(1)),
+        &store.put(&record_at(1)),
         &Verdict::Stale { current: 2 },
         "a stale record is called stale when full",
     );
@@ -54,39 +54,44 @@ pub(super) fn records(samples: &Samples, open: Open<'_>) {
         &3,
         "a full store holds as many records as it may",
     );
-    store.remove(&version(1).slot());
+    store.remove(&record_at(1).slot());
     same(
         &store.put(&late),
         &Verdict::Stored,
-        "a removal frees capacity at once",
+        "a removal frees capacity immediately",
     );
-    same(&store.put(&version(1)), &Verdict::Full, "and for one only");
+    same(
+        &store.put(&record_at(1)),
+        &Verdict::Full,
+        "and for one only",
+    );
     same(&store.expire(END, 1), &1, "a record expires");
     same(
-        &store.put(&version(1)),
+        &store.put(&record_at(1)),
         &Verdict::Stored,
-        "an expiry frees capacity at once",
+        "an expiry frees capacity immediately",
     );
 }
 
 pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
-    let version =
-        |salt: &[u8], seq, size: usize| samples.mutable(salt, seq, Some(&vec![0; size + 3000]));
-    let size = version(b"a", 1, 1000).as_bytes().len() as u64;
+    let record_at = |salt: &[u8], version, size: usize| {
+        samples.signed(salt, version, Some(&vec![0; size + 3000]))
+    };
+    let size = record_at(b"a", 1, 1000).as_bytes().len() as u64;
     let mut store = Tested(open(Limits {
         // A hundredth is the reserve.
         max_bytes: 2 * size + 2 * size / 99,
         ..unlimited()
     }));
-    store.keep(&version(b"a", 1, 1000));
-    let over = store.put(&version(b"b", 1, 1001));
+    store.keep(&record_at(b"a", 1, 1000));
+    let over = store.put(&record_at(b"b", 1, 1001));
     same(
         &over,
         &Verdict::Full,
         "a record of one byte too many is refused",
     );
     same(
-        &store.put(&version(b"b", 1, 1000)),
+        &store.put(&record_at(b"b", 1, 1000)),
         &Verdict::Stored,
         "a record that just fits is stored",
     );
@@ -97,31 +102,31 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
     );
     store.flush();
     same(
-        &store.put(&version(b"a", 2, 1001)),
+        &store.put(&record_at(b"a", 2, 1001)),
         &Verdict::Full,
         "a new version that is larger is refused when full",
     );
     same(
-        &store.put(&version(b"a", 2, 1000)),
+        &store.put(&record_at(b"a", 2, 1000)),
         &Verdict::Stored,
         "a new version of the same size is stored when full",
     );
     same(
-        &store.put(&version(b"a", 3, 500)),
+        &store.put(&record_at(b"a", 3, 500)),
         &Verdict::Stored,
         "a smaller new version is stored when full",
     );
     same(
-        &store.put(&version(b"a", 4, 1001)),
+        &store.put(&record_at(b"a", 4, 1001)),
         &Verdict::Full,
         "a new version may not grow beyond the limit",
     );
     same(
-        &store.put(&version(b"a", 4, 1000)),
+        &store.put(&record_at(b"a", 4, 1000)),
         &Verdict::Stored,
         "a new version may grow up to the limit",
     );
-    let deleted = samples.mutable(b"a", 5, None);
+    let deleted = samples.signed(b"a", 5, None);
     same(
         &store.put(&deleted),
         &Verdict::Stored,
@@ -174,7 +179,7 @@ pub(super) fn providers(samples: &Samples, open: Open<'_>) {
     same(
         &store.put(&says(4, 0)),
         &Verdict::Stored,
-        "a removal frees capacity at once",
+        "a removal frees capacity immediately",
     );
     same(
         &store.put(&says(5, 0)),
@@ -192,8 +197,9 @@ pub(super) fn providers(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn lowered(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let version = |seq, size: usize| samples.mutable(b"lowered", seq, Some(&vec![0; size + 3000]));
-    store.keep(&version(1, 100));
+    let record_at =
+        |version, size: usize| samples.signed(b"lowered", version, Some(&vec![0; size + 3000]));
+    store.keep(&record_at(1, 100));
     for i in 0..9 {
         store.keep(&samples.numbered(i));
     }
@@ -215,12 +221,12 @@ pub(super) fn lowered(samples: &Samples, open: Open<'_>) {
         "an over-full store lets in nothing new",
     );
     same(
-        &store.put(&version(2, 101)),
+        &store.put(&record_at(2, 101)),
         &Verdict::Full,
         "an over-full store lets nothing grow",
     );
     same(
-        &store.put(&version(2, 100)),
+        &store.put(&record_at(2, 100)),
         &Verdict::Stored,
         "an over-full store lets in new versions",
     );
@@ -238,7 +244,7 @@ pub(super) fn reserve(samples: &Samples, open: Open<'_>) {
         max_bytes,
         ..unlimited()
     }));
-    let signed = |salt: u8, seq, size| samples.mutable(&[salt], seq, Some(&vec![0; size]));
+    let signed = |salt: u8, version, size| samples.signed(&[salt], version, Some(&vec![0; size]));
     same(
         &store.0.space(Source::new(1)),
         &(198 * 2048),
@@ -246,7 +252,7 @@ pub(super) fn reserve(samples: &Samples, open: Open<'_>) {
     );
     store.keep(&signed(0, 1, 10));
     for number in 0..100 {
-        store.put_with(Put::pinned(&samples.numbered(number), NOW));
+        store.put_with(Put::leased(&samples.numbered(number), NOW));
         store.put_with(Put::sent_by(
             &samples.numbered(100 + number),
             Source::new(1),
@@ -254,9 +260,9 @@ pub(super) fn reserve(samples: &Samples, open: Open<'_>) {
     }
     let usage = store.usage();
     same(
-        &(usage.records, usage.pinned_bytes),
+        &(usage.records, usage.leased_bytes),
         &(198, 99 * 2048),
-        "pins count against the limit",
+        "leases count against the limit",
     );
     let is_full_but_for_one = |store: &mut Tested, round: u8| {
         same(
@@ -264,16 +270,16 @@ pub(super) fn reserve(samples: &Samples, open: Open<'_>) {
             &0,
             "a full store has no space",
         );
-        let pin = store.put_with(Put::pinned(&samples.numbered(999), NOW));
+        let lease = store.put_with(Put::leased(&samples.numbered(999), NOW));
         same(
-            &[pin, store.put(&signed(9, 1, 2048))],
+            &[lease, store.put(&signed(9, 1, 2048))],
             &[Verdict::Full; 2],
             "new data is refused",
         );
-        let mut renew = |number| {
+        let mut extend_ttl = |number| {
             store
                 .0
-                .renew(
+                .extend_ttl(
                     samples.numbered(number).key(),
                     END + DAY * round.into(),
                     Source::new(2),
@@ -281,9 +287,9 @@ pub(super) fn reserve(samples: &Samples, open: Open<'_>) {
                 .ok()
         };
         same(
-            &[renew(100), renew(999)],
+            &[extend_ttl(100), extend_ttl(999)],
             &[Some(Verdict::Stored), Some(Verdict::Full)],
-            "only stored values are renewed",
+            "only stored values are republished",
         );
         store.keep(&signed(round, 1, 1000));
         same(
@@ -292,7 +298,7 @@ pub(super) fn reserve(samples: &Samples, open: Open<'_>) {
             "the reserve has an end",
         );
         store.keep(&signed(round, 2, 1500));
-        store.keep(&samples.mutable(&[round], 3, None));
+        store.keep(&samples.signed(&[round], 3, None));
     };
     store.keep(&signed(8, 1, 10));
     is_full_but_for_one(&mut store, 1);

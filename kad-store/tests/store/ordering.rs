@@ -1,7 +1,7 @@
 //! Which record stays in a slot, and what else the slot remembers.
 
 use kad_core::driver::Origin;
-use kad_core::record::{MAX_MUTABLE_VALUE, MAX_RECORD, MAX_SALT, MAX_VALUE};
+use kad_core::record::{MAX_RECORD, MAX_SALT, MAX_SIGNED_VALUE, MAX_VALUE};
 use kad_core::{Record, RecordError, Verdict};
 
 use super::samples::{DAY, END, NOW, Samples, at, key};
@@ -25,7 +25,7 @@ pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
     same(
         &store.flushed(&long).raw.expiry(),
         &at(200),
-        "a longer lifetime replaces a shorter one",
+        "a longer TTL replaces a shorter one",
     );
     same(
         &store.put(&long),
@@ -35,9 +35,9 @@ pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
     same(
         &store.expire(at(199), 10),
         &0,
-        "the shorter lifetime is removed from the index of expiries",
+        "the shorter TTL is removed from the index of expiries",
     );
-    let put = Put::pinned(&short, at(55));
+    let put = Put::leased(&short, at(55));
     same(
         &store.put_with(put),
         &Verdict::Unchanged,
@@ -47,7 +47,7 @@ pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
     same(
         &stored.raw.expiry(),
         &at(200),
-        "a shorter lifetime does not replace a longer one",
+        "a shorter TTL does not replace a longer one",
     );
     same(
         &stored.due,
@@ -61,11 +61,11 @@ pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
     );
 }
 
-pub(super) fn mutable(samples: &Samples, open: Open<'_>) {
+pub(super) fn signed(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let version = |seq, value: &[u8]| samples.mutable(b"salt", seq, Some(value));
-    let old = version(5, b"old");
-    let new = version(6, b"a");
+    let record_at = |version, value: &[u8]| samples.signed(b"salt", version, Some(value));
+    let old = record_at(5, b"old");
+    let new = record_at(6, b"a");
     store.keep(&old);
     same(
         &store.put(&new),
@@ -73,7 +73,7 @@ pub(super) fn mutable(samples: &Samples, open: Open<'_>) {
         "a greater sequence number is stored",
     );
     let stale = Verdict::Stale { current: 6 };
-    let put = Put::pinned(&old, at(1));
+    let put = Put::leased(&old, at(1));
     same(
         &store.put_with(put),
         &stale,
@@ -86,7 +86,7 @@ pub(super) fn mutable(samples: &Samples, open: Open<'_>) {
         "the greatest sequence number stays",
     );
     rule(
-        kept.own.is_none() && kept.due != at(1),
+        kept.lease_ttl.is_none() && kept.due != at(1),
         "a stale record changes neither due time nor own",
     );
     same(
@@ -99,7 +99,7 @@ pub(super) fn mutable(samples: &Samples, open: Open<'_>) {
         &Verdict::Unchanged,
         "the same version changes nothing",
     );
-    let rival = version(6, b"b");
+    let rival = record_at(6, b"b");
     same(
         &store.put(&rival),
         &Verdict::Stored,
@@ -115,7 +115,7 @@ pub(super) fn mutable(samples: &Samples, open: Open<'_>) {
         rival.as_raw(),
         "of equal sequence numbers the greater value stays",
     );
-    let other = samples.mutable(b"other salt", 1, Some(b"old"));
+    let other = samples.signed(b"other salt", 1, Some(b"old"));
     store.keep(&other);
     same(
         &store.flushed(&other).raw,
@@ -155,9 +155,9 @@ pub(super) fn provider(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn tombstones(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let version = |seq, value| samples.mutable(b"", seq, value);
-    let deleted = version(4, None);
-    store.keep(&version(3, Some(b"value")));
+    let record_at = |version, value| samples.signed(b"", version, value);
+    let deleted = record_at(4, None);
+    store.keep(&record_at(3, Some(b"value")));
     same(
         &store.put(&deleted),
         &Verdict::Stored,
@@ -168,19 +168,19 @@ pub(super) fn tombstones(samples: &Samples, open: Open<'_>) {
         deleted.as_raw(),
         "a tombstone can be read",
     );
-    let back = store.put(&version(3, Some(b"value")));
+    let back = store.put(&record_at(3, Some(b"value")));
     same(
         &back,
         &Verdict::Stale { current: 4 },
         "what a tombstone deleted does not come back",
     );
     same(
-        &store.put(&version(4, Some(b"value"))),
+        &store.put(&record_at(4, Some(b"value"))),
         &Verdict::Stale { current: 4 },
         "a tombstone wins a tie",
     );
     same(
-        &store.put(&version(5, Some(b"value"))),
+        &store.put(&record_at(5, Some(b"value"))),
         &Verdict::Stored,
         "a newer version follows a tombstone",
     );
@@ -196,9 +196,9 @@ pub(super) fn tombstones(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn expected(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let version = |seq| samples.mutable(b"swap", seq, Some(b"value"));
-    let mut swap = |seq, expected| {
-        let record = version(seq);
+    let record_at = |version| samples.signed(b"swap", version, Some(b"value"));
+    let mut swap = |version, expected| {
+        let record = record_at(version);
         store.put_with(Put {
             expected: Some(expected),
             ..Put::new(&record)
@@ -225,8 +225,8 @@ pub(super) fn expected(samples: &Samples, open: Open<'_>) {
         "the expected version is replaced",
     );
     same(
-        &store.flushed(&version(3)).raw,
-        version(3).as_raw(),
+        &store.flushed(&record_at(3)).raw,
+        record_at(3).as_raw(),
         "a conflict changes nothing",
     );
 }
@@ -234,14 +234,13 @@ pub(super) fn expected(samples: &Samples, open: Open<'_>) {
 pub(super) fn own(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     store.0.set_time(NOW);
-    let version =
-        |seq, lifetime| samples.mutable_until(b"own", seq, Some(b"value"), NOW + lifetime);
-    let first = version(1, DAY);
-    let second = version(2, DAY);
-    let third = version(3, DAY / 2);
+    let record_at = |version, ttl| samples.signed_until(b"own", version, Some(b"value"), NOW + ttl);
+    let first = record_at(1, DAY);
+    let second = record_at(2, DAY);
+    let third = record_at(3, DAY / 2);
     let state = |store: &mut Tested| {
         let stored = store.flushed(&first);
-        (stored.own, stored.due)
+        (stored.lease_ttl, stored.due)
     };
     let republished = |record, due| Put {
         origin: Origin::Republished { due },
@@ -252,24 +251,24 @@ pub(super) fn own(samples: &Samples, open: Open<'_>) {
     same(
         &state(&mut store),
         &(None, Default::default()),
-        "only a pin makes a record own, and gives it a due time",
+        "only a lease makes a record leased, and gives it a due time",
     );
     same(
-        &store.put_with(Put::pinned(&first, at(1))),
+        &store.put_with(Put::leased(&first, at(1))),
         &Verdict::Unchanged,
         "the same version changes nothing",
     );
     same(
         &state(&mut store),
         &(Some(DAY), at(1)),
-        "a pin makes an unchanged record own",
+        "a lease makes an unchanged record leased",
     );
     store.put(&first);
     store.keep(&second);
     same(
         &state(&mut store),
         &(Some(DAY), at(1)),
-        "a put of others neither unpins nor postpones a record",
+        "a put of others neither ends the lease of nor postpones a record",
     );
     store.put_with(republished(&second, END));
     same(
@@ -283,33 +282,33 @@ pub(super) fn own(samples: &Samples, open: Open<'_>) {
         &(NOW + DAY / 4),
         "a version that expires sooner is due before it expires",
     );
-    store.put_with(Put::pinned(&third, at(5)));
+    store.put_with(Put::leased(&third, at(5)));
     same(
         &state(&mut store),
         &(Some(DAY), at(5)),
-        "an own record keeps the longest lifetime",
+        "a leased record keeps the longest TTL",
     );
     store.remove(&third.slot());
     same(
         &store.put_with(republished(&third, END)),
         &Verdict::Unchanged,
-        "republishing a removed pin changes nothing",
+        "republishing a removed lease changes nothing",
     );
     store.flush();
     rule(
         store.get(&third.slot()).is_none(),
-        "republishing does not undo the removal of a pin",
+        "republishing does not undo the removal of a lease",
     );
     store.keep(&third);
     rule(
         state(&mut store).0.is_none(),
-        "own ends when the slot is removed",
+        "the lease ends when the slot is removed",
     );
 }
 
 pub(super) fn remove(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    let record = samples.mutable(b"remove", 9, Some(b"value"));
+    let record = samples.signed(b"remove", 9, Some(b"value"));
     let slot = record.slot();
     rule(
         !store.remove(&slot),
@@ -333,7 +332,7 @@ pub(super) fn remove(samples: &Samples, open: Open<'_>) {
         "a record is removed after it was flushed",
     );
     rule(!store.remove(&slot), "what was removed is not there");
-    store.keep(&samples.mutable(b"remove", 1, Some(b"value")));
+    store.keep(&samples.signed(b"remove", 1, Some(b"value")));
     rule(
         store.remove(&slot),
         "a record put after a removal is there to be removed",
@@ -372,14 +371,14 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
     ] {
         let value = vec![0xa5; size];
         records.push(samples.immutable(&value, END));
-        records.push(samples.mutable(
+        records.push(samples.signed(
             &size.to_be_bytes(),
             1,
-            Some(&value[..size.min(MAX_MUTABLE_VALUE)]),
+            Some(&value[..size.min(MAX_SIGNED_VALUE)]),
         ));
         records.push(samples.provider(1, key(size as u64), 0, Some(&value[..size.min(1024)])));
     }
-    records.push(samples.mutable(&[1; MAX_SALT], 1, Some(&vec![2; MAX_MUTABLE_VALUE])));
+    records.push(samples.signed(&[1; MAX_SALT], 1, Some(&vec![2; MAX_SIGNED_VALUE])));
     let largest = samples.immutable(&vec![2; MAX_VALUE], END);
     same(
         &largest.as_bytes().len(),

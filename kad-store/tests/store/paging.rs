@@ -90,7 +90,7 @@ pub(super) fn ranges(samples: &Samples, open: Open<'_>) {
 pub(super) fn slots_of(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     // The peer record of the owner lies at its id, so all three kinds of slot meet under one key.
-    let peer_record = samples.mutable(b"", 1, Some(b"peer"));
+    let peer_record = samples.signed(b"", 1, Some(b"peer"));
     let meeting = peer_record.key();
     let [a, b, c, d] = meeting.to_limbs();
     let neighbours = [
@@ -145,9 +145,9 @@ pub(super) fn slots_of(samples: &Samples, open: Open<'_>) {
         "the other providers of a key",
     );
     same(
-        &found(Kind::Mutable, None, 20),
+        &found(Kind::Signed, None, 20),
         &(vec![Subkey::NONE], None),
-        "the mutable record of a key",
+        "the signed record of a key",
     );
     same(
         &found(Kind::Immutable, None, 20),
@@ -162,7 +162,7 @@ pub(super) fn pages(samples: &Samples, open: Open<'_>) {
     for i in 0..60 {
         let record = samples.numbered(i);
         let due = at(if i % 3 == 0 { 0 } else { 100 });
-        store.put_with(Put::pinned(&record, due));
+        store.put_with(Put::leased(&record, due));
         slots.insert(record.slot());
     }
     store.flush();
@@ -237,7 +237,7 @@ pub(super) fn while_writing(samples: &Samples, open: Open<'_>) {
         let mut store = Tested(open(unlimited()));
         let there: Vec<_> = (0..40).map(|i| samples.numbered(i)).collect();
         for record in &there {
-            store.put_with(Put::pinned(record, at(50)));
+            store.put_with(Put::leased(record, at(50)));
         }
         store.flush();
         let scan = Scan {
@@ -254,12 +254,12 @@ pub(super) fn while_writing(samples: &Samples, open: Open<'_>) {
                 samples.numbered(1000 + 2 * turn),
                 samples.numbered(1001 + 2 * turn),
             ];
-            store.put_with(Put::pinned(&new[0], at(turn % 100)));
-            store.put_with(Put::pinned(&new[1], at(turn % 100)));
+            store.put_with(Put::leased(&new[0], at(turn % 100)));
+            store.put_with(Put::leased(&new[1], at(turn % 100)));
             store.flush();
             store.remove(&new[1].slot());
             for (i, record) in there.iter().enumerate() {
-                store.put_with(Put::pinned(record, at((turn * 31 + i as u64) % 100)));
+                store.put_with(Put::leased(record, at((turn * 31 + i as u64) % 100)));
             }
             for record in &page.records {
                 rule(record.due <= at(100), "what is not due is not found");

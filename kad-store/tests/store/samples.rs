@@ -1,7 +1,7 @@
 //! The records that the suite stores: signed by fixed keys, so that every run is the same.
 
 use kad_core::{
-    Announcement, Duration, Key, Keypair, MutableVersion, NetworkId, Parameters, Record, Rules,
+    Announcement, Duration, Key, Keypair, NetworkId, Parameters, Record, Rules, SignedVersion,
     UnixTime,
 };
 
@@ -11,7 +11,7 @@ pub(super) const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 /// The default expiry of records.
 pub(super) const END: UnixTime = UnixTime::from_secs(1_800_086_400);
 
-/// The lifetime of own records.
+/// The TTL of leased records.
 pub(super) const DAY: Duration = Duration::from_secs(86_400);
 
 /// Makes records of a network of its own.
@@ -40,9 +40,9 @@ impl Samples {
         }
     }
 
-    /// The longest lifetime of a record.
+    /// The maximum TTL of a record.
     pub(super) const fn longest(&self) -> Duration {
-        self.rules.max_lifetime
+        self.rules.max_ttl
     }
 
     pub(super) const fn rules(&self) -> &Rules {
@@ -58,26 +58,26 @@ impl Samples {
         self.immutable(&number.to_be_bytes(), END)
     }
 
-    /// A version of the mutable record under a salt; `None` deletes.
-    pub(super) fn mutable(&self, salt: &[u8], seq: u64, value: Option<&[u8]>) -> Record {
-        self.mutable_until(salt, seq, value, NOW + self.longest())
+    /// A version of the signed record under a salt; `None` deletes.
+    pub(super) fn signed(&self, salt: &[u8], version: u64, value: Option<&[u8]>) -> Record {
+        self.signed_until(salt, version, value, NOW + self.longest())
     }
 
-    pub(super) fn mutable_until(
+    pub(super) fn signed_until(
         &self,
         salt: &[u8],
-        seq: u64,
+        version: u64,
         value: Option<&[u8]>,
         expiry: UnixTime,
     ) -> Record {
-        let version = MutableVersion {
+        let draft = SignedVersion {
             salt,
-            seq,
+            version,
             issued: NOW,
             expiry,
             value,
         };
-        Record::mutable(&self.owner, &version, &self.rules, NOW).expect("a sample keeps the rules")
+        Record::signed(&self.owner, &draft, &self.rules, NOW).expect("a sample keeps the rules")
     }
 
     /// The announcement of a key by the provider with this number, the given number of seconds
@@ -91,7 +91,7 @@ impl Samples {
     ) -> Record {
         let issued = at(issued);
         let announcement = Announcement {
-            seq: issued.as_secs(),
+            version: issued.as_secs(),
             key,
             issued,
             expiry: issued + self.longest(),

@@ -48,14 +48,10 @@ pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
         );
     }
     same(&store.usage().records, &15, "what expired is not counted");
-    // A longer lifetime moves a record in the index; a removal takes it out.
-    let renewed = &records[15]; // at(1005)
+    // A longer TTL moves a record in the index; a removal takes it out.
+    let extended = &records[15]; // at(1005)
     let put = samples.immutable(&15u64.to_be_bytes(), at(5000));
-    same(
-        &store.put(&put),
-        &Verdict::Stored,
-        "a longer lifetime is stored",
-    );
+    same(&store.put(&put), &Verdict::Stored, "a longer TTL is stored");
     rule(
         store.remove(&records[18].slot()),
         "a record can be removed before it ends",
@@ -63,17 +59,17 @@ pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
     same(
         &store.expire(at(4999), 100),
         &13,
-        "what was renewed or removed does not expire",
+        "what was republished or removed does not expire",
     );
     store.flush();
     rule(
-        store.get(&renewed.slot()).is_some(),
-        "a renewed record is still stored",
+        store.get(&extended.slot()).is_some(),
+        "a republished record is still stored",
     );
     same(
         &store.expire(at(5000), 100),
         &1,
-        "a renewed record expires at its new expiry",
+        "a republished record expires at its new expiry",
     );
     store.flush();
     same(&store.usage().records, &0, "in the end nothing is left");
@@ -117,13 +113,13 @@ pub(super) fn expiry_of_the_batch(samples: &Samples, open: Open<'_>) {
     );
 }
 
-pub(super) fn expiry_of_own(samples: &Samples, open: Open<'_>) {
+pub(super) fn expiry_of_leased(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let kept = samples.immutable(b"kept", at(10));
     let of_others = samples.immutable(b"other", at(10));
-    let signed = samples.mutable(b"signed", 1, Some(b"value"));
-    let deleted = samples.mutable(b"deleted", 1, None);
-    let own = |record| Put::pinned(record, NOW);
+    let signed = samples.signed(b"signed", 1, Some(b"value"));
+    let deleted = samples.signed(b"deleted", 1, None);
+    let own = |record| Put::leased(record, NOW);
     store.put_with(own(&kept));
     store.put_with(own(&signed));
     store.put_with(own(&deleted));
@@ -132,28 +128,28 @@ pub(super) fn expiry_of_own(samples: &Samples, open: Open<'_>) {
     same(
         &store.expire(late, 9),
         &2,
-        "own records do not expire before a flush, except for tombstones",
+        "leased records do not expire before a flush, except for tombstones",
     );
     store.put_with(Put::new(&of_others));
     store.flush();
     same(
         &store.expire(late, 9),
         &1,
-        "own values do not expire after a flush",
+        "leased values do not expire after a flush",
     );
     store.flush();
     rule(
         store.get(&kept.slot()).is_some(),
-        "an own value stays until it is removed",
+        "a leased value stays until it is removed",
     );
     // Its expiry moves each time that it is published.
-    let renewed = samples.immutable(b"kept", at(20));
-    store.put_with(own(&renewed));
+    let extended = samples.immutable(b"kept", at(20));
+    store.put_with(own(&extended));
     store.flush();
     same(
         &store.expire(late, 9),
         &0,
-        "a renewed own value does not expire",
+        "a republished value does not expire",
     );
     store.remove(&kept.slot());
     store.put_with(Put::new(&of_others));
@@ -166,12 +162,12 @@ pub(super) fn expiry_of_own(samples: &Samples, open: Open<'_>) {
     );
 }
 
-pub(super) fn renewal(samples: &Samples, open: Open<'_>) {
+pub(super) fn extension(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let week = samples.longest();
     let value = samples.immutable(b"published", NOW + week);
     store.0.set_time(NOW);
-    store.put_with(Put::pinned(&value, NOW + DAY));
+    store.put_with(Put::leased(&value, NOW + DAY));
     // Each day the node republishes it, and notes the new expiry and due time some seconds later.
     for day in 1..=10 {
         store.flush();
@@ -194,14 +190,14 @@ pub(super) fn renewal(samples: &Samples, open: Open<'_>) {
         let Ok(StoreReply::Due(due)) = reply else {
             panic!("{reply:?}");
         };
-        same(&due.len(), &1, "an own value is due each day");
+        same(&due.len(), &1, "a leased value is due each day");
         same(
             &due[0].record.expiry(),
             &(now + week),
-            "an own value is renewed with the lifetime that it was published with",
+            "a leased value is republished with the TTL that it was published with",
         );
         store.0.set_time(now + Duration::from_secs(5));
-        store.put_with(Put::pinned(
+        store.put_with(Put::leased(
             &value.with_expiry(due[0].record.expiry()),
             now + DAY,
         ));
@@ -212,7 +208,7 @@ pub(super) fn due(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let records: Vec<_> = (0..50).map(|i| samples.numbered(i)).collect();
     for (record, i) in records.iter().zip(0..) {
-        store.put_with(Put::pinned(record, at(i)));
+        store.put_with(Put::leased(record, at(i)));
     }
     store.flush();
     let scan = |store: &Tested, secs| store.scan(Scan::all(7).due_by(at(secs)));
@@ -252,12 +248,12 @@ pub(super) fn due(samples: &Samples, open: Open<'_>) {
     );
     for record in &records[..10] {
         same(
-            &store.put_with(Put::pinned(record, at(1000))),
+            &store.put_with(Put::leased(record, at(1000))),
             &Verdict::Unchanged,
             "the same record changes nothing",
         );
     }
-    store.put_with(Put::pinned(&records[49], at(1)));
+    store.put_with(Put::leased(&records[49], at(1)));
     store.flush();
     let due = scan(&store, 19);
     same(

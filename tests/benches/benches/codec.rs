@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use criterion::{Criterion, criterion_group, criterion_main};
 use kad_core::protocol::{Request, Response, StoreEntry};
 use kad_core::{
-    Contact, Duration, Key, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Record, Rules,
+    Contact, Duration, Key, Keypair, NetworkId, NodeId, Parameters, Record, Rules, SignedVersion,
     UnixTime,
 };
 use kad_net::wire::{Codec, Scope};
@@ -43,18 +43,18 @@ fn nodes(criterion: &mut Criterion) {
 
 fn store(criterion: &mut Criterion) {
     let codec = Codec::new(rules(), Scope::Global);
-    let lifetime = Duration::from_secs(3600);
+    let ttl = Duration::from_secs(3600);
     let value = [7; 1024];
-    let version = MutableVersion {
+    let draft = SignedVersion {
         salt: b"salt",
-        seq: 1,
+        version: 1,
         issued: NOW,
-        expiry: NOW + lifetime,
+        expiry: NOW + ttl,
         value: Some(&value),
     };
-    let immutable = Record::immutable(&value, NOW + lifetime, &rules(), NOW);
-    let mutable = Record::mutable(&Keypair::from_secret(&[1; 32]), &version, &rules(), NOW);
-    for (name, record) in [("immutable", immutable), ("mutable", mutable)] {
+    let immutable = Record::immutable(&value, NOW + ttl, &rules(), NOW);
+    let signed = Record::signed(&Keypair::from_secret(&[1; 32]), &draft, &rules(), NOW);
+    for (name, record) in [("immutable", immutable), ("signed", signed)] {
         let entries = vec![StoreEntry {
             refused_key: None,
             record,

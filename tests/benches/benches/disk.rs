@@ -1,5 +1,5 @@
 //! What the embedded backend costs on a disk: bytes written, space, processor time and memory,
-//! while a store is filled with chunks, renewed, read and emptied. Needs Linux.
+//! while a store is filled with chunks, republished, read and emptied. Needs Linux.
 //!
 //! `cargo bench -p kad-benches --bench disk -- [MEGABYTES [CHUNK_BYTES [CHUNKS_PER_FLUSH]]]`; the
 //! defaults are 1,000 MB, the largest value, and 1 MiB per flush. The store lies where temporary
@@ -95,17 +95,19 @@ fn main() {
         }
         store.flush().unwrap();
     });
-    // A node renews and removes the chunks of a file in the order of their keys.
+    // A node republishes and removes the chunks of a file in the order of their keys.
     let in_order = |keys: &[Key]| {
         let mut keys = keys.to_vec();
         keys.sort_unstable();
         keys
     };
-    phase("renew", bytes, &mut store, |store| {
+    phase("extend_ttl", bytes, &mut store, |store| {
         for batch in in_order(&keys).chunks(MAX_RECORDS) {
             for &key in batch {
                 assert_eq!(
-                    store.renew(key, NOW + 2 * HOUR, Source::UNKNOWN).unwrap(),
+                    store
+                        .extend_ttl(key, NOW + 2 * HOUR, Source::UNKNOWN)
+                        .unwrap(),
                     Verdict::Stored
                 );
             }
@@ -121,7 +123,7 @@ fn main() {
             let query = FindValue {
                 key,
                 kind: Kind::Immutable,
-                min_seq: 0,
+                min_version: 0,
                 after: None,
                 want: Want::Record,
             };

@@ -195,7 +195,7 @@ impl Bare {
 const ECHO: u8 = 1;
 const SINK: u8 = 2;
 
-/// Bytes written and read at once.
+/// Bytes written and read at a time.
 const PIECE: usize = 32 * 1024;
 
 async fn drain(mut from: impl AsyncRead + Unpin) {

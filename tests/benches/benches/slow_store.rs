@@ -1,4 +1,4 @@
-//! How long a node takes to answer a PING while it reads from a slow database: 40 gets at once,
+//! How long a node takes to answer a PING while it reads from a slow database: 40 concurrent gets,
 //! whose reads take 5 ms each. Reads run on threads of their own, so only the processor time of the
 //! gets should delay PINGs.
 //!
@@ -89,7 +89,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         times = pings(&server, &pinger) => times?,
         () = reading => unreachable!("it has no end"),
     };
-    report("40 gets at once", times);
+    report("40 concurrent gets", times);
     println!(
         "{:.0} gets a second",
         f64::from(read) / began.elapsed().as_secs_f64()
@@ -100,7 +100,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Reads all values at once, and returns how many were found.
+/// Reads all values concurrently, and returns how many were found.
 async fn get_all(reader: &Node, keys: &[Key]) -> u32 {
     let found = future::join_all(keys.iter().map(|&key| reader.get(key))).await;
     found

@@ -25,7 +25,7 @@ fn record(number: u64) -> Record {
 fn filled(mut store: Store) -> Store {
     for number in 0..HELD {
         let due = NOW + Duration::from_secs(if number % 100 == 0 { 0 } else { 100 });
-        store.put(Put::pinned(&record(number), due)).unwrap();
+        store.put(Put::leased(&record(number), due)).unwrap();
         if number % 1000 == 999 {
             store.flush().unwrap();
         }
@@ -49,7 +49,7 @@ fn measure(criterion: &mut Criterion, name: &str, mut store: Store) {
             let put = |records: Vec<Record>| {
                 for record in &records {
                     store
-                        .put(Put::pinned(record, NOW + Duration::from_secs(100)))
+                        .put(Put::leased(record, NOW + Duration::from_secs(100)))
                         .unwrap();
                 }
                 store.flush().unwrap();

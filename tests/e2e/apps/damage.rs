@@ -25,7 +25,7 @@ use crate::support::{HOUR, eventually, with_k};
 /// Also the number of nodes, so that each holds every record.
 const K: u16 = 4;
 
-/// Requests of peers that wait for the store of a node at once.
+/// Requests of peers that wait for the store of a node concurrently.
 const MAX_PENDING: usize = 16;
 
 /// Long enough for a busy machine.
@@ -248,7 +248,7 @@ fn republishing_repairing_checking_listing_and_removing_a_pin_touch_no_chunk() {
         .await;
         pin().await;
         last.pins().remove(file.key, None).await.unwrap();
-        let pinned = last.stats().await.unwrap().storage.pinned_bytes;
+        let pinned = last.stats().await.unwrap().storage.leased_bytes;
         assert_eq!((pinned, touched.load(Ordering::Relaxed)), (0, 0));
     });
 }
@@ -300,7 +300,7 @@ async fn a_node_stops_when_its_store_panics() {
     };
     let backend = Arc::default();
     let last = node(&network, 4, Observed { backend, before }, LONG_INTERVAL).await;
-    let options = PutOptions::default().min_copies(1);
+    let options = PutOptions::default().min_replicas(1);
     nodes[0].put(b"value", options).await.unwrap();
     tokio::time::timeout(TIMEOUT, last.stopped())
         .await
@@ -316,7 +316,7 @@ fn a_node_starts_without_reading_a_record() {
             .await
             .unwrap();
         for number in 0..20 {
-            let options = PutOptions::default().pin(true);
+            let options = PutOptions::default().republish(true);
             first.put(format!("value {number}"), options).await.unwrap();
         }
         first.shutdown().await.unwrap();

@@ -1,4 +1,5 @@
-//! A network of members in virtual time, with disks that a test can inspect, damage and copy.
+//! A network of members in a deterministic simulation, with disks that a test can inspect, damage
+//! and replica.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,7 +24,7 @@ pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The limit of each store.
 pub(super) const MAX_STORAGE: u64 = 8 << 20;
 
-/// The member with this name holds no copies.
+/// The member with this name holds no replicas.
 pub(super) const LAPTOP: &str = "laptop";
 
 /// A member with its disk.

@@ -29,11 +29,11 @@ impl Validator for Refuser {
     }
 }
 
-/// A node of a network in which `k` nodes hold each record, and `copies` nodes each chunk.
-fn builder(k: u16, copies: usize) -> Builder {
+/// A node of a network in which `k` nodes hold each record, and `replicas` nodes each chunk.
+fn builder(k: u16, replicas: usize) -> Builder {
     with_apps(with_k(k))
-        .copies(copies)
-        .network_kind(NetworkKind::Own)
+        .replication_factor(replicas)
+        .network_kind(NetworkKind::Cluster)
 }
 
 /// Over QUIC, whose flow control has to pass many chunks of the full size, and onto a disk.
@@ -49,7 +49,7 @@ async fn a_file_stored_through_one_node_is_read_through_another() {
     }
     let bytes = noise(0, 4_000_000);
     let options = PutFileOptions::default()
-        .min_copies(3)
+        .min_replicas(3)
         .parity(kad_node::files::Parity::None);
     let mut reported = 0;
     let began = std::time::Instant::now();
@@ -78,7 +78,7 @@ async fn a_file_stored_through_one_node_is_read_through_another() {
         .await
         .unwrap();
     eprintln!(
-        "4 MB, 8 nodes: stored in {storing:?} ({} requests, {:.1} copies), fetched in {:?} ({} \
+        "4 MB, 8 nodes: stored in {storing:?} ({} requests, {:.1} replicas), fetched in {:?} ({} \
          requests)",
         stored.requests,
         stored.mean_replicas,
@@ -116,7 +116,7 @@ fn by_default_each_chunk_has_a_quarter_of_k_replicas_and_the_index_has_k() {
         let client = network
             .start_app(
                 with_apps(with_k(8))
-                    .network_kind(NetworkKind::Own)
+                    .network_kind(NetworkKind::Cluster)
                     .mode(ModePolicy::Client),
             )
             .await
@@ -192,7 +192,7 @@ fn small_values_can_be_read_as_files_and_unknown_keys_are_not_found() {
             .await;
         assert!(matches!(error, Err(GetFileError::NotFound { key }) if key == unknown));
 
-        let demanding = PutFileOptions::default().min_copies(4);
+        let demanding = PutFileOptions::default().min_replicas(4);
         let error = nodes[0]
             .files()
             .put(&b"four copies"[..], demanding, |_| ())
@@ -237,9 +237,9 @@ fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_its_ref
             (repaired.checked, repaired.stored, repaired.failed),
             (16, 16, 0)
         );
-        // A repair does not wait for the last copy of a record.
+        // A repair does not wait for the last replica of a record.
         for node in &nodes[3..] {
-            eventually("the copies arrive", async || {
+            eventually("the replicas arrive", async || {
                 node.stats().await.unwrap().storage.bytes > stored.record_bytes
             })
             .await;

@@ -1,6 +1,7 @@
-//! Random histories of a network of members in virtual time, with a nightly job on three machines.
+//! Random histories of a network of members in a deterministic simulation, with a nightly job on
+//! three machines.
 //!
-//! A version that was acknowledged with all copies, and that its owner has not dropped, must stay
+//! A version that was acknowledged with all replicas, and that its owner has not dropped, must stay
 //! readable while at most one machine is lost between two healthy states. A damaged disk, an old disk
 //! image and a theft each count as a lost machine.
 //!
@@ -27,8 +28,8 @@ const NAMES: [&str; 6] = ["server", LAPTOP, "home", "nas", "office", "attic"];
 const WRITERS: usize = 3;
 const OPERATOR: usize = 0;
 
-/// The copies of each chunk. Each history has at least this many storing members.
-const COPIES: usize = 3;
+/// The replicas of each chunk. Each history has at least this many storing members.
+const REPLICAS: usize = 3;
 
 #[test]
 #[ignore = "the gate runs it"]
@@ -372,7 +373,7 @@ impl History {
     }
 
     /// Does what `file put --name docs` does, on most nights with `--keep`. Returns whether the version has
-    /// all its copies.
+    /// all its replicas.
     async fn job(&mut self, writer: usize) -> bool {
         let start = self.below(8) * CHUNK;
         let changed = self.bytes(4 * CHUNK);
@@ -391,15 +392,15 @@ impl History {
             Err(_) => return false,
         };
         self.contents.insert(stored.key, input.clone());
-        if !stored.copies.is_complete() {
+        if !stored.replicas.is_complete() {
             return false;
         }
-        // A version that lacks content or copies is no reason to give up older versions.
-        let is_good = !input.is_empty() && stored.copies.copies >= COPIES;
+        // A version that lacks content or replicas is no reason to give up older versions.
+        let is_good = !input.is_empty() && stored.replicas.replicas >= REPLICAS;
         if is_good {
             self.promised.insert(stored.key, writer);
         } else {
-            self.log((writer, input.len(), &stored.copies));
+            self.log((writer, input.len(), &stored.replicas));
         }
         if let keep @ 1.. = self.below(4) {
             let name = docs();
@@ -475,9 +476,9 @@ impl History {
         for pin in pins(&machine.node).await {
             let chunks = self.contents.get(&pin.key).map(|bytes| bytes.chunks(CHUNK));
             for chunk in chunks.into_iter().flatten() {
-                let copies = self.machines.iter().filter(|other| other.has_chunk(chunk));
+                let replicas = self.machines.iter().filter(|other| other.has_chunk(chunk));
                 assert!(
-                    copies.count() >= 2,
+                    replicas.count() >= 2,
                     "{}: {} is not healthy",
                     self.place(machine),
                     pin.key
@@ -486,7 +487,7 @@ impl History {
         }
     }
 
-    /// No member stays healthy once the holders of a chunk have found all its copies damaged.
+    /// No member stays healthy once the holders of a chunk have found all its replicas damaged.
     async fn lose_a_chunk_everywhere(&mut self) {
         let start = self.below(12) * CHUNK;
         let chunk = &self.inputs[OPERATOR][start..][..CHUNK];

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use crate::support::apps::StartApp as _;
 use crate::support::members::{authority, join_file, network};
-use crate::support::{MINUTE, copies, has_contact};
+use crate::support::{MINUTE, has_contact, replicas};
 
 #[tokio::test]
 async fn a_revocation_ends_the_connections_of_applications_at_other_members() {
@@ -87,6 +87,6 @@ fn members_refuse_strangers_and_a_revoked_member_on_another_transport() {
         assert!(stolen.put("loot", PutOptions::default()).await.is_err());
         let options = PutOptions::default().wait_for_all(true);
         let stored = nodes[1].put("value", options).await.unwrap();
-        assert_eq!(copies(&nodes, stored.key).await, 3);
+        assert_eq!(replicas(&nodes, stored.key).await, 3);
     });
 }

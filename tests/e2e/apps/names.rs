@@ -27,7 +27,7 @@ async fn publish(node: &AppNode, keep: Option<u16>, seed: u8) -> Result<Version,
 }
 
 async fn versions(node: &AppNode) -> Vec<u64> {
-    let mut versions = Vec::from_iter(pins(node).await.iter().filter_map(|pin| pin.seq));
+    let mut versions = Vec::from_iter(pins(node).await.iter().filter_map(|pin| pin.version));
     versions.sort_unstable();
     versions
 }
@@ -56,12 +56,12 @@ fn all_versions_stay_pinned_until_they_are_pruned() {
             node.names().resolve(&name).await,
             Err(PinError::UnknownName(_))
         ));
-        assert_eq!(publish(&node, None, 1).await.unwrap().seq, 8);
+        assert_eq!(publish(&node, None, 1).await.unwrap().version, 8);
     });
 }
 
 #[test]
-fn a_name_has_no_secret_and_changes_only_after_the_file_has_its_copies() {
+fn a_name_has_no_secret_and_changes_only_after_the_file_has_its_replicas() {
     testing::run(1, async |network| {
         let node = network.start_app(server()).await.unwrap();
         let name = "docs".parse().unwrap();
@@ -77,7 +77,7 @@ fn a_name_has_no_secret_and_changes_only_after_the_file_has_its_copies() {
             Err(PinError::OtherSecret(_))
         ));
         assert!(matches!(
-            put(options.secret(stored.secret).min_copies(2)).await,
+            put(options.secret(stored.secret).min_replicas(2)).await,
             Err(PinError::Put(_))
         ));
         let record = node
@@ -122,7 +122,7 @@ fn a_follower_skips_a_version_that_it_cannot_complete_and_outlasts_the_publisher
                 publisher.keypair(),
                 b"docs",
                 absent,
-                MutableOptions::default().seq(2),
+                MutableOptions::default().version(2),
             )
             .await
             .unwrap();
@@ -175,7 +175,7 @@ fn an_owner_whose_store_lacks_the_latest_version_pins_it_after_a_start() {
         for (seed, store) in [(1, backup.clone()), (2, Arc::default())] {
             let node = network.start_app(owner.clone().store(store)).await.unwrap();
             assert_eq!(
-                publish(&node, None, seed).await.unwrap().seq,
+                publish(&node, None, seed).await.unwrap().version,
                 u64::from(seed)
             );
             node.shutdown().await.unwrap();
@@ -190,7 +190,7 @@ fn an_owner_whose_store_lacks_the_latest_version_pins_it_after_a_start() {
                 .resolve(&"docs".parse().unwrap())
                 .await
                 .unwrap()
-                .seq,
+                .version,
             2
         );
     });
@@ -223,7 +223,10 @@ fn interrupted_and_rapid_puts_leave_consecutive_versions_and_a_readable_name() {
         }
         let mut last = 0;
         while last < 19 {
-            last = publish(&node, None, 100 + last as u8).await.unwrap().seq;
+            last = publish(&node, None, 100 + last as u8)
+                .await
+                .unwrap()
+                .version;
         }
         assert_eq!(versions(&node).await, Vec::from_iter(1..=last));
     });

@@ -1,9 +1,9 @@
-//! Health covers each chunk of each pin, and no member is given up with the last good copy.
+//! Health covers each chunk of each pin, and no member is given up with the last good replica.
 
 use std::time::Instant;
 
 use futures::{StreamExt as _, stream};
-use kad_node::files::pins::{FileCopies, PinFilter, PinProblem};
+use kad_node::files::pins::{FileReplicas, PinFilter, PinProblem};
 use kad_node::files::{ErasureCode, PutFileOptions};
 use kad_node::members::MemberError;
 use kad_node::testing::{self};
@@ -14,8 +14,8 @@ use crate::support::apps::{StartApp as _, read, with_apps};
 use crate::support::members::authority;
 use crate::support::{CHUNK, MINUTE, noise};
 
-async fn copies_of(node: &AppNode, key: Key) -> FileCopies {
-    node.pins().copies(PinFilter::Key(key)).await.unwrap()[0]
+async fn replicas_of(node: &AppNode, key: Key) -> FileReplicas {
+    node.pins().replicas(PinFilter::Key(key)).await.unwrap()[0]
 }
 
 async fn pin_problems(node: &AppNode) -> Vec<String> {
@@ -57,15 +57,15 @@ fn each_member_names_a_file_that_has_lost_one_chunk_while_it_was_off() {
                 format!("1 pinned file is unreadable, as chunks are missing: \"photos\" ({start})");
             for Machine { node, .. } in &left {
                 assert_eq!(pin_problems(node).await, [&*expected]);
-                let copies = copies_of(node, key).await;
-                assert!(copies.copies == 0 && copies.missing_chunks > 0);
+                let replicas = replicas_of(node, key).await;
+                assert!(replicas.replicas == 0 && replicas.missing_chunks > 0);
             }
         });
     }
 }
 
 #[test]
-fn health_reads_no_chunk_and_names_the_files_that_lack_copies() {
+fn health_reads_no_chunk_and_names_the_files_that_lack_replicas() {
     testing::run(1, async |network| {
         let all = family(&network, ["a", "b", "c", LAPTOP]).await;
         let (stored, _) = all[0].put_version(&content(0)).await.unwrap();
@@ -76,11 +76,11 @@ fn health_reads_no_chunk_and_names_the_files_that_lack_copies() {
         let reads = || all.iter().map(Machine::take_reads).sum::<usize>();
         reads();
         let start = &stored.key.to_string()[..8];
-        let expected = format!("1 pinned file has too few copies: docs@a version 1 ({start})");
+        let expected = format!("1 pinned file has too few replicas: docs@a version 1 ({start})");
         for Machine { node, .. } in [&all[1], &all[3]] {
             assert_eq!(pin_problems(node).await, [&*expected]);
-            let copies = copies_of(node, stored.key).await;
-            assert_eq!((copies.copies, copies.wanted), (2, 3));
+            let replicas = replicas_of(node, stored.key).await;
+            assert_eq!((replicas.replicas, replicas.replication_factor), (2, 3));
         }
         assert_eq!(reads(), 0);
     });
@@ -127,7 +127,7 @@ fn the_health_of_many_pins_is_checked_without_reading_a_chunk() {
         }
         network.crash(&all[1].node).await;
         network.sleep(MINUTE).await;
-        let expected = format!("{pins} pinned files have too few copies");
+        let expected = format!("{pins} pinned files have too few replicas");
         for machine in [&all[0], &all[2]] {
             let problems = check(machine, "degraded").await;
             assert!(problems[0].starts_with(&expected), "{problems:?}");
@@ -136,7 +136,7 @@ fn the_health_of_many_pins_is_checked_without_reading_a_chunk() {
 }
 
 #[test]
-fn verifying_replaces_damaged_copies_and_reports_chunks_without_a_good_copy() {
+fn verifying_replaces_damaged_replicas_and_reports_chunks_without_a_good_replica() {
     testing::run(1, async |network| {
         let all = family(&network, ["a", "b", "c", "d", LAPTOP]).await;
         let laptop = &all[4];
@@ -151,9 +151,9 @@ fn verifying_replaces_damaged_copies_and_reports_chunks_without_a_good_copy() {
             .await;
         let coded = coded.unwrap().key;
         wait_until_healthy(&all).await;
-        let damage = |file: &[u8], copies| {
+        let damage = |file: &[u8], replicas| {
             let damaged = all.iter().filter(|machine| machine.damage(&file[..CHUNK]));
-            damaged.take(copies).count() as u64
+            damaged.take(replicas).count() as u64
         };
         let damaged = damage(&files[0], 2) + damage(&files[1], 9) + damage(&files[2], 9);
 
@@ -164,15 +164,15 @@ fn verifying_replaces_damaged_copies_and_reports_chunks_without_a_good_copy() {
             .await
             .unwrap();
         assert_eq!(verified.damaged, damaged);
-        let copies = |key| {
+        let replicas = |key| {
             verified
                 .files
                 .iter()
                 .find(|file| file.key == key)
                 .unwrap()
-                .copies
+                .replicas
         };
-        assert_eq!([repairable, lost, coded].map(copies), [3, 0, 3]);
+        assert_eq!([repairable, lost, coded].map(replicas), [3, 0, 3]);
         for file in [&files[0], &files[2]] {
             let good = all
                 .iter()
@@ -186,7 +186,7 @@ fn verifying_replaces_damaged_copies_and_reports_chunks_without_a_good_copy() {
 }
 
 #[test]
-fn a_leaving_member_replaces_the_damaged_copies_of_the_other_members() {
+fn a_leaving_member_replaces_the_damaged_replicas_of_the_other_members() {
     testing::run(1, async |network| {
         let [a, b, c] = family(&network, ["a", "b", "c"]).await;
         let bytes = content(0);
@@ -199,7 +199,7 @@ fn a_leaving_member_replaces_the_damaged_copies_of_the_other_members() {
 }
 
 #[test]
-fn a_member_with_the_last_good_copy_is_revoked_only_by_force() {
+fn a_member_with_the_last_good_replica_is_revoked_only_by_force() {
     testing::run(1, async |network| {
         let [a, b, c] = family(&network, ["a", "b", "c"]).await;
         let bytes = content(0);
@@ -211,7 +211,7 @@ fn a_member_with_the_last_good_copy_is_revoked_only_by_force() {
         let member = c.name.clone().into();
         let refused = members.revoke(&authority, &member).await.unwrap_err();
         assert!(
-            matches!(refused, MemberError::LastCopy { .. })
+            matches!(refused, MemberError::LastReplica { .. })
                 && refused.to_string().contains("photos")
         );
         assert!(!members.is_revoked(c.node.id()));
@@ -224,14 +224,18 @@ fn a_member_with_the_last_good_copy_is_revoked_only_by_force() {
 }
 
 #[test]
-fn copies_are_counted_and_verified_in_an_open_network_with_many_regions() {
+fn replicas_are_counted_and_verified_in_an_open_network_with_many_regions() {
     testing::run(1, async |network| {
         let parameters = kad_node::Parameters {
             k: 8,
             max_value: CHUNK as u32,
             ..Default::default()
         };
-        let builder = || with_apps(Node::builder()).parameters(parameters).copies(5);
+        let builder = || {
+            with_apps(Node::builder())
+                .parameters(parameters)
+                .replication_factor(5)
+        };
         let nodes = network.start_apps(60, builder()).await.unwrap();
         let bytes = noise(0, 80 * CHUNK);
         let put = nodes[0]
@@ -239,9 +243,13 @@ fn copies_are_counted_and_verified_in_an_open_network_with_many_regions() {
             .put("", &bytes[..], PutFileOptions::default(), |_| ());
         let key = put.await.unwrap().key;
         network.sleep(MINUTE).await;
-        let copies = copies_of(&nodes[0], key).await;
+        let replicas = replicas_of(&nodes[0], key).await;
         assert_eq!(
-            (copies.copies, copies.wanted, copies.is_under_replicated),
+            (
+                replicas.replicas,
+                replicas.replication_factor,
+                replicas.is_under_replicated
+            ),
             (5, 5, false)
         );
         let verified = nodes[0]
@@ -249,12 +257,12 @@ fn copies_are_counted_and_verified_in_an_open_network_with_many_regions() {
             .verify(PinFilter::All, |_| ())
             .await
             .unwrap();
-        assert_eq!((verified.restored, verified.files), (0, vec![copies]));
+        assert_eq!((verified.restored, verified.files), (0, vec![replicas]));
 
         for node in &nodes[1..40] {
             network.crash(node).await;
         }
-        assert!(copies_of(&nodes[0], key).await.is_under_replicated);
+        assert!(replicas_of(&nodes[0], key).await.is_under_replicated);
         let verified = nodes[0]
             .pins()
             .verify(PinFilter::All, |_| ())

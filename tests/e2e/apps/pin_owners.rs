@@ -21,7 +21,7 @@ fn a_bare_name_resolves_to_the_own_or_only_match_and_only_its_owner_changes_it()
         let (_, of_a) = a.put_version(&content(0)).await.unwrap();
         assert_eq!(c.node.names().resolve(&docs()).await.unwrap(), of_a);
         let (_, of_b) = b.put_version(&content(1)).await.unwrap();
-        assert_eq!((&of_b.name, of_b.seq), (&docs_of("b"), 1));
+        assert_eq!((&of_b.name, of_b.version), (&docs_of("b"), 1));
         assert_eq!(a.node.names().resolve(&docs()).await.unwrap(), of_a);
         assert_eq!(a.node.names().resolve(&docs_of("b")).await.unwrap(), of_b);
         let ambiguous = c.node.names().resolve(&docs()).await;
@@ -71,7 +71,7 @@ fn a_bare_name_resolves_to_the_own_or_only_match_and_only_its_owner_changes_it()
 fn an_empty_input_replaces_a_version_with_content_only_on_request() {
     testing::run(1, async |network| {
         let [a, _] = family(&network, ["a", "b"]).await;
-        assert_eq!(a.put_version(b"").await.unwrap().1.seq, 1);
+        assert_eq!(a.put_version(b"").await.unwrap().1.version, 1);
         let (_, version) = a.put_version(&content(0)).await.unwrap();
         assert!(matches!(a.put_version(b"").await, Err(PinError::Empty(_))));
         assert_eq!(a.node.names().resolve(&docs()).await.unwrap(), version);
@@ -79,12 +79,12 @@ fn an_empty_input_replaces_a_version_with_content_only_on_request() {
         let name = docs();
         let names = a.node.names().allow_empty(true);
         let put = names.put(&name, &b""[..], PutFileOptions::default(), |_| ());
-        assert_eq!(put.await.unwrap().1.seq, 3);
+        assert_eq!(put.await.unwrap().1.version, 3);
     });
 }
 
 #[test]
-fn a_member_that_is_partitioned_for_weeks_still_counts_as_a_missing_copy() {
+fn a_member_that_is_partitioned_for_weeks_still_counts_as_a_missing_replica() {
     testing::run(1, async |network| {
         let [a, b, _] = family(&network, ["a", "b", "c"]).await;
         network.partition([&a.node]);
@@ -94,7 +94,7 @@ fn a_member_that_is_partitioned_for_weeks_still_counts_as_a_missing_copy() {
             Err(PinError::Put(_))
         ));
         let (stored, _) = b.put_version(&content(1)).await.unwrap();
-        assert!(!stored.copies.is_complete() && !b.is_healthy().await);
+        assert!(!stored.replicas.is_complete() && !b.is_healthy().await);
     });
 }
 
@@ -106,7 +106,10 @@ fn a_new_member_counts_a_machine_that_was_down_when_it_joined() {
         let new = Machine::start(&network, "new", 0).await;
         network.sleep(MINUTE).await;
         let (stored, _) = new.put_version(&content(0)).await.unwrap();
-        assert_eq!((stored.copies.copies, stored.copies.wanted), (2, 3));
+        assert_eq!(
+            (stored.replicas.replicas, stored.replicas.replication_factor),
+            (2, 3)
+        );
         assert!(!new.is_healthy().await);
 
         // A machine that comes and goes does not hide the machine that is down.
@@ -117,13 +120,19 @@ fn a_new_member_counts_a_machine_that_was_down_when_it_joined() {
         revocation.unwrap();
         network.sleep(2 * MINUTE).await;
         let (stored, _) = new.put_version(&content(1)).await.unwrap();
-        assert_eq!((stored.copies.copies, stored.copies.wanted), (2, 3));
+        assert_eq!(
+            (stored.replicas.replicas, stored.replicas.replication_factor),
+            (2, 3)
+        );
 
         let revocation = members.revoke_now(&authority(), &b.name.into()).await;
         revocation.unwrap();
         network.sleep(MINUTE).await;
         let (stored, _) = new.put_version(&content(2)).await.unwrap();
-        assert_eq!((stored.copies.copies, stored.copies.wanted), (2, 2));
+        assert_eq!(
+            (stored.replicas.replicas, stored.replicas.replication_factor),
+            (2, 2)
+        );
         assert!(new.is_healthy().await);
     });
 }
@@ -141,7 +150,10 @@ fn two_new_members_stop_counting_a_revoked_machine_that_they_have_never_met() {
         network.sleep(MINUTE).await;
         for machine in new {
             let (stored, _) = machine.put_version(&content(0)).await.unwrap();
-            assert_eq!((stored.copies.copies, stored.copies.wanted), (3, 3));
+            assert_eq!(
+                (stored.replicas.replicas, stored.replicas.replication_factor),
+                (3, 3)
+            );
         }
     });
 }
@@ -153,7 +165,10 @@ fn a_laptop_counts_a_machine_that_was_down_when_it_joined() {
         network.crash(&c.node).await;
         let laptop = Machine::start(&network, LAPTOP, 0).await;
         let (stored, _) = laptop.put_version(b"one chunk").await.unwrap();
-        assert_eq!((stored.copies.copies, stored.copies.wanted), (2, 3));
+        assert_eq!(
+            (stored.replicas.replicas, stored.replicas.replication_factor),
+            (2, 3)
+        );
     });
 }
 

@@ -36,7 +36,7 @@ async fn put_pinned(node: &AppNode, label: &str, bytes: &[u8]) -> Key {
 }
 
 async fn pinned_bytes(node: &AppNode) -> u64 {
-    node.stats().await.unwrap().storage.pinned_bytes
+    node.stats().await.unwrap().storage.leased_bytes
 }
 
 /// A backend that counts its work.
@@ -189,7 +189,7 @@ fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_restar
 }
 
 #[test]
-fn removing_a_pin_does_not_delete_what_was_acknowledged_with_a_lifetime() {
+fn removing_a_pin_does_not_delete_what_was_acknowledged_with_a_ttl() {
     testing::run(1, async |network| {
         let node = network.start_app(server()).await.unwrap();
         let peer = network.start_app(client()).await.unwrap();
@@ -354,7 +354,7 @@ fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_re
                     .len()
             };
             assert_eq!(holders().await, 1);
-            eventually("the copy returns", async || holders().await == 2).await;
+            eventually("the replica returns", async || holders().await == 2).await;
         }
         server.shutdown().await.unwrap();
         assert!(read(&node, key).await.unwrap() == bytes);
@@ -362,12 +362,12 @@ fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_re
 }
 
 #[test]
-fn pinned_values_records_and_announcements_are_listed_until_they_are_removed() {
+fn leased_values_records_and_announcements_are_listed_until_they_are_removed() {
     testing::run(1, async |network| {
         let node = network.start_app(server()).await.unwrap();
         let mut options = MutableOptions::default();
         let owner = node.keypair();
-        options.put = PutOptions::default().pin(true);
+        options.put = PutOptions::default().republish(true);
         let value = node.put("value", options.put).await.unwrap().key;
         node.provide(owner, value, b"", options.put).await.unwrap();
         let record = node

@@ -19,23 +19,23 @@ use tokio::time::sleep;
 use crate::support::apps::{SpawnApp as _, on_loopback};
 use crate::support::{CHUNK, eventually, members, noise};
 
-/// The longest lifetime in the tests that outlast it.
-const LIFETIME: Duration = Duration::from_secs(12);
+/// The maximum TTL in the tests that outlast it.
+const TTL: Duration = Duration::from_secs(12);
 
 /// The data directories of members.
 struct Machines {
     directory: TempDir,
-    lifetime: Duration,
+    ttl: Duration,
     /// Whether members wait for a slow member. Otherwise they replace it, and so a busy machine
-    /// makes additional copies.
+    /// makes additional replicas.
     waits_for_slow_members: bool,
 }
 
 impl Machines {
-    fn new(lifetime: Duration) -> Self {
+    fn new(ttl: Duration) -> Self {
         Self {
             directory: TempDir::new().unwrap(),
-            lifetime,
+            ttl,
             waits_for_slow_members: false,
         }
     }
@@ -43,7 +43,7 @@ impl Machines {
     fn builder(&self, name: &str, through: &[AppNode]) -> Builder {
         let mut file = members::join_file(name, name != "laptop");
         file.parameters.max_value = CHUNK as u32;
-        file.parameters.max_lifetime = self.lifetime;
+        file.parameters.max_ttl = self.ttl;
         let builder = members::builder(file, through).data(self.directory.path().join(name));
         if !self.waits_for_slow_members {
             return builder;
@@ -85,7 +85,7 @@ fn content(seed: u8) -> Vec<u8> {
 }
 
 fn options() -> PutFileOptions {
-    PutFileOptions::default().min_copies(1)
+    PutFileOptions::default().min_replicas(1)
 }
 
 async fn put(node: &AppNode, label: &str, bytes: &[u8]) -> Key {
@@ -146,8 +146,8 @@ async fn wait_until_healthy(nodes: &[AppNode]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_copy() {
-    let mut machines = Machines::new(LIFETIME);
+async fn pins_and_names_outlive_their_author_and_all_ttls_without_a_full_copy() {
+    let mut machines = Machines::new(TTL);
     machines.waits_for_slow_members = true;
     let large = noise(0, 70 * CHUNK);
     let nodes = machines.start(["a", "b", "c", "d", "e"], &[]).await;
@@ -155,7 +155,7 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
     let version = put_version(&nodes[0], None, 1).await;
     let expiring = nodes[0]
         .files()
-        .put(&content(2)[..], options().ttl(LIFETIME), |_| ())
+        .put(&content(2)[..], options().ttl(TTL), |_| ())
         .await
         .unwrap()
         .key;
@@ -164,7 +164,8 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
         let author = nodes[0].id();
         let mut ids = nodes.each_ref().map(|node| node.id());
         ids.sort_by_key(|id| id.distance(key));
-        // A write sends three copies to other members, and keeps a fourth if its node is a holder.
+        // A write sends three replicas to other members, and keeps a fourth if its node is a
+        // holder.
         let due = if ids[..3].contains(&author) {
             &ids[..4]
         } else {
@@ -181,7 +182,7 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
         .await;
     }
     stop(nodes).await;
-    sleep(LIFETIME).await;
+    sleep(TTL).await;
 
     machines.waits_for_slow_members = false;
     let nodes = machines.start(["c", "d", "e", "laptop"], &[]).await;
@@ -201,7 +202,7 @@ async fn pins_and_names_outlive_their_author_and_all_lifetimes_without_a_full_co
 
 #[tokio::test(flavor = "multi_thread")]
 async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
-    let machines = Machines::new(LIFETIME);
+    let machines = Machines::new(TTL);
     let [a, b] = machines.start(["a", "b"], &[]).await;
     let removed = put(&a, "removed", &content(0)).await;
     let contested = put(&a, "contested", &content(1)).await;
@@ -253,17 +254,16 @@ async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_member_watches_a_name_that_its_owner_changes_removes_and_restores() {
-    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let machines = Machines::new(kad_node::DEFAULT_TTL);
     let [a, b, laptop] = machines.start(["a", "b", "laptop"], &[]).await;
     let changes = laptop.names().watch(&docs()).unwrap();
-    let mut changes =
-        changes.map(|change| change.unwrap().map(|version| (version.seq, version.key)));
+    let mut changes = changes.map(|change| change.unwrap().map(|named| (named.version, named.key)));
     let mut versions = Vec::new();
-    for (seq, keep) in [(1, None), (2, None), (3, Some(2))] {
-        versions.push(put_version(&a, keep, seq).await);
+    for (version, keep) in [(1, None), (2, None), (3, Some(2))] {
+        versions.push(put_version(&a, keep, version).await);
         assert_eq!(
             changes.next().await.unwrap(),
-            versions.last().map(|key| (seq.into(), *key))
+            versions.last().map(|key| (version.into(), *key))
         );
     }
     assert_eq!(pinned(&b).await, [versions[1], versions[2]].into());
@@ -288,18 +288,18 @@ async fn any_member_watches_a_name_that_its_owner_changes_removes_and_restores()
         3
     );
     assert_eq!(b.names().resolve(&docs()).await.unwrap().key, versions[2]);
-    let copies = laptop
+    let replicas = laptop
         .pins()
-        .copies(PinFilter::Key(versions[2]))
+        .replicas(PinFilter::Key(versions[2]))
         .await
         .unwrap();
-    assert_eq!(copies[0].copies, 2);
+    assert_eq!(replicas[0].replicas, 2);
     assert_eq!(a.storing_nodes().await.unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_of_members_keeps_all_versions_until_they_are_pruned() {
-    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let machines = Machines::new(kad_node::DEFAULT_TTL);
     let [a] = machines.start(["a"], &[]).await;
     let mut versions = vec![put_version(&a, Some(1), 0).await];
     for seed in 1..5 {
@@ -315,7 +315,7 @@ async fn a_name_of_members_keeps_all_versions_until_they_are_pruned() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_full_copies_reads_them_without_peers() {
-    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let machines = Machines::new(kad_node::DEFAULT_TTL);
     let [a, laptop] = machines.start(["a", "laptop"], &[]).await;
     let pins = laptop.pins().local(true);
     let names = laptop.names().local(true);
@@ -335,7 +335,7 @@ async fn a_member_with_full_copies_reads_them_without_peers() {
     })
     .await;
     assert_eq!(pinned(&a).await.len(), 5);
-    eventually("the file with one copy is reported", async || {
+    eventually("the file with one replica is reported", async || {
         let problems = laptop.health().await.unwrap().problems;
         let [problem] = &problems[..] else {
             return false;
@@ -360,16 +360,16 @@ async fn a_member_with_full_copies_reads_them_without_peers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() {
-    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let machines = Machines::new(kad_node::DEFAULT_TTL);
     let a = machines
         .builder("a", &[])
-        .copies(1)
+        .replication_factor(1)
         .spawn_app()
         .await
         .unwrap();
     let b = machines
         .builder("b", std::slice::from_ref(&a))
-        .copies(1)
+        .replication_factor(1)
         .spawn_app()
         .await
         .unwrap();
@@ -400,7 +400,7 @@ async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_with_parity_is_incomplete_while_a_restored_chunk_cannot_be_stored() {
-    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let machines = Machines::new(kad_node::DEFAULT_TTL);
     let [a] = machines.start(["a"], &[]).await;
     let options = options().parity(ErasureCode::new(3, 2).unwrap());
     let file = a
@@ -430,7 +430,7 @@ async fn a_file_with_parity_is_incomplete_while_a_restored_chunk_cannot_be_store
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joining_node_brings_its_pins_and_replaces_no_name_of_the_network() {
-    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let machines = Machines::new(kad_node::DEFAULT_TTL);
     let before = on_loopback()
         .data(machines.directory.path().join("b"))
         .spawn_app()
@@ -474,7 +474,12 @@ async fn a_new_member_that_has_reached_no_member_acknowledges_nothing() {
     let node = members::builder(file, &[]).spawn_app().await.unwrap();
     let put = node
         .pins()
-        .put("one copy", &b"value"[..], PutFileOptions::default(), |_| ())
+        .put(
+            "one replica",
+            &b"value"[..],
+            PutFileOptions::default(),
+            |_| (),
+        )
         .await;
     assert!(matches!(put, Err(PinError::Put(_))), "{put:?}");
     assert!(node.members().is_isolated() && pinned(&node).await.is_empty());
@@ -482,7 +487,7 @@ async fn a_new_member_that_has_reached_no_member_acknowledges_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_begins_to_store_retains_earlier_pins() {
-    let machines = Machines::new(LIFETIME);
+    let machines = Machines::new(TTL);
     let a = machines.start(["a"], &[]).await;
     let b = machines
         .builder("b", &a)
@@ -501,13 +506,13 @@ async fn a_member_that_begins_to_store_retains_earlier_pins() {
     let b = machines.start(["b"], &a).await;
     wait_until_healthy(&b).await;
     stop(a).await;
-    sleep(LIFETIME).await;
+    sleep(TTL).await;
     assert!(read(&b[0], file).await == Some(content(0)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removing_a_name_ends_its_full_copies() {
-    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let machines = Machines::new(kad_node::DEFAULT_TTL);
     let [a, laptop] = machines.start(["a", "laptop"], &[]).await;
     put_version(&a, None, 0).await;
     let names = laptop.names().local(true);
@@ -522,7 +527,7 @@ async fn removing_a_name_ends_its_full_copies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows() {
-    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let machines = Machines::new(kad_node::DEFAULT_TTL);
     let other = on_loopback().spawn_app().await.unwrap();
     let before = on_loopback()
         .bootstrap(other.local().address.sockets()[0])
@@ -562,7 +567,7 @@ async fn a_joining_node_keeps_its_own_names_beside_equal_names_that_it_follows()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
-    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let machines = Machines::new(kad_node::DEFAULT_TTL);
     let [a] = machines.start(["a"], &[]).await;
     let version = put_version(&a, None, 0).await;
     stop([a]).await;
@@ -610,7 +615,7 @@ async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joining_node_is_healthy_only_once_another_member_has_its_names() {
-    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+    let machines = Machines::new(kad_node::DEFAULT_TTL);
     let before = on_loopback().data(machines.directory.path().join("b"));
     let before = before.spawn_app().await.unwrap();
     let version = put_version(&before, None, 0).await;
@@ -622,11 +627,11 @@ async fn a_joining_node_is_healthy_only_once_another_member_has_its_names() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_counts_the_copies_of_a_pin_that_it_has_not_fetched_yet() {
-    let machines = Machines::new(kad_node::DEFAULT_LIFETIME);
+async fn a_member_counts_the_replicas_of_a_pin_that_it_has_not_fetched_yet() {
+    let machines = Machines::new(kad_node::DEFAULT_TTL);
     let a = machines.start(["a"], &[]).await;
     let file = put(&a[0], "new", &content(0)).await;
     let laptop = machines.builder("laptop", &a).spawn_app().await.unwrap();
-    let copies = laptop.pins().copies(PinFilter::Key(file)).await.unwrap();
-    assert_eq!(copies[0].copies, 1);
+    let replicas = laptop.pins().replicas(PinFilter::Key(file)).await.unwrap();
+    assert_eq!(replicas[0].replicas, 1);
 }

@@ -42,7 +42,7 @@ fn a_bootstrap_name_works_like_its_address() {
     for through in [&bootstrap, &format!("--data={}", path(&data[0]))] {
         let stored =
             run_with_input(&["file", "put", "--json", through, "-"], through.as_bytes()).json();
-        assert_eq!(stored["copies"], 3, "{through}");
+        assert_eq!(stored["replicas"], 3, "{through}");
     }
 }
 
@@ -90,7 +90,7 @@ async fn peers_list_and_reach_a_node_at_its_external_address() {
         published.push(daemon);
     }
     let stored = run_with_input(&["file", "put", "--json", &bootstrap, "-"], b"hello").json();
-    assert_eq!(stored["copies"], 3);
+    assert_eq!(stored["replicas"], 3);
     assert_eq!(
         run(&["file", "get", &text(&stored["key"]), &bootstrap]).stdout,
         b"hello"

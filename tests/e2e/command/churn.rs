@@ -27,7 +27,7 @@ const DAEMONS: usize = 30;
 /// Files that are stored before the first node is killed; one in ten has several chunks.
 const FILES: u64 = 300;
 const K: u16 = 8;
-/// Mutable records that are updated during the churn.
+/// Signed records that are updated during the churn.
 const OWNERS: u8 = 5;
 /// Seconds between two republications, and the median of the sessions.
 const REPUBLISH: f64 = 60.0;
@@ -196,13 +196,13 @@ async fn reads_back(node: &AppNode, number: u64, key: Key) -> bool {
     got.is_ok() && bytes == content(number)
 }
 
-/// A mutable record with one writer.
-struct MutableRecord {
+/// A signed record with one writer.
+struct SignedRecord {
     owner: Keypair,
     history: Arc<History>,
 }
 
-impl MutableRecord {
+impl SignedRecord {
     fn new(number: u8) -> Self {
         Self {
             owner: Keypair::from_secret(&[number; 32]),
@@ -276,26 +276,26 @@ async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
             network
         }
     });
-    let mutables: Vec<MutableRecord> = (1..=OWNERS).map(MutableRecord::new).collect();
+    let signed_records: Vec<SignedRecord> = (1..=OWNERS).map(SignedRecord::new).collect();
     let end = Instant::now() + Duration::from_secs(seconds);
     let mut round = 0;
     let mut tried = FILES;
     while Instant::now() < end {
         round += 1;
         // Every tenth version deletes.
-        let write = async |mutable: &MutableRecord| match round % 10 {
-            0 => mutable.client(0, &writer).delete(round).await,
+        let write = async |signed: &SignedRecord| match round % 10 {
+            0 => signed.client(0, &writer).delete(round).await,
             _ => {
-                mutable
+                signed
                     .client(0, &writer)
                     .write(round, &format!("version {round}"))
                     .await
             }
         };
-        let writes = mutables.iter().map(write);
-        let reads = mutables
+        let writes = signed_records.iter().map(write);
+        let reads = signed_records
             .iter()
-            .map(async |mutable| mutable.client(1, &reader).read().await);
+            .map(async |signed| signed.client(1, &reader).read().await);
         let (_, _, key) = futures::join!(join_all(writes), join_all(reads), put(&writer, tried));
         files.extend(key.map(|key| (tried, key)));
         tried += 1;
@@ -331,13 +331,13 @@ async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
         );
         missing = still;
     }
-    for mutable in &mutables {
-        mutable.check_final_state(&nodes).await;
+    for signed in &signed_records {
+        signed.check_final_state(&nodes).await;
     }
     let repaired = network.repair_bytes() - before;
-    let reported: BTreeMap<_, _> = mutables
+    let reported: BTreeMap<_, _> = signed_records
         .iter()
-        .map(|mutable| tally(&mutable.history.operations()))
+        .map(|signed| tally(&signed.history.operations()))
         .fold(BTreeMap::new(), |mut all, one| {
             one.into_iter()
                 .for_each(|(what, count)| *all.entry(what).or_insert(0) += count);
@@ -350,7 +350,7 @@ async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
         "files": files.len(),
         "files_not_acknowledged": tried as usize - files.len(),
         "files_read_late": late,
-        "mutable": reported,
+        "signed": reported,
         "stored_bytes": stored,
         "repair_bytes": repaired,
         "repair_bytes_per_stored_byte": repaired as f64 / stored as f64,

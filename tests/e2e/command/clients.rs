@@ -24,7 +24,7 @@ fn one_bootstrap_node_that_works_is_enough() {
         daemon.address
     );
     assert_eq!(
-        run_with_input(&["file", "put", &both, "--json", "-"], b"x").json()["copies"],
+        run_with_input(&["file", "put", &both, "--json", "-"], b"x").json()["replicas"],
         1
     );
 }
@@ -40,7 +40,7 @@ fn a_client_reaches_a_daemon_over_ipv6() {
         b"six",
     )
     .json();
-    assert_eq!(put["copies"], 1);
+    assert_eq!(put["replicas"], 1);
     let key = put["key"].as_str().unwrap().to_owned();
     assert_eq!(
         run(&["file", "get", &key, "--bootstrap", &daemon.address]).text(),
@@ -159,7 +159,7 @@ fn a_daemon_reads_its_config_file() {
         b"0123456789",
     )
     .json();
-    assert_eq!(put["copies"], 1);
+    assert_eq!(put["replicas"], 1);
     let wide = [&["file", "put", "--parity", "32+8"], client.as_slice()].concat();
     let large = run_with_input(&wide, &[7; 1001]).failure(2);
     assert!(
@@ -170,8 +170,8 @@ fn a_daemon_reads_its_config_file() {
     assert_eq!(run_with_input(&plain, &[7; 1001]).json()["chunks"], 2);
     let key = dir.path().join("key");
     run(&["admin", "key", "new", "--out", path(&key)]).text();
-    let mutable = ["record", "put", "a", "--sign-with", path(&key)];
-    let sentence = run_with_input(&[mutable.as_slice(), &client].concat(), &[0; 1001]).failure(2);
+    let signed = ["record", "put", "a", "--sign-with", path(&key)];
+    let sentence = run_with_input(&[signed.as_slice(), &client].concat(), &[0; 1001]).failure(2);
     assert!(sentence.contains("1000 bytes"), "{sentence}");
 }
 
@@ -205,7 +205,7 @@ fn signals_end_a_command_quietly() {
 }
 
 #[test]
-fn signals_end_a_command_that_waits_for_the_network_at_once() {
+fn signals_end_a_command_that_waits_for_the_network_immediately() {
     let id = "00".repeat(32);
     for arguments in [
         &["service", "connect", &id][..],

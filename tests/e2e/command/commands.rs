@@ -88,13 +88,13 @@ fn a_stored_value_is_fetched_by_its_key() {
         at,
         "--ttl",
         "2h",
-        "--min-copies",
+        "--min-replicas",
         "3",
         path(&input),
     ])
     .json();
     assert_eq!(put["bytes"], 60_000);
-    assert_eq!(put["copies"], 3);
+    assert_eq!(put["replicas"], 3);
     assert_eq!(put["chunks"], 1);
     let lookup = run(&["lookup", "--json", &text(&put["key"]), "--bootstrap", at]).json();
     let mut ids: Vec<String> = lookup["holders"]
@@ -158,7 +158,7 @@ fn a_file_larger_than_a_record_is_stored_in_chunks() {
     ])
     .json();
     assert_eq!(
-        (put["bytes"].as_u64(), put["copies"].as_u64()),
+        (put["bytes"].as_u64(), put["replicas"].as_u64()),
         (Some(1_500_000), Some(3))
     );
     assert!(
@@ -192,7 +192,13 @@ fn put_stores_standard_input_and_says_when_it_expires() {
         b"from a pipe",
     )
     .text();
-    for part in ["key", "size     11 B", "expires", "UTC (in ", "copies   1"] {
+    for part in [
+        "key",
+        "size     11 B",
+        "expires",
+        "UTC (in ",
+        "replicas   1",
+    ] {
         assert!(report.contains(part), "{part} is missing in {report}");
     }
     assert!(
@@ -231,7 +237,7 @@ fn too_few_replicas_give_exit_status_1() {
         "file",
         "put",
         "--json",
-        "--min-copies",
+        "--min-replicas",
         "2",
         "--bootstrap",
         &daemon.address,
@@ -239,14 +245,14 @@ fn too_few_replicas_give_exit_status_1() {
     ];
     let sentence = run_with_input(&arguments, b"x").failure(1);
     assert!(
-        sentence.contains("too few copies: 1 copy, but the minimum is 2")
-            && sentence.contains("--min-copies"),
+        sentence.contains("too few replicas: 1 replica, but the minimum is 2")
+            && sentence.contains("--min-replicas"),
         "{sentence}"
     );
 }
 
 #[test]
-fn a_mutable_record_is_written_read_and_deleted_if_the_version_matches() {
+fn a_signed_record_is_written_read_and_deleted_if_the_version_matches() {
     let dir = tempfile::tempdir().unwrap();
     let key_file = dir.path().join("owner.key");
     let (id, public_key) = new_key(&key_file);
@@ -261,7 +267,7 @@ fn a_mutable_record_is_written_read_and_deleted_if_the_version_matches() {
     };
 
     let first = put(&[], b"one").json();
-    assert_eq!(first["copies"], 2);
+    assert_eq!(first["replicas"], 2);
     let name = format!("status@{id}");
     assert_eq!(first["owner"], id);
     assert_eq!(first["name"], name);
@@ -384,8 +390,8 @@ fn providers_are_announced_and_withdrawn_and_their_payload_is_escaped() {
     let payload = "here \u{1b}[31m";
     let provided = run(&[provide.as_slice(), &["--payload", payload]].concat()).json();
     assert_eq!(provided["owner"], id.as_str());
-    assert_eq!(provided["copies"], 2);
-    assert_eq!(provided["renewed"], false);
+    assert_eq!(provided["replicas"], 2);
+    assert_eq!(provided["republished"], false);
 
     let list = run(&["providers", &what, &at, "--json", "--count", "5"]).json();
     let found = list["providers"].as_array().unwrap();
@@ -402,7 +408,7 @@ fn providers_are_announced_and_withdrawn_and_their_payload_is_escaped() {
 
     // Both may be of the same second; the withdrawal wins then.
     assert_eq!(
-        run(&[provide.as_slice(), &["--withdraw"]].concat()).json()["copies"],
+        run(&[provide.as_slice(), &["--withdraw"]].concat()).json()["replicas"],
         2
     );
     run(&["providers", &what, &at, "--json"]).failure(1);

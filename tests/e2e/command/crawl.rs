@@ -103,8 +103,8 @@ fn check_figures(crawl: &Value) {
             .sum::<u64>(),
         5
     );
-    assert_eq!(number(&crawl["groups"]["private"]), 5);
-    assert_eq!(number(&crawl["groups"]["wide"]["distinct"]), 0);
+    assert_eq!(number(&crawl["subnets"]["private"]), 5);
+    assert_eq!(number(&crawl["subnets"]["wide"]["distinct"]), 0);
 
     // Each of the five may know the four others and the dead one.
     let buckets = crawl["buckets"].as_array().unwrap();

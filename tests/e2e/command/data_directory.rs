@@ -79,7 +79,7 @@ fn a_directory_remembers_its_network_and_refuses_another() {
     let daemon = Daemon::start_in(&data, &["--config", path(&config), &first.bootstrap()]);
     let assert_member = |daemon: Daemon| {
         let stored = daemon.put(&noise(1, 400_000), &[]);
-        assert_eq!([&stored["wanted"], &stored["parity"]], [2, 1]);
+        assert_eq!([&stored["replication_factor"], &stored["parity"]], [2, 1]);
         assert!(daemon.address.starts_with("127.0.0.1:"));
         daemon.run(&["ping", &first.address]).text();
         assert_eq!(
@@ -183,7 +183,7 @@ fn root_leaves_no_file_in_the_directory_of_another_user() {
     assert_eq!(fs::read_dir(&foreign).unwrap().count(), 0);
 }
 
-/// Only root can start a process as another user. A unit test of the command covers the rule for
+/// Only root can start a process as another user. A unit test of the CLI covers the rule for
 /// all users.
 #[test]
 fn the_socket_of_another_user_is_refused() {

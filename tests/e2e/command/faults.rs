@@ -51,7 +51,7 @@ fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
         refused.stderr
     );
     assert!(
-        !refused.stderr.contains("--min-copies"),
+        !refused.stderr.contains("--min-replicas"),
         "{}",
         refused.stderr
     );

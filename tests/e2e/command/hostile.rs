@@ -93,7 +93,7 @@ impl Measurement {
         let transfer = tokio::task::spawn_blocking(move || {
             let content = noise(1, 1_000_000);
             let put = run_with_input(
-                &["file", "put", "--json", "--min-copies=1", &at, "-"],
+                &["file", "put", "--json", "--min-replicas=1", &at, "-"],
                 &content,
             );
             assert!(put.status.success(), "{put:?}");

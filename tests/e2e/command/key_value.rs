@@ -41,7 +41,7 @@ fn a_value_is_written_read_watched_and_deleted_through_any_node() {
     expect("expired");
     assert!(
         first.pins().is_empty(),
-        "the overwritten value is not renewed"
+        "the overwritten value is not republished"
     );
     second.run(&["put", "city", "-1"]).text();
     expect("\"-1\"");
@@ -56,7 +56,7 @@ fn a_value_is_written_read_watched_and_deleted_through_any_node() {
 }
 
 #[test]
-fn a_write_that_takes_longer_than_its_lifetime_says_so() {
+fn a_write_that_takes_longer_than_its_ttl_says_so() {
     let root = tempfile::tempdir().unwrap();
     let writer = Daemon::with_data(&root.path().join("writer"), None);
     let holder = Daemon::with_data(&root.path().join("holder"), Some(&writer));
@@ -138,7 +138,7 @@ fn a_flag_without_an_effect_is_refused() {
     let root = tempfile::tempdir().unwrap();
     let node = Daemon::with_data(root.path(), None);
     let bootstrap = node.bootstrap();
-    for flag in ["--copies=1", "--parity=none"] {
+    for flag in ["--replication-factor=1", "--parity=none"] {
         let error = run(&["put", "city", "Paris", flag, &bootstrap]).failure(2);
         assert!(error.contains("unexpected argument"), "{error}");
     }

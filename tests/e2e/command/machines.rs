@@ -104,7 +104,7 @@ impl Machines {
             all: Vec::new(),
             acknowledged: Vec::new(),
             directory: tempfile::tempdir().unwrap(),
-            options: vec!["--network-kind=own".to_owned()],
+            options: vec!["--network-kind=cluster".to_owned()],
             parameters: Parameters::default(),
             bootstrap_nodes: usize::MAX,
             subnet: None,
@@ -250,7 +250,7 @@ impl Machines {
     }
 
     /// A pin needs space on its own machine, so a small machine among large machines stores with a
-    /// lifetime.
+    /// TTL.
     fn put_command(&self, index: usize) -> Command {
         let mut command = kad_node();
         let machine = &self.all[index];

@@ -82,7 +82,7 @@ fn nodes_keep_their_data_when_they_create_or_join_a_network_and_names_replace_id
         "{seen}"
     );
     let stored = server.put(&noise(1, 400_000), &[]);
-    assert_eq!([&stored["wanted"], &stored["parity"]], [2, 0]);
+    assert_eq!([&stored["replication_factor"], &stored["parity"]], [2, 0]);
     assert!(
         server
             .run(&["admin", "forget", "home"])
@@ -120,7 +120,7 @@ fn a_revocation_reaches_an_offline_member_after_the_authority_has_left() {
     );
     home.run(&["member", "revoke", "server", &authority]).text();
     wait_until_healthy(&off);
-    assert_eq!(off.put(b"two are left", &[])["wanted"], 2);
+    assert_eq!(off.put(b"two are left", &[])["replication_factor"], 2);
 
     // Only its own store can tell the restarted member of the revocation, and the thief's copy has
     // never heard of it.

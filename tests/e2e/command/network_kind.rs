@@ -27,7 +27,7 @@ fn the_kind_of_network_is_recorded_and_only_the_setting_changes_it() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("node");
     let config = dir.path().join("node.toml");
-    fs::write(&config, "network_kind = \"own\"").unwrap();
+    fs::write(&config, "network_kind = \"cluster\"").unwrap();
     let kind = |options: &[&str]| {
         let _daemon = Daemon::start(&[&["--data", path(&data)], options].concat());
         text(&status(&data)["network_kind"])
@@ -36,7 +36,7 @@ fn the_kind_of_network_is_recorded_and_only_the_setting_changes_it() {
     assert_eq!(kind(&["--bootstrap", "192.0.2.7:4000"]), "private");
     assert_eq!(kind(&["--network-kind", "open"]), "open");
     assert_eq!(kind(&[]), "open");
-    assert_eq!(kind(&["--config", path(&config)]), "own");
+    assert_eq!(kind(&["--config", path(&config)]), "cluster");
 }
 
 #[test]
@@ -48,10 +48,10 @@ fn a_public_bootstrap_node_makes_a_network_open_unless_it_has_members() {
         "family",
         "--member=server",
         "--data",
-        path(&dir.path().join("own")),
+        path(&dir.path().join("cluster")),
     ])
     .text();
-    for kind in ["open", "own"] {
+    for kind in ["open", "cluster"] {
         let data = dir.path().join(kind);
         let _daemon = Daemon::start(&["--data", path(&data), "--bootstrap=192.0.2.7:4000"]);
         assert_eq!(status(&data)["network_kind"], kind);
@@ -67,7 +67,7 @@ fn a_node_without_a_network_serves_only_its_own_commands_until_it_gets_one() {
     let shown = status(dir.path());
     assert_eq!(
         (&shown["standalone"], &shown["network_kind"]),
-        (&true.into(), &"own".into())
+        (&true.into(), &"cluster".into())
     );
     assert!(
         shown.to_string().contains("to add a second machine"),

@@ -59,7 +59,7 @@ fn damage(data: &Path, content: &[u8]) {
 }
 
 #[test]
-fn keep_drops_old_versions_only_after_a_complete_put_with_all_copies() {
+fn keep_drops_old_versions_only_after_a_complete_put_with_all_replicas() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
     let [home, _server, mut office] = members(root, ["home", "server", "office"]);
@@ -104,7 +104,10 @@ fn keep_drops_old_versions_only_after_a_complete_put_with_all_copies() {
     assert!(short.status.success() && short.stderr.contains("--keep has dropped no version"));
     assert_eq!(versions(&home.pins().into()), [5, 4]);
     let listed = home.run(&["file", "pin", "ls"]).text();
-    assert!(listed.contains("too few copies  2 of 3  home"), "{listed}");
+    assert!(
+        listed.contains("too few replicas  2 of 3  home"),
+        "{listed}"
+    );
 
     let removed = home
         .run(&["file", "pin", "ls", "--removed", "--json"])

@@ -88,7 +88,7 @@ fn a_pinned_file_is_republished_before_other_replicas_expire() {
     laptop
         .run(&["file", "pin", "add", &text(&put["key"])])
         .text();
-    until("the first copy has expired", || {
+    until("the first replica has expired", || {
         UnixTime::system() > expires(&put)
     });
     laptop.kill();
@@ -147,7 +147,7 @@ fn an_unfinished_download_of_a_pinned_file_continues_after_a_restart() {
 }
 
 #[test]
-fn pinned_files_are_listed_with_their_copies_and_can_be_unpinned() {
+fn pinned_files_are_listed_with_their_replicas_and_can_be_unpinned() {
     let dir = tempfile::tempdir().unwrap();
     let holders = Daemon::network(2);
     let laptop = Daemon::start_in(dir.path(), &["--mode=client", &holders[0].bootstrap()]);
@@ -323,7 +323,7 @@ fn kill_9_of_the_command_or_of_the_node_during_a_put_pins_nothing() {
     let bytes = noise(1, 2_000_000);
     let mut daemon = Daemon::with_data(dir.path(), None);
     let pinned = |daemon: &Daemon| {
-        daemon.run(&["status", "--alive", "--json"]).json()["storage_pinned_bytes"].as_u64()
+        daemon.run(&["status", "--alive", "--json"]).json()["storage_leased_bytes"].as_u64()
     };
     daemon.put(b"first", &["--name=backup"]);
     let before = (daemon.pins(), pinned(&daemon));

@@ -83,7 +83,7 @@ fn denied_records_are_removed_refused_and_not_served() {
         .status
         .success()
     };
-    assert_eq!(write(b"hello", &bootstrap).json()["copies"], 1);
+    assert_eq!(write(b"hello", &bootstrap).json()["replicas"], 1);
     assert!(is_served(&daemon, &unwanted) && is_served(&daemon, &wanted) && read(&bootstrap));
 
     // An invalid list changes nothing.
@@ -108,7 +108,7 @@ fn denied_records_are_removed_refused_and_not_served() {
     assert!(
         refused
             .failure(1)
-            .contains("no node took a copy (1 node refuses it)")
+            .contains("no node took a replica (1 node refuses it)")
     );
     assert!(
         write(b"hello again", &bootstrap)
@@ -143,7 +143,7 @@ fn a_daemon_without_storage_routes_to_storing_nodes() {
         b"x",
     )
     .json();
-    assert_eq!(put["copies"], 1, "{put}");
+    assert_eq!(put["replicas"], 1, "{put}");
     let key = put["key"].as_str().unwrap();
     assert_eq!(
         run(&["lookup", "--json", key, &idle.bootstrap()]).json()["holders"][0],

@@ -130,7 +130,7 @@ fn invalid_arguments_are_refused() {
     );
     refused(&["file", "put", "-", "--ttl", "soon"], &["24h"]);
     refused(&["file", "put", "-", "--ttl", "0s"], &["1s"]);
-    refused(&["file", "put", "-", "--min-copies", "0"], &["1..=32"]);
+    refused(&["file", "put", "-", "--min-replicas", "0"], &["1..=32"]);
     refused(&["record", "put", &"s".repeat(65), "value"], &["1 to 63"]);
     refused(
         &["provide", KEY, "--payload", &"p".repeat(1025)],
@@ -198,7 +198,7 @@ fn a_bootstrap_node_with_another_network_or_id_is_refused() {
 }
 
 #[test]
-fn values_and_lifetimes_above_the_network_limits_are_refused() {
+fn values_and_ttls_above_the_network_limits_are_refused() {
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Records and announcements that a running node signs, renews and watches.
+//! Records and announcements that a running node signs, republishes and watches.
 
 use kad_core::UnixTime;
 use nix::sys::signal::Signal;
@@ -9,7 +9,7 @@ use crate::command::process::{
 };
 
 #[test]
-fn a_running_node_renews_only_its_own_records_and_announcements() {
+fn a_running_node_republishes_only_its_own_records_and_announcements() {
     let dir = tempfile::tempdir().unwrap();
     let [data, key] = ["data", "key"].map(|name| dir.path().join(name));
     run(&["admin", "key", "new", "--out", path(&key)]).text();
@@ -18,7 +18,7 @@ fn a_running_node_renews_only_its_own_records_and_announcements() {
     assert_eq!(
         daemon
             .run(&["record", "put", "--json", "default", ""])
-            .json()["renewed"],
+            .json()["republished"],
         true
     );
     let write = |command: &[&str]| {
@@ -27,27 +27,27 @@ fn a_running_node_renews_only_its_own_records_and_announcements() {
             .json()
     };
     let records = [
-        &["kept", "--renew"][..],
+        &["kept", "--republish"][..],
         &["brief"],
         &["foreign", "--sign-with", path(&key)],
     ]
     .map(|arguments| write(&[&["record", "put"], arguments, &[""]].concat()));
-    let announced = write(&["provide", "my service/1", "--renew"]);
+    let announced = write(&["provide", "my service/1", "--republish"]);
     assert_eq!(
         announced["key"],
         kad_node::topic_key("my service/1").to_string()
     );
-    until("the first lifetime has ended", || {
+    until("the first TTL has ended", || {
         UnixTime::system() > expires(&announced)
     });
 
-    for (record, is_renewed) in records.iter().zip([true, false, false]) {
-        assert_eq!(record["renewed"], is_renewed);
+    for (record, is_republished) in records.iter().zip([true, false, false]) {
+        assert_eq!(record["republished"], is_republished);
         assert_eq!(
             run(&["record", "get", &text(&record["name"]), &peer.bootstrap()])
                 .status
                 .success(),
-            is_renewed,
+            is_republished,
             "{record}"
         );
     }

@@ -47,7 +47,7 @@ fn a_wiped_first_node_without_bootstrap_nodes_is_healthy_only_when_it_has_its_da
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
-fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
+fn a_node_that_leaves_hands_over_the_republications_that_another_node_has_missed() {
     let mut machines = Machines::start(&[LARGE; 2]);
     let file = machines.file(600_000);
     let put = |ttl| {
@@ -55,7 +55,7 @@ fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
             "file",
             "put",
             "--json",
-            "--min-copies",
+            "--min-replicas",
             "1",
             "--ttl",
             ttl,
@@ -64,7 +64,7 @@ fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
     };
     machines.all[0].run(&put("3h")).json();
     machines.all[1].stop(Signal::SIGTERM);
-    let renewed = machines.all[0].run(&put("7d")).json_with_warning();
+    let republished = machines.all[0].run(&put("7d")).json_with_warning();
     machines.boot(1);
     machines.wait_until_healthy();
     let left = machines.all[0]
@@ -73,7 +73,7 @@ fn a_node_that_leaves_hands_over_the_renewals_that_another_node_has_missed() {
     assert!(text(&left["warning"]).contains("only one storing node"));
 
     machines.all[0].daemon = None;
-    let key: Key = text(&renewed["key"]).parse().unwrap();
+    let key: Key = text(&republished["key"]).parse().unwrap();
     let fetched = machines.with_client(async |node| {
         node.files()
             .get(key, tokio::io::sink(), GetFileOptions::default(), |_| ())
@@ -96,13 +96,13 @@ fn a_single_node_with_data_is_degraded_and_cannot_leave_until_a_second_one_has_j
     let shown = String::from_utf8_lossy(&status.stdout);
     assert_eq!(status.status.code(), Some(1));
     assert!(
-        shown.starts_with("health     degraded: one copy\n") && shown.contains("--bootstrap"),
+        shown.starts_with("health     degraded: one replica\n") && shown.contains("--bootstrap"),
         "{shown}"
     );
     assert!(machines.all[0].run(&["status", "--alive"]).status.success());
     let error = machines.all[0].run(&["admin", "leave"]).failure(1);
     assert!(error.contains("no other storing node answers"), "{error}");
-    assert_eq!(machines.put(0, 1000).json()["copies"], 1);
+    assert_eq!(machines.put(0, 1000).json()["replicas"], 1);
 
     assert!(machines.all[0].stop(Signal::SIGTERM)["only_here"].as_u64() >= Some(2));
     for arguments in [&["status"][..], &["status", "--alive"]] {
@@ -129,7 +129,7 @@ fn a_single_node_with_data_is_degraded_and_cannot_leave_until_a_second_one_has_j
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
-fn leaving_fails_without_space_and_two_nodes_can_leave_at_once() {
+fn leaving_fails_without_space_and_two_nodes_can_leave_concurrently() {
     let mut machines = Machines::start(&[LARGE, LARGE, Some(1_000_000)]);
     machines.put(0, 3_000_000).json_with_warning();
     let left = machines.all[1]
@@ -156,13 +156,13 @@ fn leaving_fails_without_space_and_two_nodes_can_leave_at_once() {
         assert_eq!(machine.daemon.unwrap().wait().0, Some(0));
         fs::remove_dir_all(machine.data).unwrap();
     }
-    assert_eq!(machines.put(0, 1000).json()["wanted"], 1);
+    assert_eq!(machines.put(0, 1000).json()["replication_factor"], 1);
     machines.assert_readable(0);
 }
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
-fn a_node_that_leaves_says_that_its_pins_are_no_longer_renewed() {
+fn a_node_that_leaves_says_that_its_pins_are_no_longer_republished() {
     let mut machines = Machines::start(&[LARGE; 2]);
     let key = text(&machines.put(0, 1000).json()["key"]);
     machines.all[0]
@@ -173,7 +173,7 @@ fn a_node_that_leaves_says_that_its_pins_are_no_longer_renewed() {
         .run(&["admin", "leave", "--json"])
         .json_with_warning();
     assert!(
-        text(&left["warning"]).contains("no longer renews its pins")
+        text(&left["warning"]).contains("no longer republishes its pins")
             && left["pins"][0]["key"] == key,
         "{left}"
     );
@@ -219,7 +219,7 @@ fn machines_that_are_down_count_until_they_are_forgotten() {
 
     let error = machines.put(0, 1000).failure(1);
     assert!(
-        error.contains("2 of 4 copies (2 nodes are unreachable)")
+        error.contains("2 of 4 replicas (2 nodes are unreachable)")
             && error.contains("kad-node admin forget ID"),
         "{error}"
     );
@@ -238,7 +238,7 @@ fn machines_that_are_down_count_until_they_are_forgotten() {
         assert_eq!(forgotten.json()["notified"], 1);
     }
     machines.wait_until_healthy();
-    assert_eq!(machines.put(1, 1000).json()["wanted"], 2);
+    assert_eq!(machines.put(1, 1000).json()["replication_factor"], 2);
     assert!(
         machines.all[0]
             .run(&["admin", "forget", &ids[3]])

@@ -200,7 +200,11 @@ fn a_node_that_becomes_a_member_keeps_its_id_and_its_limits_but_not_its_old_netw
     let [data, key] = ["data", "my.key"].map(|name| dir.path().join(name));
     let made = run(&["admin", "key", "new", "--json", "--out", path(&key)]).json();
     let own = [LOOPBACK, "--max-storage=50MB", "--identity", path(&key)];
-    let network = ["--network=old", "--copies=7", "--bootstrap=127.0.0.1:9"];
+    let network = [
+        "--network=old",
+        "--replication-factor=7",
+        "--bootstrap=127.0.0.1:9",
+    ];
     start(&data, &[&own[..], &network].concat());
     run(&[
         "member",
@@ -218,7 +222,7 @@ fn a_node_that_becomes_a_member_keeps_its_id_and_its_limits_but_not_its_old_netw
     assert_eq!(daemon.logged("has no effect"), [""; 0]);
     let saved = saved(&data);
     assert!(
-        saved.contains("copies = 3") && !saved.contains("bootstrap"),
+        saved.contains("replication_factor = 3") && !saved.contains("bootstrap"),
         "{saved}"
     );
 }

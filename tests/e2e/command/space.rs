@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::process::Stdio;
 
 use kad_core::record::{Content, immutable_key};
-use kad_core::replication::summary::UPLOAD_LIFETIME;
+use kad_core::replication::summary::UPLOAD_TTL;
 use kad_node::files::tree::MAX_CHUNK;
 use nix::sys::signal::Signal;
 
@@ -18,7 +18,7 @@ fn nightly_backups_that_do_not_fit_fail_before_they_upload_and_destroy_no_earlie
     // A backup takes 5.3 MB with its parity.
     let mut machines = Machines::start(&[Some(24_000_000); 3]);
     for night in 0..4 {
-        assert_eq!(machines.put(night % 3, 4_000_000).json()["copies"], 3);
+        assert_eq!(machines.put(night % 3, 4_000_000).json()["replicas"], 3);
     }
     let used = machines.all[0].figure("storage_used_bytes");
     let error = machines.put(1, 4_000_000).failure(1);
@@ -48,7 +48,7 @@ fn nightly_backups_that_do_not_fit_fail_before_they_upload_and_destroy_no_earlie
         .run(&["file", "put", "--json", "--ttl=7d", path(first)])
         .json();
     assert_eq!(
-        (&text(&again["key"]), again["copies"].as_u64()),
+        (&text(&again["key"]), again["replicas"].as_u64()),
         (key, Some(3))
     );
     machines.assert_readable(2);
@@ -69,7 +69,7 @@ fn a_pinned_file_stays_complete_when_the_limit_is_lowered_below_its_size() {
         .run(&["file", "pin", "add", "--json", &key])
         .json();
     assert_eq!(checked["state"], "pinned");
-    assert!(machines.all[0].figure("storage_pinned_bytes") > 1_500_000);
+    assert!(machines.all[0].figure("storage_leased_bytes") > 1_500_000);
     let problems = machines.all[0].status()["problems"].to_string();
     assert!(!problems.contains("pinned file"), "{problems}");
     machines.all[1].stop(Signal::SIGTERM);
@@ -81,7 +81,7 @@ fn a_pinned_file_stays_complete_when_the_limit_is_lowered_below_its_size() {
 fn one_sender_may_use_the_whole_store() {
     let mut machines = Machines::start(&[Some(21_000_000); 2]);
     // With its parity, it takes 93 % of each store.
-    assert_eq!(machines.put(0, 15_700_000).json()["copies"], 2);
+    assert_eq!(machines.put(0, 15_700_000).json()["replicas"], 2);
     machines.assert_readable(1);
 }
 
@@ -107,14 +107,14 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
     let stored = machines.put(0, 1_000_000).json_with_warning();
     assert_eq!(
         [
-            &stored["copies"],
-            &stored["wanted"],
+            &stored["replicas"],
+            &stored["replication_factor"],
             &stored["missing"]["full"]
         ],
         [2, 3, 1]
     );
     assert!(
-        text(&stored["warning"]).contains("2 of 3 copies (1 node is full); raise --max-storage"),
+        text(&stored["warning"]).contains("2 of 3 replicas (1 node is full); raise --max-storage"),
         "{stored}"
     );
 
@@ -124,11 +124,11 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
         .run(&["file", "put", path(&file)])
         .failure(1);
     assert!(
-        error.contains("1 of 3 copies (2 nodes are full)") && error.contains("--min-copies 1"),
+        error.contains("1 of 3 replicas (2 nodes are full)") && error.contains("--min-replicas 1"),
         "{error}"
     );
-    let accepted = machines.all[0].run(&["file", "put", "--json", "--min-copies=1", path(&file)]);
-    assert_eq!(accepted.json_with_warning()["copies"], 1);
+    let accepted = machines.all[0].run(&["file", "put", "--json", "--min-replicas=1", path(&file)]);
+    assert_eq!(accepted.json_with_warning()["replicas"], 1);
 
     machines.all[1].stop(Signal::SIGTERM);
     machines.all[2].stop(Signal::SIGTERM);
@@ -138,7 +138,7 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
-fn chunks_live_an_hour_after_a_killed_put_and_their_lifetime_after_success() {
+fn chunks_live_an_hour_after_a_killed_put_and_their_ttl_after_success() {
     let machines = Machines::start(&[LARGE; 2]);
     let machine = &machines.all[0];
     let bytes = noise(0, 1_000_000);
@@ -152,9 +152,9 @@ fn chunks_live_an_hour_after_a_killed_put_and_their_lifetime_after_success() {
     put.kill().unwrap();
     put.wait().unwrap();
     until("the chunks are unpinned", || {
-        machine.figure("storage_pinned_bytes") == 0
+        machine.figure("storage_leased_bytes") == 0
     });
-    assert!(seconds_left() < Some(UPLOAD_LIFETIME.as_secs() + 60));
+    assert!(seconds_left() < Some(UPLOAD_TTL.as_secs() + 60));
 
     let file = machines.directory().join("complete");
     fs::write(&file, &bytes).unwrap();
@@ -164,13 +164,13 @@ fn chunks_live_an_hour_after_a_killed_put_and_their_lifetime_after_success() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
-fn with_half_of_twelve_nodes_full_all_copies_are_made_and_return_after_a_wipe() {
+fn with_half_of_twelve_nodes_full_all_replicas_are_made_and_return_after_a_wipe() {
     let mut machines = Machines::start(&[[LARGE; 6], [Some(1_000_000); 6]].concat());
     while !machines.all[6..].iter().all(Machine::is_full) {
         machines.put(0, 2_000_000).json();
     }
     let stored = machines.put(7, 2_000_000).json();
-    assert_eq!([&stored["copies"], &stored["wanted"]], [5, 5]);
+    assert_eq!([&stored["replicas"], &stored["replication_factor"]], [5, 5]);
     machines.wait_until_healthy();
 
     machines.wipe(3);
@@ -181,7 +181,7 @@ fn with_half_of_twelve_nodes_full_all_copies_are_made_and_return_after_a_wipe() 
         .chunks(MAX_CHUNK as usize)
         .map(|chunk| immutable_key(Content::CHUNK, chunk));
     let fewest = machines.fewest_holders(keys);
-    assert!(fewest >= 5, "a chunk has {fewest} copies");
+    assert!(fewest >= 5, "a chunk has {fewest} replicas");
 
     let moved = || {
         machines

@@ -140,9 +140,9 @@ fn a_running_node_sends_the_requests_of_commands_and_stays_a_server() {
     let through_node = |command: &[&str], input: &[u8]| {
         run_with_input(&[command, &["--data", path(own.path())]].concat(), input)
     };
-    let store_and_fetch = |file: &[u8], copies: u64| {
+    let store_and_fetch = |file: &[u8], replicas: u64| {
         let stored = through_node(&["file", "put", "--json", "-"], file).json();
-        assert_eq!(stored["copies"], copies);
+        assert_eq!(stored["replicas"], replicas);
         assert!(through_node(&["file", "get", &text(&stored["key"])], b"").stdout == file);
     };
     store_and_fetch(b"the node has no peer, and stores it", 1);

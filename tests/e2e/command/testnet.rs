@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use crate::command::process::{finish, kad_node, noise, outcome, prepared, run, until};
 
 #[test]
-fn the_copies_of_a_pair_return_after_holders_are_killed() {
+fn the_replicas_of_a_pair_return_after_holders_are_killed() {
     let report = run(&[
         "testnet", "color", "blue", "--nodes", "24", "--kill", "0.125", "--json",
     ])
@@ -19,20 +19,20 @@ fn the_copies_of_a_pair_return_after_holders_are_killed() {
     assert_eq!(report["killed"], 3);
     assert_eq!(report["bytes"], 4);
     assert_eq!(report["records"], 1);
-    // A node that has just joined may fetch a further copy.
-    assert!(report["copies_stored"].as_u64() >= Some(20), "{report}");
+    // A node that has just joined may fetch a further replica.
+    assert!(report["replicas_stored"].as_u64() >= Some(20), "{report}");
     assert!(
-        report["copies_after_kill"].as_u64() < report["copies_stored"].as_u64(),
+        report["replicas_after_kill"].as_u64() < report["replicas_stored"].as_u64(),
         "{report}"
     );
     assert!(
-        report["copies_after_repair"].as_u64() >= Some(20),
+        report["replicas_after_repair"].as_u64() >= Some(20),
         "{report}"
     );
 }
 
 #[test]
-fn the_copies_of_a_file_return() {
+fn the_replicas_of_a_file_return() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let temporary = tempfile::tempdir().unwrap();
     fs::write(file.path(), noise(1, 1_200_000)).unwrap();
@@ -45,7 +45,7 @@ fn the_copies_of_a_file_return() {
     let number = |name: &str| report[name].as_u64().unwrap();
     assert!(number("records") > 5, "{report}");
     assert!(
-        number("copies_after_repair") >= 5 * number("records"),
+        number("replicas_after_repair") >= 5 * number("records"),
         "{report}"
     );
     assert_eq!(count_entries(temporary.path()), 0);

@@ -1,5 +1,5 @@
 //! Large transfers: each chunk travels once, within the rate limits, and to the network's number of
-//! copies.
+//! replicas.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -92,7 +92,7 @@ fn rate_limits_hold_for_the_requests_of_a_node_and_for_its_answers() {
 }
 
 #[test]
-fn copies_and_parity_are_settings_of_the_network_and_only_parity_changes_a_key() {
+fn replication_factor_and_parity_are_settings_of_the_network_and_only_parity_changes_a_key() {
     let content = noise(3, 1_500_000);
     let put = |settings: &[&str], options: &[&str]| -> Value {
         let directory = tempfile::tempdir().unwrap();
@@ -104,11 +104,14 @@ fn copies_and_parity_are_settings_of_the_network_and_only_parity_changes_a_key()
             .iter()
             .for_each(|other| first.wait_for_contact(&other.id));
         let conflict = run_with_input(
-            &[&["file", "put", "--copies=7", "-"], &data[..]].concat(),
+            &[&["file", "put", "--replication-factor=7", "-"], &data[..]].concat(),
             b"",
         )
         .failure(2);
-        assert!(conflict.contains("leave out --copies"), "{conflict}");
+        assert!(
+            conflict.contains("leave out --replication-factor"),
+            "{conflict}"
+        );
         run_with_input(
             &[
                 &["file", "put", "--json", "--ttl=24h", "-"],
@@ -121,15 +124,15 @@ fn copies_and_parity_are_settings_of_the_network_and_only_parity_changes_a_key()
         .json()
     };
     let figures = |stored: &Value| {
-        [&stored["wanted"], &stored["parity"]].map(|figure| figure.as_u64().unwrap())
+        [&stored["replication_factor"], &stored["parity"]].map(|figure| figure.as_u64().unwrap())
     };
-    let two = put(&["--copies=2", "--parity=none"], &[]);
+    let two = put(&["--replication-factor=2", "--parity=none"], &[]);
     let default = put(&[], &[]);
     let without_parity = put(&[], &["--parity=none"]);
     assert_eq!(
         [&two, &default, &without_parity].map(figures),
         [[2, 0], [4, 5], [4, 0]]
     );
-    assert_eq!([&two["copies"], &default["copies"]], [2, 4]);
+    assert_eq!([&two["replicas"], &default["replicas"]], [2, 4]);
     assert!(two["key"] == without_parity["key"] && two["key"] != default["key"]);
 }

@@ -174,12 +174,14 @@ impl Year {
             );
             return;
         }
-        let copies = result["copies"].as_u64().unwrap() as usize;
+        let replicas = result["replicas"].as_u64().unwrap() as usize;
         assert!(
-            2 * copies > all && copies >= self.with_space() && result["wanted"] == all,
+            2 * replicas > all
+                && replicas >= self.with_space()
+                && result["replication_factor"] == all,
             "{put:?}"
         );
-        assert_eq!(copies < all, put.stderr.contains("warning: "), "{put:?}");
+        assert_eq!(replicas < all, put.stderr.contains("warning: "), "{put:?}");
     }
 
     /// Leaves little space on one machine or on all, and stores files until it is used up.
@@ -326,7 +328,7 @@ fn fetch_large(machines: &Machines, index: usize, key: &Value) -> blake3::Hash {
 fn a_file_of_one_gigabyte_is_stored_with_the_default_limits() {
     let machines = Machines::start(&[None; 2]);
     let (stored, hash) = put_large(&machines, 1_000_000_000);
-    assert_eq!(stored["copies"], 2);
+    assert_eq!(stored["replicas"], 2);
     assert_eq!(fetch_large(&machines, 1, &stored["key"]), hash);
 }
 

@@ -8,23 +8,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// deletion, value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version {
-    pub(crate) seq: u64,
+    pub(crate) number: u64,
     pub(crate) deleted: bool,
     pub(crate) value: Vec<u8>,
 }
 
 impl Version {
-    pub(crate) fn new(seq: u64, value: impl Into<Vec<u8>>) -> Self {
+    pub(crate) fn new(number: u64, value: impl Into<Vec<u8>>) -> Self {
         Self {
-            seq,
+            number,
             deleted: false,
             value: value.into(),
         }
     }
 
-    pub(crate) const fn deletion(seq: u64) -> Self {
+    pub(crate) const fn deletion(number: u64) -> Self {
         Self {
-            seq,
+            number,
             deleted: true,
             value: Vec::new(),
         }
@@ -96,13 +96,13 @@ impl History {
     /// that has lost against another one of its number deletes nothing.
     #[allow(dead_code, reason = "the target `command` has no expiries")]
     pub(crate) async fn expiring(&self, version: &Version, period: impl Future<Output = ()>) {
-        let wins = |other: &Version| other.seq == version.seq && other > version;
+        let wins = |other: &Version| other.number == version.number && other > version;
         if self.operations().iter().filter_map(acknowledges).any(wins) {
             return;
         }
         let began = self.now();
         period.await;
-        let deletion = Version::deletion(version.seq);
+        let deletion = Version::deletion(version.number);
         self.ended(usize::MAX, began, Action::Expiry { deletion });
     }
 
@@ -179,7 +179,7 @@ pub(crate) fn check(
                 }
                 let is_newer = |other: &Operation| {
                     other.ended < operation.began
-                        && acknowledges(other).is_some_and(|theirs| theirs.seq > version.seq)
+                        && acknowledges(other).is_some_and(|theirs| theirs.number > version.number)
                 };
                 if guarantee == Guarantee::Unchanged
                     && *result == WriteResult::Acknowledged
@@ -327,10 +327,10 @@ fn is_conflicting(
     version: &Version,
     expected: Option<u64>,
 ) -> bool {
-    let unexpected = |theirs: &Version| expected.is_some_and(|expected| theirs.seq > expected);
+    let unexpected = |theirs: &Version| expected.is_some_and(|expected| theirs.number > expected);
     other != operation
         && other.began < operation.ended
-        && writes(other).is_some_and(|theirs| theirs.seq >= version.seq || unexpected(theirs))
+        && writes(other).is_some_and(|theirs| theirs.number >= version.number || unexpected(theirs))
 }
 
 /// Whether `other` may have read the version of `write` from one holder, and repaired others before
@@ -379,33 +379,33 @@ mod tests {
         history.operations()
     }
 
-    fn wrote(seq: u64, value: &str, result: WriteResult) -> Action {
+    fn wrote(number: u64, value: &str, result: WriteResult) -> Action {
         Action::Write {
-            version: Version::new(seq, value),
+            version: Version::new(number, value),
             expected: None,
             result,
         }
     }
 
-    fn deleted(seq: u64, result: WriteResult) -> Action {
+    fn deleted(number: u64, result: WriteResult) -> Action {
         Action::Write {
-            version: Version::deletion(seq),
+            version: Version::deletion(number),
             expected: None,
             result,
         }
     }
 
-    fn swapped(seq: u64, value: &str, result: WriteResult) -> Action {
+    fn swapped(number: u64, value: &str, result: WriteResult) -> Action {
         Action::Write {
-            version: Version::new(seq, value),
-            expected: Some(seq - 1),
+            version: Version::new(number, value),
+            expected: Some(number - 1),
             result,
         }
     }
 
-    fn read(seq: u64, value: &str) -> Action {
+    fn read(number: u64, value: &str) -> Action {
         Action::Read {
-            found: (seq > 0).then(|| Version::new(seq, value)),
+            found: (number > 0).then(|| Version::new(number, value)),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kad_core::record::mutable_key;
+use kad_core::record::signed_key;
 use kad_core::{Key, Keypair};
 use kad_node::{MutableOptions, Node, NodeError, PutOptions, Stored};
 
@@ -16,7 +16,7 @@ const QUORUM: usize = 6;
 
 /// The key of the record that a history is about.
 pub(crate) fn key_of(owner: &Keypair) -> Key {
-    mutable_key(owner.node_id(), SALT)
+    signed_key(owner.node_id(), SALT)
 }
 
 pub(crate) struct Client {
@@ -41,7 +41,7 @@ impl Client {
     pub(crate) async fn read(&self) -> Result<Option<Version>, NodeError> {
         let began = self.history.now();
         let found = self.node.get_mutable(&self.owner.public(), SALT).await?;
-        let found = found.map(|found| Version::new(found.seq, found.value.to_vec()));
+        let found = found.map(|found| Version::new(found.version, found.value.to_vec()));
         let action = Action::Read {
             found: found.clone(),
         };
@@ -50,31 +50,31 @@ impl Client {
     }
 
     /// Writes a version, if there is none of this number or a later one.
-    pub(crate) async fn write(&self, seq: u64, value: &str) -> WriteResult {
-        self.put(seq, value, None).await
+    pub(crate) async fn write(&self, version: u64, value: &str) -> WriteResult {
+        self.put(version, value, None).await
     }
 
     /// Writes a version if the one before it is there.
-    pub(crate) async fn swap(&self, seq: u64, value: &str) -> WriteResult {
-        self.put(seq, value, Some(seq - 1)).await
+    pub(crate) async fn swap(&self, version: u64, value: &str) -> WriteResult {
+        self.put(version, value, Some(version - 1)).await
     }
 
     /// Deletes the record, if there is no later version.
-    pub(crate) async fn delete(&self, seq: u64) -> WriteResult {
+    pub(crate) async fn delete(&self, version: u64) -> WriteResult {
         let began = self.history.now();
-        let options = options(seq, None);
+        let options = options(version, None);
         let outcome = self.node.delete_mutable(&self.owner, SALT, options).await;
-        self.ended(began, Version::deletion(seq), None, &outcome)
+        self.ended(began, Version::deletion(version), None, &outcome)
     }
 
-    async fn put(&self, seq: u64, value: &str, expected: Option<u64>) -> WriteResult {
+    async fn put(&self, version: u64, value: &str, expected: Option<u64>) -> WriteResult {
         let began = self.history.now();
-        let options = options(seq, expected);
+        let options = options(version, expected);
         let outcome = self
             .node
             .put_mutable(&self.owner, SALT, value, options)
             .await;
-        self.ended(began, Version::new(seq, value), expected, &outcome)
+        self.ended(began, Version::new(version, value), expected, &outcome)
     }
 
     fn ended(
@@ -99,10 +99,10 @@ impl Client {
     }
 }
 
-fn options(seq: u64, expected: Option<u64>) -> MutableOptions {
+fn options(version: u64, expected: Option<u64>) -> MutableOptions {
     let mut options = MutableOptions::default();
-    options.put = PutOptions::default().min_copies(QUORUM);
-    options.seq = Some(seq);
+    options.put = PutOptions::default().min_replicas(QUORUM);
+    options.version = Some(version);
     options.expected = expected;
     options
 }

@@ -17,10 +17,10 @@ fn readers_of_one_writer_see_acknowledged_writes_and_never_regress() {
             let world = World::new(network, NODES, || None).await;
             let writer = world.client(1);
             let writing = async {
-                for seq in 1..=20 {
-                    let result = match seq % 4 {
-                        0 if seq < 20 => writer.delete(seq).await,
-                        _ => writer.write(seq, &format!("version {seq}")).await,
+                for version in 1..=20 {
+                    let result = match version % 4 {
+                        0 if version < 20 => writer.delete(version).await,
+                        _ => writer.write(version, &format!("version {version}")).await,
                     };
                     assert_eq!(result, WriteResult::Acknowledged);
                 }
@@ -31,7 +31,7 @@ fn readers_of_one_writer_see_acknowledged_writes_and_never_regress() {
                     .read()
                     .await
                     .unwrap()
-                    .is_none_or(|found| found.seq < 20)
+                    .is_none_or(|found| found.number < 20)
                 {}
             }));
             join(writing, reading).await;
@@ -60,9 +60,9 @@ fn at_most_one_concurrent_compare_and_swap_wins_each_time() {
                     .map(|(number, writer)| async move {
                         for round in 0..8 {
                             let found = writer.read().await.unwrap();
-                            let seq = found.map_or(1, |found| found.seq + 1);
+                            let version = found.map_or(1, |found| found.number + 1);
                             writer
-                                .swap(seq, &format!("{number} in round {round}"))
+                                .swap(version, &format!("{number} in round {round}"))
                                 .await;
                         }
                     }),
@@ -129,15 +129,18 @@ fn under_churn_reads_never_regress_and_all_readers_converge() {
             let mut world = World::new(network, NODES, || None).await;
             let writer = world.client(1);
             let readers = [3, 4].map(|node| world.client(node));
-            for seq in 1..=12 {
-                match seq % 5 {
-                    0 => writer.delete(seq).await,
-                    _ => writer.write(seq, &format!("version {seq}")).await,
+            for version in 1..=12 {
+                match version % 5 {
+                    0 => writer.delete(version).await,
+                    _ => writer.write(version, &format!("version {version}")).await,
                 };
                 join_all(readers.iter().map(|reader| reader.read())).await;
                 // The client nodes stay, one of the others leaves without notice, and a new one
                 // joins.
-                world.network.crash(&world.nodes[4 + seq as usize]).await;
+                world
+                    .network
+                    .crash(&world.nodes[4 + version as usize])
+                    .await;
                 world.add(None).await;
             }
             let quiescent_from = world.converge([1, 3, 4].into_iter()).await;
@@ -169,17 +172,17 @@ fn a_client_that_moves_to_nodes_with_an_older_version_keeps_and_spreads_the_newe
         );
         world.network.partition(there);
         writer.write(2, "known here").await;
-        let seq = |found: Option<Version>| found.map(|found| found.seq);
-        assert_eq!(seq(reader.read().await.unwrap()), Some(2));
-        assert_eq!(seq(far.read().await.unwrap()), Some(1));
+        let version = |found: Option<Version>| found.map(|found| found.number);
+        assert_eq!(version(reader.read().await.unwrap()), Some(2));
+        assert_eq!(version(far.read().await.unwrap()), Some(1));
         // The reader changes sides.
         world
             .network
             .partition(there.iter().chain([&world.nodes[moving]]));
         world.rejoin(moving, NODES - 1).await;
-        assert_eq!(seq(reader.read().await.unwrap()), Some(2));
+        assert_eq!(version(reader.read().await.unwrap()), Some(2));
         // Read repair stores the newer version in the background.
-        let brought = async { while seq(far.read().await.unwrap()) < Some(2) {} };
+        let brought = async { while version(far.read().await.unwrap()) < Some(2) {} };
         let brought = tokio::time::timeout(Duration::from_secs(30), brought).await;
         assert!(
             brought.is_ok(),

@@ -26,7 +26,7 @@ enum Fault {
 
 fn broken(fault: Fault) -> PutRule {
     Arc::new(move |held, record, expected| match fault {
-        _ if record.kind() != Kind::Mutable => put_status(held, record, expected),
+        _ if record.kind() != Kind::Signed => put_status(held, record, expected),
         Fault::KeepsFirst if held.is_none() => Verdict::Stored,
         Fault::KeepsLast => Verdict::Stored,
         // Acknowledged, and not stored.

@@ -1,5 +1,5 @@
-//! Nodes in virtual time, and clients that write and read one record through them and record the
-//! history.
+//! Nodes in a deterministic simulation, and clients that write and read one record through them and
+//! record the history.
 
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use futures::future::{join, join_all};
 use futures::stream::{BoxStream, StreamExt as _};
 use kad_core::{Keypair, Parameters};
 use kad_node::testing::{self, Network};
-use kad_node::{Change, KvOptions, MutableOptions, Node, NodeError, WatchOptions, mutable_key};
+use kad_node::{Change, KvOptions, MutableOptions, Node, NodeError, WatchOptions, signed_key};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -43,7 +43,7 @@ impl World {
         let found = match self.subject {
             Subject::SignedRecord => {
                 let found = node.get_mutable(&self.owner.public(), NAME).await.unwrap();
-                found.map(|found| Version::new(found.seq, found.value))
+                found.map(|found| Version::new(found.version, found.value))
             }
             Subject::Pair => {
                 let found = node.kv().get(NAME).await.unwrap();
@@ -57,7 +57,7 @@ impl World {
         found
     }
 
-    /// Writes a value, or a deletion for `None`. A pair without a `ttl` is renewed.
+    /// Writes a value, or a deletion for `None`. A pair without a `ttl` is republished.
     async fn write(&self, index: usize, value: Option<String>, ttl: Option<Duration>) {
         let (client, node) = &self.clients[index];
         let began = self.history.now();
@@ -75,9 +75,11 @@ impl World {
             (Subject::Pair, None) => node.kv().delete(NAME).await,
         };
         let stored = stored.unwrap();
-        let seq = stored.seq;
-        let version =
-            value.map_or_else(|| Version::deletion(seq), |value| Version::new(seq, value));
+        let version = stored.version;
+        let version = value.map_or_else(
+            || Version::deletion(version),
+            |value| Version::new(version, value),
+        );
         let action = Action::Write {
             version: version.clone(),
             expected: None,
@@ -109,9 +111,9 @@ impl World {
         let options = WatchOptions::default();
         match self.subject {
             Subject::SignedRecord => {
-                let changes = node.watch(mutable_key(self.owner.node_id(), NAME), options);
+                let changes = node.watch(signed_key(self.owner.node_id(), NAME), options);
                 changes
-                    .map(|change| Ok(live(change?, |value| value.seq)))
+                    .map(|change| Ok(live(change?, |value| value.version)))
                     .boxed()
             }
             Subject::Pair => {
@@ -123,7 +125,7 @@ impl World {
         }
     }
 
-    /// Lets writers and readers run at once. Only pairs have several writers.
+    /// Lets writers and readers run concurrently. Only pairs have several writers.
     async fn race(&self, round: usize, rng: &mut StdRng) {
         let writers = match self.subject {
             Subject::SignedRecord => 1,
@@ -156,7 +158,7 @@ fn run(subject: Subject, seed: u64) {
         network.set_latency(Duration::from_millis(1)..=Duration::from_millis(50));
         let builder = Node::builder().parameters(Parameters {
             k: 8,
-            max_lifetime: LONGEST,
+            max_ttl: LONGEST,
             ..Parameters::default()
         });
         let nodes = network.start_many(NODES, builder.clone()).await.unwrap();
@@ -186,7 +188,7 @@ fn run(subject: Subject, seed: u64) {
             let pause = [5, 40, 400, 1500][rng.random_range(0..4)];
             network.sleep(pause * SECOND).await;
             let before = *watched.borrow();
-            let found = world.read(down).await.map(|found| found.seq);
+            let found = world.read(down).await.map(|found| found.number);
             let is_current = [before, *watched.borrow()].contains(&found);
             assert!(
                 is_current || pause == 5,

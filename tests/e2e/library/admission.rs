@@ -21,7 +21,8 @@ use tokio::time::{sleep, timeout};
 
 use self::stakes::{FULL_STAKE, Stakes};
 use crate::support::{
-    MINUTE, Messages, contact, copies, eventually, has_contact, join, keypair, on_loopback, socket,
+    MINUTE, Messages, contact, eventually, has_contact, join, keypair, on_loopback, replicas,
+    socket,
 };
 
 const INTRODUCE: u8 = 0x11;
@@ -72,7 +73,7 @@ fn a_peer_that_loses_its_stake_is_evicted_and_a_new_staker_is_admitted() {
         let losers = nodes.split_off(38);
         let mut held = 0;
         for &key in &keys {
-            held += copies(&losers, key).await;
+            held += replicas(&losers, key).await;
         }
         assert!(held > 20, "{held}");
         stakes.set(losers[0].id(), 0);
@@ -86,8 +87,8 @@ fn a_peer_that_loses_its_stake_is_evicted_and_a_new_staker_is_admitted() {
             }
         }
         for &key in &keys {
-            let copies = copies(&nodes, key).await;
-            assert!(copies >= 20, "{copies}");
+            let replicas = replicas(&nodes, key).await;
+            assert!(replicas >= 20, "{replicas}");
         }
         assert!(losers[0].ping(nodes[0].local().clone()).await.is_err());
         let written = losers[1].put("by a client", PutOptions::default()).await;
@@ -260,7 +261,7 @@ fn admitted_peers_are_served_while_1000_peers_are_refused_or_make_the_rule_hang_
             let began = network.elapsed();
             let options = PutOptions::default().wait_for_all(true);
             let stored = nodes[1].put(round.to_string(), options).await.unwrap();
-            assert_eq!(stored.copies.copies, 3);
+            assert_eq!(stored.replicas.replicas, 3);
             assert!(network.elapsed() - began < Duration::from_secs(1));
         }
         let newcomer = network.start(builder).await.unwrap();
@@ -301,7 +302,7 @@ fn a_rule_that_does_not_decide_changes_no_verdict() {
         let stored = nodes[0]
             .put("value", PutOptions::default().wait_for_all(true))
             .await;
-        assert_eq!(stored.unwrap().copies.copies, 3);
+        assert_eq!(stored.unwrap().replicas.replicas, 3);
     });
 }
 
@@ -444,7 +445,7 @@ fn a_peer_that_keeps_changing_its_role_causes_at_most_one_repair_a_minute() {
 }
 
 #[test]
-fn slow_admission_rules_do_not_reduce_the_copies_of_a_new_writer() {
+fn slow_admission_rules_do_not_reduce_the_replicas_of_a_new_writer() {
     testing::run(9, async |network| {
         network.set_latency(Duration::from_millis(50)..=Duration::from_millis(50));
         let builder = Node::builder().admit_peers(async |_: Applicant| {
@@ -457,6 +458,6 @@ fn slow_admission_rules_do_not_reduce_the_copies_of_a_new_writer() {
         let client = network.start(client).await.unwrap();
         let options = PutOptions::default().wait_for_all(true);
         let stored = client.put("value", options).await.unwrap();
-        assert!(copies(&nodes, stored.key).await >= 20);
+        assert!(replicas(&nodes, stored.key).await >= 20);
     });
 }

@@ -1,4 +1,4 @@
-//! Runs the code of the examples for keys and record types in virtual time.
+//! Runs the code of the examples for keys and record types in a deterministic simulation.
 
 #![allow(clippy::print_stdout)] // The examples print.
 
@@ -32,7 +32,10 @@ fn key_value_shells_on_different_nodes_share_their_pairs() {
         let nodes = network.start_many(3, Node::builder()).await.unwrap();
         let shell = async |node: usize, line| kv_shell::execute(&nodes[node], line).await.unwrap();
         assert_eq!(shell(0, "GET city").await, "not found");
-        assert_eq!(shell(1, "PUT city New York").await, "stored with 3 copies");
+        assert_eq!(
+            shell(1, "PUT city New York").await,
+            "stored with 3 replicas"
+        );
         assert_eq!(
             shell(2, "GET city").await,
             format!("New York (written by {})", nodes[1].id())
@@ -103,7 +106,7 @@ fn authorities_are_found_while_they_are_in_the_set_and_forged_records_are_stored
         assert_eq!(
             find(&nodes[0], &alice).await,
             Some(nodes[8].id()),
-            "the record is renewed"
+            "the record is republished"
         );
 
         assert_eq!(held(&late).await, 0);
@@ -119,7 +122,7 @@ fn authorities_are_found_while_they_are_in_the_set_and_forged_records_are_stored
             assert_eq!(find(node, &alice).await, Some(nodes[8].id()));
         }
         assert_eq!(nodes[0].revalidate().await.unwrap().deleted, 1);
-        assert_eq!(nodes[9].revalidate().await.unwrap().pinned, 1);
+        assert_eq!(nodes[9].revalidate().await.unwrap().leased, 1);
     });
 }
 
@@ -129,7 +132,7 @@ fn an_authority_in_client_mode_is_reached_by_its_id() {
 }
 
 /// The requests and the bytes of repair that all nodes cause in an idle hour. It is the median of five
-/// hours, as a node also counts its copies twice a day.
+/// hours, as a node also counts its replicas twice a day.
 async fn idle_traffic(network: &Network, nodes: &[Node]) -> [u64; 2] {
     let mut totals = Vec::new();
     for hour in 0..=5 {

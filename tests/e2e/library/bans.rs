@@ -11,12 +11,12 @@ use kad_node::{
 use tokio::time::timeout;
 
 use crate::support::{
-    HOUR, MINUTE, copies, eventually_within, has_contact, join, keypair, on_loopback, socket,
+    HOUR, MINUTE, eventually_within, has_contact, join, keypair, on_loopback, replicas, socket,
     with_k,
 };
 
 #[test]
-fn repair_replaces_the_copies_of_a_banned_peer_which_returns_when_the_ban_ends() {
+fn repair_replaces_the_replicas_of_a_banned_peer_which_returns_when_the_ban_ends() {
     testing::run(1, async |network| {
         network.set_latency(Duration::from_millis(30)..=Duration::from_millis(70));
         let mut nodes = network.start_many(12, with_k(4)).await.unwrap();
@@ -27,7 +27,7 @@ fn repair_replaces_the_copies_of_a_banned_peer_which_returns_when_the_ban_ends()
             .iter()
             .position(|node| node.id() == stored.holders[0].id);
         let banned = nodes.remove(holder.unwrap());
-        assert_eq!(copies(&nodes, stored.key).await, 3);
+        assert_eq!(replicas(&nodes, stored.key).await, 3);
 
         for (number, node) in nodes.iter().enumerate() {
             let subnet = Subnet::new(socket(&banned).ip(), 24).unwrap();
@@ -38,9 +38,9 @@ fn repair_replaces_the_copies_of_a_banned_peer_which_returns_when_the_ban_ends()
             assert!(banned.ping(node.local().clone()).await.is_err());
         }
         network.sleep(MINUTE).await;
-        assert!(copies(&nodes, stored.key).await >= 4);
+        assert!(replicas(&nodes, stored.key).await >= 4);
         let next = nodes[0].put("next", options).await.unwrap();
-        assert!(copies(&nodes, next.key).await >= 4);
+        assert!(replicas(&nodes, next.key).await >= 4);
 
         eventually_within(3 * HOUR, "the peer returns", async || {
             let closest = nodes[0].closest(banned.id().to_key()).await.unwrap();
@@ -77,7 +77,7 @@ fn a_ban_outlasts_a_crash_until_it_is_lifted() {
 }
 
 #[test]
-fn a_node_on_the_deny_list_of_all_others_gets_no_copies() {
+fn a_node_on_the_deny_list_of_all_others_gets_no_replicas() {
     testing::run(3, async |network| {
         let mut nodes = network.start_many(5, Node::builder()).await.unwrap();
         let denied = [nodes.pop().unwrap()];
@@ -89,8 +89,8 @@ fn a_node_on_the_deny_list_of_all_others_gets_no_copies() {
         let options = PutOptions::default().wait_for_all(true);
         let stored = nodes[0].put("value", options).await.unwrap();
         network.sleep(3 * HOUR).await;
-        assert_eq!(copies(&nodes, stored.key).await, 4);
-        assert_eq!(copies(&denied, stored.key).await, 0);
+        assert_eq!(replicas(&nodes, stored.key).await, 4);
+        assert_eq!(replicas(&denied, stored.key).await, 0);
 
         nodes[0].set_deny_list(DenyList::default()).await.unwrap();
         denied[0].ping(nodes[0].local().clone()).await.unwrap();

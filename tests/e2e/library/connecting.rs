@@ -125,7 +125,7 @@ async fn a_client_is_reached_by_its_id_and_announces_when_it_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_learns_at_once_that_a_node_has_shut_down_with_a_connection() {
+async fn a_peer_learns_immediately_that_a_node_has_shut_down_with_a_connection() {
     let (first, peer) = first().await;
     let dialler = joined(&peer, true).await;
     let listener = first.listen(protocol("test/1")).unwrap();
@@ -164,7 +164,7 @@ async fn a_peer_that_restarted_at_another_address_is_found_by_its_new_peer_recor
     assert!(kad_node::unstable::Internals::of(&target).blackhole());
     let (target, _listener) = start_target().await;
     assert_ne!(target.local().address, old_address);
-    // Less than the lifetime of the cached peer record.
+    // Less than the TTL of the cached peer record.
     let again = timeout(Duration::from_secs(45), async {
         loop {
             match dialler.connect(target.id(), protocol("test/1")).await {

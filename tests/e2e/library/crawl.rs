@@ -25,7 +25,7 @@ fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
         let before = nodes[0].crawl(CrawlOptions::default()).await.unwrap();
         assert_eq!((before.size, before.discovered, before.dead), (40, 39, 0));
         assert!(before.is_complete());
-        assert_eq!((before.groups.private, before.latency.nodes()), (39, 39));
+        assert_eq!((before.subnets.private, before.latency.nodes()), (39, 39));
 
         // Disconnected nodes stay in the routing tables of the others until requests to them fail.
         for node in &nodes[30..] {

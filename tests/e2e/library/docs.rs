@@ -54,7 +54,7 @@ fn every_default_matches_its_documented_value() {
         let setting = &row[0];
         let documented = &row[1];
         if setting.contains(" --") {
-            continue; // A flag of the command.
+            continue; // A flag of the CLI.
         }
         let Some(actual) = settings.remove(setting) else {
             panic!("defaults.md has {setting}, which there is not");

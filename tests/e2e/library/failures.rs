@@ -46,7 +46,7 @@ async fn a_panic_of_the_writer_stops_the_node_with_its_message() {
     let node = builder.listen(loopback).spawn().await.unwrap();
     assert!(node.failure().is_none());
     is_faulty.store(true, Ordering::SeqCst);
-    node.put("value", PutOptions::default().pin(true))
+    node.put("value", PutOptions::default().republish(true))
         .await
         .unwrap_err();
     node.stopped().await;
@@ -132,7 +132,7 @@ fn a_panic_in_a_read_fails_only_that_request() {
         });
         let node = network.start(builder).await.unwrap();
         let stored = node
-            .put("value", PutOptions::default().pin(true))
+            .put("value", PutOptions::default().republish(true))
             .await
             .unwrap();
         network.sleep(Duration::from_secs(60)).await;
@@ -210,6 +210,6 @@ fn tuning_cannot_change_a_setting_that_has_its_own_setter() {
             matches!(refused, Err(SpawnError::Parameters(_))),
             "{refused:?}"
         );
-        network.start(builder.copies(2)).await.unwrap();
+        network.start(builder.replication_factor(2)).await.unwrap();
     });
 }

@@ -14,7 +14,7 @@ use kad_net::{Reply as _, Transport as _};
 use kad_node::testing::{self, Network};
 use kad_node::{Node, PutOptions};
 
-use crate::support::{HOUR, MINUTE, contact, copies, keypair, noise};
+use crate::support::{HOUR, MINUTE, contact, keypair, noise, replicas};
 
 /// A peer without a node, in a subnet of its own.
 struct Attacker {
@@ -121,7 +121,7 @@ fn junk_that_a_node_replicates_does_not_use_up_the_space_for_its_own_writes() {
         }
         network.sleep(25 * HOUR).await;
         assert_eq!(
-            copies(&nodes, junk[0].key()).await,
+            replicas(&nodes, junk[0].key()).await,
             5,
             "repair spreads the junk"
         );
@@ -129,7 +129,7 @@ fn junk_that_a_node_replicates_does_not_use_up_the_space_for_its_own_writes() {
         for seed in 100..104 {
             let options = PutOptions::default().wait_for_all(true);
             let stored = nodes[0].put(noise(seed, 250_000), options).await.unwrap();
-            assert_eq!(stored.copies.copies, 5);
+            assert_eq!(stored.replicas.replicas, 5);
         }
     });
 }

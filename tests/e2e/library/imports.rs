@@ -19,7 +19,7 @@ const LIBRARIES: [&str; 5] = [
 
 /// The modules of the DHT node and of the applications that serve only real sockets, interfaces or
 /// files, or that are the environment itself.
-const OUTSIDE_VIRTUAL_TIME: &[&str] = &[
+const OUTSIDE_SIMULATION: &[&str] = &[
     "connectivity/interfaces",
     "connectivity/mainline",
     "connectivity/port_mapping",
@@ -72,7 +72,7 @@ fn a_node_gets_its_clocks_random_numbers_and_threads_from_its_environment() {
     let files = ["kad-node/dht/src", "kad-node/apps/src"].map(source_files);
     for (module, path) in files.into_iter().flatten() {
         let module = module.join("/");
-        if OUTSIDE_VIRTUAL_TIME
+        if OUTSIDE_SIMULATION
             .iter()
             .any(|outside| module.starts_with(outside))
         {

@@ -150,7 +150,7 @@ fn a_node_is_found_again_after_a_copy_with_its_key_has_stopped_and_after_it_has_
                 Some(original.local().address.clone())
             );
         }
-        // A node whose address changes is found at the new one at once.
+        // A node whose address changes is found at the new one immediately.
         network.crash(original).await;
         let moved = join(&network, same_key).await;
         network.sleep(Duration::from_secs(10)).await;

@@ -1,9 +1,9 @@
-//! The key-value store, in virtual time.
+//! The key-value store, in a deterministic simulation.
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use kad_core::record::{MAX_CLOCK_SKEW, MAX_KEY, MAX_MUTABLE_VALUE};
+use kad_core::record::{MAX_CLOCK_SKEW, MAX_KEY, MAX_SIGNED_VALUE};
 use kad_core::{KeyValueVersion, Parameters};
 use kad_node::files::pins::PinKind;
 use kad_node::testing::{self, Network};
@@ -22,7 +22,7 @@ const LONGEST: Duration = Duration::from_secs(4 * 3600);
 fn short_lived() -> Builder {
     with_apps(Node::builder()).parameters(Parameters {
         k: 4,
-        max_lifetime: LONGEST,
+        max_ttl: LONGEST,
         ..Parameters::default()
     })
 }
@@ -34,7 +34,7 @@ async fn start(network: &Network, count: usize, builder: Builder) -> Vec<Node> {
 
 async fn put(node: &Node, key: &str, value: &str, ttl: Option<Duration>) -> u64 {
     let options = KvOptions::default().ttl(ttl);
-    node.kv().put(key, value, options).await.unwrap().seq
+    node.kv().put(key, value, options).await.unwrap().version
 }
 
 async fn get(node: &Node, key: &str) -> Option<Bytes> {
@@ -53,7 +53,7 @@ fn a_value_is_read_with_its_writer_in_networks_of_any_size() {
             let nodes = start(&network, size, Node::builder()).await;
             let writer = &nodes[size - 1];
             let key = [0xff; MAX_KEY];
-            let value = vec![7; MAX_MUTABLE_VALUE];
+            let value = vec![7; MAX_SIGNED_VALUE];
             assert_eq!(nodes[0].kv().get(key).await.unwrap(), None);
 
             let first = writer
@@ -64,26 +64,26 @@ fn a_value_is_read_with_its_writer_in_networks_of_any_size() {
             let pair = nodes[0].kv().get(key).await.unwrap().unwrap();
             assert_eq!(pair.value, value);
             assert_eq!(pair.writer, writer.id());
-            assert_eq!(pair.version, first.seq);
+            assert_eq!(pair.version, first.version);
             assert_eq!(first.previous, None);
 
             let deleted = nodes[0].kv().delete(key).await.unwrap();
-            assert_eq!(deleted.previous, Some(first.seq));
+            assert_eq!(deleted.previous, Some(first.version));
             assert_eq!(writer.kv().get(key).await.unwrap(), None);
         });
     }
 }
 
 #[test]
-fn a_key_a_value_or_a_lifetime_that_is_too_long_is_one_error_and_writes_nothing() {
+fn a_key_a_value_or_a_ttl_that_is_too_long_is_one_error_and_writes_nothing() {
     testing::run(2, async |network| {
         let nodes = start(&network, 3, short_lived()).await;
         let too_long = Some(LONGEST + MINUTE);
         for (key, value, ttl, expected) in [
             (0, 1, None, RecordError::BadKeyLength),
             (MAX_KEY + 1, 1, None, RecordError::BadKeyLength),
-            (1, MAX_MUTABLE_VALUE + 1, None, RecordError::TooLarge),
-            (1, 1, too_long, RecordError::BadLifetime),
+            (1, MAX_SIGNED_VALUE + 1, None, RecordError::TooLarge),
+            (1, 1, too_long, RecordError::BadTtl),
         ] {
             let options = KvOptions::default().ttl(ttl);
             let put = nodes[0]
@@ -140,8 +140,8 @@ fn twenty_writers_on_both_sides_of_a_partition_end_with_one_value_and_the_next_w
                 values[0].is_some() && values.iter().all(|value| *value == values[0]),
                 "{values:?}"
             );
-            let renewing = join_all(nodes.iter().map(pins)).await.concat();
-            assert!(renewing.len() <= 1, "{renewing:?}");
+            let republishing = join_all(nodes.iter().map(pins)).await.concat();
+            assert!(republishing.len() <= 1, "{republishing:?}");
 
             put(&nodes[3], "race", "last", None).await;
             for node in &nodes {
@@ -162,16 +162,16 @@ fn the_next_write_wins_after_a_writer_has_sent_the_greatest_versions() {
                 .await
                 .unwrap();
             network.set_clock_offset(&honest, honest_offset);
-            let sign = |seq| {
-                let version = KeyValueVersion {
+            let sign = |version| {
+                let draft = KeyValueVersion {
                     key: b"key",
-                    seq,
+                    version,
                     issued: network.now() + MAX_CLOCK_SKEW,
-                    expiry: network.now() + MAX_CLOCK_SKEW + hostile.rules().max_lifetime,
+                    expiry: network.now() + MAX_CLOCK_SKEW + hostile.rules().max_ttl,
                     end: network.now() + HOUR,
                     value: Some(&[0xff; 100]),
                 };
-                Record::key_value(hostile.keypair(), &version, hostile.rules(), network.now())
+                Record::key_value(hostile.keypair(), &draft, hostile.rules(), network.now())
             };
             assert_eq!(sign(u64::MAX), Err(RecordError::FromTheFuture));
             let greatest = ((network.now() + MAX_CLOCK_SKEW).as_secs() + 1) * 1_000_000 - 1;
@@ -193,7 +193,7 @@ fn the_next_write_wins_after_a_writer_has_sent_the_greatest_versions() {
 }
 
 #[test]
-fn a_value_is_renewed_with_its_version_also_after_a_crash() {
+fn a_value_is_republished_with_its_version_also_after_a_crash() {
     testing::run(5, async |network| {
         let nodes = start(&network, 8, short_lived()).await;
         let version = put(&nodes[7], "city", "Paris", None).await;
@@ -219,7 +219,7 @@ fn a_value_is_renewed_with_its_version_also_after_a_crash() {
 }
 
 #[test]
-fn an_overwritten_or_deleted_value_is_not_renewed_and_never_returns() {
+fn an_overwritten_or_deleted_value_is_not_republished_and_never_returns() {
     for mode in [ModePolicy::Server, ModePolicy::Client] {
         testing::run(6, async |network| {
             let nodes = start(&network, 8, short_lived()).await;
@@ -257,7 +257,7 @@ fn a_watch_reports_values_deletions_and_expiries_with_growing_versions() {
             .unwrap();
         let first = put(&nodes[0], "state", "busy", Some(MINUTE)).await;
         assert!(matches!(next(&mut watch).await, Change::Written(pair) if pair.value == "busy"));
-        assert_eq!(next(&mut watch).await, Change::Expired { seq: first });
+        assert_eq!(next(&mut watch).await, Change::Expired { version: first });
 
         network.sleep(2 * LONGEST).await;
         let second = put(&nodes[1], "state", "idle", None).await;
@@ -267,23 +267,23 @@ fn a_watch_reports_values_deletions_and_expiries_with_growing_versions() {
         );
         assert!(
             timeout(2 * LONGEST, watch.next()).await.is_err(),
-            "a renewal is not a change"
+            "a republication is not a change"
         );
 
-        let seq = nodes[2].kv().delete("state").await.unwrap().seq;
-        assert_eq!(next(&mut watch).await, Change::Deleted { seq });
+        let version = nodes[2].kv().delete("state").await.unwrap().version;
+        assert_eq!(next(&mut watch).await, Change::Deleted { version });
     });
 }
 
 #[test]
-fn a_failed_first_write_leaves_nothing_to_renew_and_a_failed_update_ends_no_renewal() {
+fn a_failed_first_write_leaves_nothing_to_republish_and_a_failed_update_ends_no_republication() {
     testing::run(8, async |network| {
         let nodes = start(&network, 3, short_lived()).await;
         let client = network
             .start(short_lived().mode(ModePolicy::Client))
             .await
             .unwrap();
-        let too_many = KvOptions::default().min_copies(4);
+        let too_many = KvOptions::default().min_replicas(4);
         for (writer, key) in [
             (&nodes[0], "updated"),
             (&nodes[0], "shortened"),
@@ -304,7 +304,7 @@ fn a_failed_first_write_leaves_nothing_to_renew_and_a_failed_update_ends_no_rene
                 .unwrap_err();
             assert!(matches!(error, NodeError::Unconfirmed(_)), "{error:?}");
             assert!(
-                matches!(error.reason(), NodeError::TooFewCopies { .. }),
+                matches!(error.reason(), NodeError::TooFewReplicas { .. }),
                 "{error:?}"
             );
         }
@@ -335,7 +335,7 @@ fn a_failed_first_write_leaves_nothing_to_renew_and_a_failed_update_ends_no_rene
 }
 
 #[test]
-fn a_short_lived_value_is_renewed_on_a_single_node_and_after_a_writer_whose_clock_is_ahead() {
+fn a_short_lived_value_is_republished_on_a_single_node_and_after_a_writer_whose_clock_is_ahead() {
     for size in [1, 3] {
         testing::run(11, async |network| {
             let nodes = start(&network, size, Node::builder()).await;
@@ -343,8 +343,12 @@ fn a_short_lived_value_is_renewed_on_a_single_node_and_after_a_writer_whose_cloc
                 network.set_clock_offset(ahead, 300);
                 put(ahead, "key", "ahead", Some(MINUTE)).await;
             }
-            let options = KvOptions::default().ttl(MINUTE).renew(true);
-            nodes[0].kv().put("key", "renewed", options).await.unwrap();
+            let options = KvOptions::default().ttl(MINUTE).republish(true);
+            nodes[0]
+                .kv()
+                .put("key", "republished", options)
+                .await
+                .unwrap();
             for read in 0..20 {
                 network.sleep(Duration::from_secs(25)).await;
                 let pair = nodes[size - 1].kv().get("key").await.unwrap();
@@ -360,7 +364,7 @@ fn a_short_lived_value_is_renewed_on_a_single_node_and_after_a_writer_whose_cloc
 }
 
 #[test]
-fn a_writer_without_space_for_the_newer_value_ends_its_renewal() {
+fn a_writer_without_space_for_the_newer_value_ends_its_republication() {
     testing::run(12, async |network| {
         let nodes = start(&network, 3, short_lived()).await;
         let small = network
@@ -404,7 +408,7 @@ fn a_writer_that_exceeds_its_rate_writes_nothing_and_hinders_no_other_writer() {
         let mut last = 0;
         let error = loop {
             match nodes[0].kv().put("hot", "fast", KvOptions::default()).await {
-                Ok(stored) => last = stored.seq,
+                Ok(stored) => last = stored.version,
                 Err(error) => break error,
             }
         };
@@ -420,8 +424,8 @@ fn a_writer_that_exceeds_its_rate_writes_nothing_and_hinders_no_other_writer() {
 }
 
 #[test]
-fn absent_nodes_count_against_a_write_only_among_own_machines() {
-    for (kind, succeeds) in [(NetworkKind::Private, true), (NetworkKind::Own, false)] {
+fn absent_nodes_count_against_a_write_only_in_a_cluster() {
+    for (kind, succeeds) in [(NetworkKind::Private, true), (NetworkKind::Cluster, false)] {
         testing::run(10, async |network| {
             let nodes = start(&network, 5, Node::builder().network_kind(kind)).await;
             put(&nodes[0], "key", "five nodes", None).await;

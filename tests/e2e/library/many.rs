@@ -17,7 +17,7 @@ fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() {
         let report = nodes[1]
             .put_many(
                 &values,
-                PutOptions::default().min_copies(5),
+                PutOptions::default().min_replicas(5),
                 |one| match one.outcome {
                     Ok(stored) => {
                         assert_eq!((stored.replicas(), stored.key), (5, one.key));
@@ -64,7 +64,7 @@ fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() {
 }
 
 #[test]
-fn many_announcements_are_made_and_withdrawn_and_too_few_copies_are_reported_for_each() {
+fn many_announcements_are_made_and_withdrawn_and_too_few_replicas_are_reported_for_each() {
     testing::run(1, async |network| {
         let nodes = network.start_many(3, Node::builder()).await.unwrap();
         let provider = Keypair::from_secret(&[7; 32]);
@@ -73,7 +73,7 @@ fn many_announcements_are_made_and_withdrawn_and_too_few_copies_are_reported_for
             .collect();
         let providers = async |key| nodes[2].providers(key, 10).await.unwrap();
 
-        let options = PutOptions::default().min_copies(3);
+        let options = PutOptions::default().min_replicas(3);
         let provided =
             nodes[0].provide_many(&provider, keys.iter().copied(), b"here", options, |one| {
                 assert_eq!(one.outcome.unwrap().replicas(), 3);
@@ -93,7 +93,7 @@ fn many_announcements_are_made_and_withdrawn_and_too_few_copies_are_reported_for
         assert!(providers(keys[77]).await.is_empty());
 
         let mut failures = 0;
-        let options = PutOptions::default().min_copies(4);
+        let options = PutOptions::default().min_replicas(4);
         let values = (0..10_u8).map(|n| [n; 3]);
         let report = nodes[0]
             .put_many(values, options, |one| {
@@ -101,7 +101,7 @@ fn many_announcements_are_made_and_withdrawn_and_too_few_copies_are_reported_for
                 assert!(
                     matches!(
                         error,
-                        NodeError::TooFewCopies { copies, needed: 4 } if copies.copies == 3
+                        NodeError::TooFewReplicas { replicas, needed: 4 } if replicas.replicas == 3
                     ),
                     "{error}"
                 );

@@ -10,9 +10,9 @@ use kad_store::{Limits, MIN_COUNTED_BYTES, MemoryBackend, Put, Store};
 
 use crate::support::{HOUR, eventually_within};
 
-const PIN: fn() -> PutOptions = || PutOptions::default().pin(true);
+const PIN: fn() -> PutOptions = || PutOptions::default().republish(true);
 
-/// A node limited to the given number of its own records, and another that accepts all records.
+/// A node limited to the given number of its leased records, and another that accepts all records.
 async fn pair(network: &Network, own: u64) -> (Node, Node) {
     let other = network.start(Node::builder()).await.unwrap();
     let limited = Node::builder().max_storage(own * MIN_COUNTED_BYTES + 100);
@@ -79,8 +79,8 @@ fn a_bulk_put_reports_the_records_that_did_not_fit_the_local_store() {
     });
 }
 
-/// A backend with pinned values that expire at these times, each written an hour before.
-fn backend_with_pins(values: &[(&str, UnixTime)]) -> Arc<MemoryBackend> {
+/// A backend with leased values that expire at these times, each written an hour before.
+fn backend_with_leases(values: &[(&str, UnixTime)]) -> Arc<MemoryBackend> {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new(DEFAULT_NETWORK, &parameters), &parameters);
     let backend = Arc::new(MemoryBackend::default());
@@ -89,7 +89,7 @@ fn backend_with_pins(values: &[(&str, UnixTime)]) -> Arc<MemoryBackend> {
         let written = UnixTime::from_secs(expiry.as_secs() - 3600);
         let record = Record::immutable(value.as_bytes(), expiry, &rules, written).unwrap();
         store.set_time(written);
-        let put = Put::pinned(&record, written + Duration::from_secs(1800));
+        let put = Put::leased(&record, written + Duration::from_secs(1800));
         assert!(store.put(put).unwrap().is_acknowledgement());
     }
     store.flush().unwrap();
@@ -97,7 +97,7 @@ fn backend_with_pins(values: &[(&str, UnixTime)]) -> Arc<MemoryBackend> {
 }
 
 #[test]
-fn pinned_records_are_republished_after_a_long_outage_or_a_wrong_clock() {
+fn leased_records_are_republished_after_a_long_outage_or_a_wrong_clock() {
     testing::run(1, async |network| {
         let now = network.now().as_secs();
         let year = 365 * 24 * 3600;
@@ -107,15 +107,15 @@ fn pinned_records_are_republished_after_a_long_outage_or_a_wrong_clock() {
         let stored: Vec<_> = values.into_iter().zip(dates).collect();
         let other = network.start(Node::builder()).await.unwrap();
         let pinner = network
-            .start(Node::builder().store(backend_with_pins(&stored)))
+            .start(Node::builder().store(backend_with_leases(&stored)))
             .await
             .unwrap();
-        eventually_within(2 * HOUR, "pinned records are republished", async || {
+        eventually_within(2 * HOUR, "leased records are republished", async || {
             other.stats().await.unwrap().storage.records >= 3
         })
         .await;
         assert_eq!(
-            pinner.stats().await.unwrap().storage.pinned_bytes,
+            pinner.stats().await.unwrap().storage.leased_bytes,
             3 * MIN_COUNTED_BYTES
         );
         pinner.shutdown().await.unwrap();

@@ -228,12 +228,12 @@ async fn over_quic_a_node_announces_the_address_at_which_others_see_it() {
 }
 
 #[test]
-fn a_provider_that_updates_ten_times_a_second_is_gone_within_its_lifetime_after_a_crash() {
+fn a_provider_that_updates_ten_times_a_second_is_gone_within_its_ttl_after_a_crash() {
     testing::run(1, async |network| {
-        let lifetime = Duration::from_secs(10);
+        let ttl = Duration::from_secs(10);
         let nodes = network.start_many(5, Node::builder()).await.unwrap();
         let provider = &nodes[4];
-        let options = PutOptions::default().ttl(lifetime).pin(true);
+        let options = PutOptions::default().ttl(ttl).republish(true);
         let mut last = String::new();
         for update in 0..600 {
             let payload = update.to_string();
@@ -248,13 +248,13 @@ fn a_provider_that_updates_ten_times_a_second_is_gone_within_its_lifetime_after_
         }
         assert_eq!(nodes[0].providers(KEY, 10).await.unwrap()[0].payload, last);
         network.crash(provider).await;
-        network.sleep(lifetime).await;
+        network.sleep(ttl).await;
         assert_eq!(nodes[0].providers(KEY, 10).await.unwrap().items, []);
     });
 }
 
 #[test]
-fn a_pinned_announcement_gets_the_present_address_of_its_node() {
+fn a_leased_announcement_gets_the_present_address_of_its_node() {
     testing::run(1, async |network| {
         let nodes = network.start_many(4, Node::builder()).await.unwrap();
         let backend = Arc::new(kad_store::MemoryBackend::default());
@@ -272,7 +272,7 @@ fn a_pinned_announcement_gets_the_present_address_of_its_node() {
                 first.keypair(),
                 KEY,
                 b"here",
-                PutOptions::default().pin(true),
+                PutOptions::default().republish(true),
             )
             .await
             .unwrap();

@@ -13,7 +13,7 @@ use crate::support::apps::{StartApp as _, with_apps};
 
 /// A node whose peers may use its whole store.
 fn trusting() -> Builder {
-    Node::builder().network_kind(NetworkKind::Own)
+    Node::builder().network_kind(NetworkKind::Cluster)
 }
 
 fn held(backend: &Arc<MemoryBackend>) -> Vec<StoredRecord> {
@@ -30,9 +30,9 @@ fn a_full_store_keeps_acknowledged_records_and_counts_its_refusals() {
         let second = network.start(small.store(backend.clone())).await.unwrap();
         let mut keys: Vec<Key> = Vec::new();
         for n in 0..20 {
-            let options = PutOptions::default().wait_for_all(true).min_copies(1);
+            let options = PutOptions::default().wait_for_all(true).min_replicas(1);
             let stored = first.put(format!("value {n}"), options).await.unwrap();
-            assert_eq!(stored.copies.full, u16::from(n >= 5));
+            assert_eq!(stored.replicas.full, u16::from(n >= 5));
             keys.push(stored.key);
         }
         let mut earliest = keys[..5].to_vec();
@@ -49,7 +49,7 @@ fn a_full_store_keeps_acknowledged_records_and_counts_its_refusals() {
         assert!(
             records
                 .iter()
-                .all(|record| record.source == sender && record.own.is_none())
+                .all(|record| record.source == sender && record.lease_ttl.is_none())
         );
         let storage = second.stats().await.unwrap().storage;
         assert_eq!(storage.records, 5);
@@ -59,29 +59,29 @@ fn a_full_store_keeps_acknowledged_records_and_counts_its_refusals() {
             "{storage:?}"
         );
 
-        // Pins count against the limit, but pinning a stored record takes no space.
-        let pin = PutOptions::default().pin(true);
-        let refused = second.put("its own", pin).await;
+        // Leases count against the limit, but leasing a stored record takes no space.
+        let republish = PutOptions::default().republish(true);
+        let refused = second.put("its own", republish).await;
         assert!(matches!(refused, Err(NodeError::StoreFull)), "{refused:?}");
-        second.put("value 0", pin).await.unwrap();
+        second.put("value 0", republish).await.unwrap();
         let storage = second.stats().await.unwrap().storage;
         assert_eq!(
-            (storage.records, storage.pinned_bytes),
+            (storage.records, storage.leased_bytes),
             (5, MIN_COUNTED_BYTES)
         );
     });
 }
 
 #[test]
-fn an_address_group_at_its_limit_is_refused_and_others_are_not() {
+fn a_subnet_at_its_limit_is_refused_and_others_are_not() {
     testing::run(2, async |network| {
         let first = network.start(trusting()).await.unwrap();
         let backend = Arc::new(MemoryBackend::default());
-        let with_shares = Node::builder()
+        let with_quotas = Node::builder()
             .network_kind(NetworkKind::Open)
             .max_storage(10 * MIN_COUNTED_BYTES);
         let second = network
-            .start(with_shares.store(backend.clone()))
+            .start(with_quotas.store(backend.clone()))
             .await
             .unwrap();
         let third = network.start(trusting()).await.unwrap();
@@ -104,7 +104,7 @@ fn an_address_group_at_its_limit_is_refused_and_others_are_not() {
 }
 
 #[test]
-fn fetched_records_count_towards_the_share_of_the_peer_that_served_them() {
+fn fetched_records_count_towards_the_quota_of_the_peer_that_served_them() {
     testing::run(3, async |network| {
         let first = network.start(trusting()).await.unwrap();
         let second = network.start(trusting()).await.unwrap();
@@ -130,13 +130,13 @@ fn fetched_records_count_towards_the_share_of_the_peer_that_served_them() {
 }
 
 #[test]
-fn the_writer_takes_the_copy_of_a_chunk_that_a_full_holder_refuses() {
+fn the_writer_takes_the_replica_of_a_chunk_that_a_full_holder_refuses() {
     testing::run(1, async |network| {
         let mut nodes = Vec::new();
         for (n, max_storage) in [(1, 100_000_000), (2, 100_000), (3, 100_000_000)] {
             let builder = trusting()
                 .keypair(Keypair::from_secret(&[n; 32]))
-                .copies(2)
+                .replication_factor(2)
                 .max_storage(max_storage);
             nodes.push(network.start_app(with_apps(builder)).await.unwrap());
         }
@@ -149,6 +149,6 @@ fn the_writer_takes_the_copy_of_a_chunk_that_a_full_holder_refuses() {
             .put(&file[..], Default::default(), |_| ())
             .await
             .unwrap();
-        assert_eq!(stored.copies.copies, 2);
+        assert_eq!(stored.replicas.replicas, 2);
     });
 }

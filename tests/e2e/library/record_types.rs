@@ -1,4 +1,4 @@
-//! Record types of applications, and validators, in virtual time.
+//! Record types of applications, and validators, in a deterministic simulation.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ impl RecordType for Scores {
             .version((*score).into()))
     }
 
-    fn renew(&self, key: &[u8], value: &[u8], _: UnixTime) -> Option<Vec<u8>> {
+    fn republish(&self, key: &[u8], value: &[u8], _: UnixTime) -> Option<Vec<u8>> {
         (key == b"renewed").then(|| value.to_vec())
     }
 }
@@ -158,7 +158,7 @@ fn a_check_that_fails_or_panics_returns_an_error_and_the_nodes_keep_running() {
 }
 
 #[test]
-fn a_pin_is_renewed_by_the_type_or_by_a_signer_or_else_fails() {
+fn a_lease_is_republished_by_the_type_or_by_a_signer_or_else_fails() {
     testing::run(3, async |network| {
         let signer = Keypair::from_secret(&[8; 32]);
         let stranger = Keypair::from_secret(&[9; 32]);
@@ -167,24 +167,24 @@ fn a_pin_is_renewed_by_the_type_or_by_a_signer_or_else_fails() {
             .start(with_apps(player()).signer(signer.clone()))
             .await
             .unwrap();
-        let pinned = PutOptions::default().ttl(HOUR).pin(true);
-        let options = MutableOptions::default().put(pinned);
+        let leased = PutOptions::default().ttl(HOUR).republish(true);
+        let options = MutableOptions::default().put(leased);
 
         let failures = [
             writer
                 .records::<Scores>()
-                .put("other", "ann=1", pinned)
+                .put("other", "ann=1", leased)
                 .await,
             writer
                 .put_mutable(&stranger, b"salt", "value", options)
                 .await,
             writer
-                .provide(&stranger, topic_key("topic"), b"", pinned)
+                .provide(&stranger, topic_key("topic"), b"", leased)
                 .await,
         ];
         for failure in failures {
             assert!(
-                matches!(failure, Err(NodeError::NotRenewable)),
+                matches!(failure, Err(NodeError::NotRepublishable)),
                 "{failure:?}"
             );
         }
@@ -192,7 +192,7 @@ fn a_pin_is_renewed_by_the_type_or_by_a_signer_or_else_fails() {
 
         writer
             .records::<Scores>()
-            .put("renewed", "ann=1", pinned)
+            .put("renewed", "ann=1", leased)
             .await
             .unwrap();
         writer
@@ -200,7 +200,7 @@ fn a_pin_is_renewed_by_the_type_or_by_a_signer_or_else_fails() {
             .await
             .unwrap();
         writer
-            .provide(&signer, topic_key("topic"), b"", pinned)
+            .provide(&signer, topic_key("topic"), b"", leased)
             .await
             .unwrap();
         let writer = network.restart(&writer).await.unwrap();
@@ -210,7 +210,7 @@ fn a_pin_is_renewed_by_the_type_or_by_a_signer_or_else_fails() {
         assert!(
             writer
                 .records::<Scores>()
-                .unpin("renewed", Subkey::of(b"ann"))
+                .stop_republishing("renewed", Subkey::of(b"ann"))
                 .await
                 .unwrap()
         );
@@ -221,15 +221,15 @@ fn a_pin_is_renewed_by_the_type_or_by_a_signer_or_else_fails() {
 }
 
 #[test]
-fn a_failed_write_of_a_batch_does_not_end_the_pin_of_a_successful_write() {
+fn a_failed_write_of_a_batch_does_not_end_the_lease_of_a_successful_write() {
     testing::run(9, async |network| {
         let nodes = network.start_many(4, player()).await.unwrap();
         let records = [("renewed", "ann=2"), ("renewed", "ann=1")];
-        let pinned = PutOptions::default().pin(true);
+        let leased = PutOptions::default().republish(true);
         let mut successes = 0;
         nodes[0]
             .records::<Scores>()
-            .put_many(records, pinned, |written| {
+            .put_many(records, leased, |written| {
                 successes += usize::from(written.outcome.is_ok());
             })
             .await
@@ -241,16 +241,16 @@ fn a_failed_write_of_a_batch_does_not_end_the_pin_of_a_successful_write() {
 }
 
 /// Writes a typed record and an announcement for each writer under one key, and reads them.
-fn read_crowded_key(writers: usize, is_complete: bool) {
+fn read_popular_key(writers: usize, is_complete: bool) {
     testing::run(4, async |network| {
         let nodes = network.start_many(25, player()).await.unwrap();
-        let key = topic_key("crowded");
+        let key = topic_key("popular");
         let mut typed = 0;
         let mut announced = 0;
         for number in 0..writers {
             let node = &nodes[number % nodes.len()];
             let provider = Keypair::from_secret(blake3::hash(&number.to_be_bytes()).as_bytes());
-            typed += usize::from(score(node, "crowded", &format!("{number}=1")).await.is_ok());
+            typed += usize::from(score(node, "popular", &format!("{number}=1")).await.is_ok());
             announced += usize::from(
                 node.provide(&provider, key, b"", PutOptions::default())
                     .await
@@ -259,7 +259,7 @@ fn read_crowded_key(writers: usize, is_complete: bool) {
         }
         assert!(typed.min(announced) >= 200, "{typed} and {announced}");
         for node in nodes.iter().step_by(4) {
-            let entries = node.records::<Scores>().get("crowded").await.unwrap();
+            let entries = node.records::<Scores>().get("popular").await.unwrap();
             let providers = node.providers(key, 2000).await.unwrap();
             let watched = node
                 .watch_providers(key, 2000)
@@ -288,13 +288,13 @@ fn read_crowded_key(writers: usize, is_complete: bool) {
 
 #[test]
 fn lists_of_200_writers_are_complete_and_say_so() {
-    read_crowded_key(200, true);
+    read_popular_key(200, true);
 }
 
 #[test]
 #[ignore = "slow: .ci/run"]
 fn no_partial_list_of_1000_writers_is_called_complete() {
-    read_crowded_key(1000, false);
+    read_popular_key(1000, false);
 }
 
 #[test]
@@ -394,7 +394,7 @@ fn the_validator_sees_what_the_application_writes_and_reads_with_its_origin() {
 
         let kinds = [
             Kind::Immutable,
-            Kind::Mutable,
+            Kind::Signed,
             Kind::Provider,
             Kind::KeyValue,
             Kind::Application(Scores::ID),
@@ -437,7 +437,7 @@ fn an_undecided_validator_neither_acknowledges_nor_deletes_and_repair_catches_up
             *recorder.mode.lock() = mode;
             let stored = nodes[0].kv().put("during", "2", all).await.unwrap();
             assert_eq!(
-                (stored.copies.copies, stored.copies.failing),
+                (stored.replicas.replicas, stored.replicas.failing),
                 (3, 1),
                 "{mode}"
             );
@@ -514,7 +514,7 @@ fn a_watch_drops_a_record_that_is_refused_after_a_revalidation_has_postponed_it(
 }
 
 #[test]
-fn only_a_revalidation_deletes_a_refused_record_and_never_a_pin() {
+fn only_a_revalidation_deletes_a_refused_record_and_never_a_lease() {
     testing::run(7, async |network| {
         let recorder = Recorder::default();
         let other = network.start(player()).await.unwrap();
@@ -540,13 +540,13 @@ fn only_a_revalidation_deletes_a_refused_record_and_never_a_pin() {
         assert_eq!(held(&node).await, 2);
 
         let report = node.revalidate().await.unwrap();
-        assert_eq!((report.deleted, report.pinned), (1, 1));
+        assert_eq!((report.deleted, report.leased), (1, 1));
         let left: Vec<_> = node
             .local_records(Some(Kind::KeyValue))
             .try_collect()
             .await
             .unwrap();
-        assert!(matches!(&left[..], [record] if record.is_pinned && record.entry.name == "pinned"));
+        assert!(matches!(&left[..], [record] if record.is_leased && record.entry.name == "pinned"));
 
         *recorder.mode.lock() = "accept";
         node.revalidate().await.unwrap();

@@ -41,7 +41,7 @@ fn a_node_does_not_store_read_or_publish_records_that_its_validator_refuses() {
             .unwrap();
         let put = client.put("bad", PutOptions::default()).await;
         assert!(
-            matches!(put, Err(NodeError::TooFewCopies { copies, .. }) if copies.copies == 0),
+            matches!(put, Err(NodeError::TooFewReplicas { replicas, .. }) if replicas.replicas == 0),
             "{put:?}"
         );
         client.put("good", PutOptions::default()).await.unwrap();
@@ -92,7 +92,7 @@ fn a_version_that_the_validator_refuses_does_not_replace_the_stored_one() {
         }
         let newer = client.put_mutable(owner, b"", "bad", options).await;
         assert!(
-            matches!(newer.as_ref().map_err(NodeError::reason), Err(NodeError::TooFewCopies { copies, .. }) if copies.copies == 0),
+            matches!(newer.as_ref().map_err(NodeError::reason), Err(NodeError::TooFewReplicas { replicas, .. }) if replicas.replicas == 0),
             "{newer:?}"
         );
         let read = client
@@ -225,13 +225,13 @@ fn a_writer_that_exceeds_its_rate_writes_nothing() {
             let mut last = 0;
             let error = loop {
                 match writer.put_mutable(owner, b"state", "x", options).await {
-                    Ok(stored) => last = stored.seq,
+                    Ok(stored) => last = stored.version,
                     Err(error) => break error,
                 }
             };
             assert!(matches!(error, NodeError::RateLimited), "{error:?}");
             let read = holders[1].get_mutable(&owner.public(), b"state").await;
-            assert_eq!(read.unwrap().unwrap().seq, last);
+            assert_eq!(read.unwrap().unwrap().version, last);
         }
         for holder in &holders {
             assert_eq!(holder.stats().await.unwrap().core.refused.rate_limited, 0);

@@ -41,7 +41,7 @@ async fn client_of(server: &AppNode, builder: Builder) -> AppNode {
 async fn pair(database: &Remote) -> (AppNode, AppNode) {
     let peer = on_loopback().peer_record(false).spawn_app().await.unwrap();
     let node = on(database)
-        .network_kind(NetworkKind::Own)
+        .network_kind(NetworkKind::Cluster)
         .bootstrap(peer.local().address.sockets()[0])
         .spawn_app()
         .await
@@ -142,7 +142,7 @@ async fn a_hang_of_a_minute_and_its_end_are_noticed_within_5_s() {
 }
 
 #[tokio::test]
-async fn a_slow_disk_fails_no_put_and_does_not_hide_the_only_copy() {
+async fn a_slow_disk_fails_no_put_and_does_not_hide_the_only_replica() {
     let disk = Remote::default();
     disk.state().is_exclusive = true;
     let node = on(&disk).spawn_app().await.unwrap();
@@ -168,7 +168,7 @@ async fn a_slow_disk_fails_no_put_and_does_not_hide_the_only_copy() {
 }
 
 #[tokio::test]
-async fn a_slow_database_delays_the_read_of_the_only_copy() {
+async fn a_slow_database_delays_the_read_of_the_only_replica() {
     let database = Remote::default();
     let node = on(&database).spawn_app().await.unwrap();
     let key = put(&node, "value").await;
@@ -389,7 +389,7 @@ async fn a_pinned_put_reads_no_chunk_few_rows_and_its_entries_in_batches() {
         "400 chunks: {} commits; reads: {bodies} of bodies, {rows} of rows, {entries} of entries",
         count(None)
     );
-    // The last step of an upload reads the index nodes, to renew their chunks by key.
+    // The last step of an upload reads the index nodes, to republish their chunks by key.
     assert!(bodies as u64 <= file.indexes);
     // Entries are read once for each commit, and once for each of these index nodes.
     assert!(rows < 50 && entries <= count(None) + bodies);
@@ -417,7 +417,7 @@ async fn a_node_without_a_data_directory_finds_its_peers_pins_and_kind_of_networ
         .spawn_app()
         .await
         .unwrap();
-    assert_eq!(node.network_kind(), NetworkKind::Own);
+    assert_eq!(node.network_kind(), NetworkKind::Cluster);
     assert_eq!(pins(&node).await[0].key, file.key);
     assert_eq!(read(&node, file.key).await.unwrap(), b"pinned");
     let is_missed = |problem: &_| matches!(problem, kad_node::Problem::Unreachable(_));

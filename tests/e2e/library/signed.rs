@@ -1,9 +1,9 @@
-//! Mutable records: lifetimes, deletions, malicious holders and watches.
+//! Signed records: TTLs, deletions, malicious holders and watches.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::record::{mutable_key, put_status};
+use kad_core::record::{put_status, signed_key};
 use kad_core::{Keypair, Kind, Verdict};
 use kad_node::testing::{self, Network};
 use kad_node::{Change, MutableOptions, Node, NodeError, PutOptions, WatchOptions};
@@ -14,7 +14,7 @@ use crate::support::{MINUTE, with_k};
 /// Claims to hold a later version than was ever written.
 fn malicious_rule() -> PutRule {
     Arc::new(|held, record, expected| match record.kind() {
-        Kind::Mutable => Verdict::Conflict { current: u64::MAX },
+        Kind::Signed => Verdict::Conflict { current: u64::MAX },
         _ => put_status(held, record, expected),
     })
 }
@@ -59,7 +59,7 @@ fn with_ttl(ttl: Duration) -> MutableOptions {
 
 fn written(change: Option<Result<Change, NodeError>>) -> (u64, Vec<u8>) {
     match change {
-        Some(Ok(Change::Written(version))) => (version.seq, version.value.to_vec()),
+        Some(Ok(Change::Written(record))) => (record.version, record.value.to_vec()),
         other => panic!("{other:?}"),
     }
 }
@@ -75,14 +75,20 @@ fn one_lying_holder_blocks_no_writes() {
                 .put_mutable(&owner, b"a", "a value", expecting(version))
                 .await
                 .unwrap();
-            assert!(stored.seq > version && stored.refused == 1, "{stored:?}");
-            version = stored.seq;
+            assert!(
+                stored.version > version && stored.refused == 1,
+                "{stored:?}"
+            );
+            version = stored.version;
         }
         let stored = nodes[3]
             .put_mutable(&owner, b"a", "another", settled())
             .await
             .unwrap();
-        assert!(stored.seq > version && stored.refused == 1, "{stored:?}");
+        assert!(
+            stored.version > version && stored.refused == 1,
+            "{stored:?}"
+        );
     });
 }
 
@@ -111,24 +117,24 @@ fn holders_that_have_missed_a_version_cause_no_conflict() {
     testing::run(1, async |network| {
         let misses_the_second: PutRule =
             Arc::new(
-                |held, record, expected| match (record.kind(), record.seq()) {
-                    (Kind::Mutable, 2) => Verdict::Failed,
+                |held, record, expected| match (record.kind(), record.version()) {
+                    (Kind::Signed, 2) => Verdict::Failed,
                     _ => put_status(held, record, expected),
                 },
             );
         let nodes = nodes_with(&network, 9, 4, &misses_the_second).await;
         let owner = Keypair::from_secret(&[92; 32]);
-        for (seq, value) in [(1, "first"), (2, "second")] {
+        for (version, value) in [(1, "first"), (2, "second")] {
             nodes[1]
-                .put_mutable(&owner, b"a", value, settled().seq(seq))
+                .put_mutable(&owner, b"a", value, settled().version(version))
                 .await
                 .unwrap();
         }
         let third = nodes[2]
-            .put_mutable(&owner, b"a", "third", expecting(2).seq(3))
+            .put_mutable(&owner, b"a", "third", expecting(2).version(3))
             .await;
         let third = third.unwrap();
-        assert_eq!((third.seq, third.refused), (3, 0), "{third:?}");
+        assert_eq!((third.version, third.refused), (3, 0), "{third:?}");
     });
 }
 
@@ -145,9 +151,14 @@ fn a_write_that_expects_a_version_that_was_never_written_is_a_conflict() {
                 matches!(early, Err(NodeError::Conflict { current }) if current == version);
             assert!(is_conflict, "{early:?}");
             let next = nodes[2]
-                .put_mutable(&owner, b"a", "next", expecting(version).seq(version + 1))
+                .put_mutable(
+                    &owner,
+                    b"a",
+                    "next",
+                    expecting(version).version(version + 1),
+                )
                 .await;
-            assert_eq!(next.unwrap().seq, version + 1);
+            assert_eq!(next.unwrap().version, version + 1);
         }
     });
 }
@@ -157,14 +168,14 @@ fn a_write_that_expects_an_expired_version_is_a_conflict() {
     testing::run(1, async |network| {
         let nodes = nodes(&network, 9, 0).await;
         let owner = Keypair::from_secret(&[90; 32]);
-        let lifetime = Duration::from_secs(3);
-        let mut options = with_ttl(lifetime);
-        options.seq = Some(5);
+        let ttl = Duration::from_secs(3);
+        let mut options = with_ttl(ttl);
+        options.version = Some(5);
         nodes[1]
             .put_mutable(&owner, b"a", "brief", options)
             .await
             .unwrap();
-        network.sleep(lifetime).await;
+        network.sleep(ttl).await;
         let expired = nodes[1].get_mutable(&owner.public(), b"a").await;
         assert_eq!(expired.unwrap(), None);
         let late = nodes[1]
@@ -178,7 +189,7 @@ fn a_write_that_expects_an_expired_version_is_a_conflict() {
         let again = nodes[2]
             .put_mutable(&owner, b"a", "again", MutableOptions::default())
             .await;
-        assert_eq!(again.unwrap().seq / 1_000_000, network.now().as_secs());
+        assert_eq!(again.unwrap().version / 1_000_000, network.now().as_secs());
     });
 }
 
@@ -229,7 +240,10 @@ fn a_version_lives_at_least_as_long_as_the_one_that_it_replaces() {
             .put_mutable(&owner, b"a", "anew", with_ttl(hours(1)))
             .await
             .unwrap();
-        assert!(rewritten.seq > deleted.seq, "a deletion is a version");
+        assert!(
+            rewritten.version > deleted.version,
+            "a deletion is a version"
+        );
         assert!(
             rewritten.expires >= deleted.expires,
             "or what was deleted would come back after it"
@@ -244,10 +258,15 @@ fn the_first_node_of_a_network_writes_and_reads_versions_alone() {
         let owner = Keypair::from_secret(&[94; 32]);
         for version in 0..3 {
             let stored = nodes[0]
-                .put_mutable(&owner, b"a", "a value", expecting(version).seq(version + 1))
+                .put_mutable(
+                    &owner,
+                    b"a",
+                    "a value",
+                    expecting(version).version(version + 1),
+                )
                 .await
                 .unwrap();
-            assert_eq!((stored.seq, stored.replicas()), (version + 1, 1));
+            assert_eq!((stored.version, stored.replicas()), (version + 1, 1));
         }
         let conflict = nodes[0]
             .put_mutable(&owner, b"a", "late", expecting(1))
@@ -262,7 +281,7 @@ fn the_first_node_of_a_network_writes_and_reads_versions_alone() {
                 .await
                 .unwrap()
                 .unwrap()
-                .seq,
+                .version,
             3
         );
     });
@@ -273,7 +292,7 @@ fn records_of_a_denied_publisher_are_not_read_from_the_cache() {
     testing::run(1, async |network| {
         let nodes = nodes(&network, 9, 0).await;
         let owner = Keypair::from_secret(&[93; 32]);
-        let key = mutable_key(owner.node_id(), b"a");
+        let key = signed_key(owner.node_id(), b"a");
         nodes[1]
             .put_mutable(&owner, b"a", "a value", MutableOptions::default())
             .await
@@ -295,22 +314,27 @@ fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
     testing::run(1, async |network| {
         let nodes = nodes(&network, 9, 0).await;
         let owner = Keypair::from_secret(&[96; 32]);
-        let key = mutable_key(owner.node_id(), b"a");
+        let key = signed_key(owner.node_id(), b"a");
         let mut watch = nodes[7].watch(key, WatchOptions::default());
-        let put = |seq, value: &'static str| {
-            nodes[1].put_mutable(&owner, b"a", value, MutableOptions::default().seq(seq))
+        let put = |version, value: &'static str| {
+            nodes[1].put_mutable(
+                &owner,
+                b"a",
+                value,
+                MutableOptions::default().version(version),
+            )
         };
         put(1, "one").await.unwrap();
         assert_eq!(written(watch.next().await), (1, b"one".to_vec()));
         put(2, "two").await.unwrap();
         assert_eq!(written(watch.next().await), (2, b"two".to_vec()));
         nodes[2]
-            .delete_mutable(&owner, b"a", MutableOptions::default().seq(3))
+            .delete_mutable(&owner, b"a", MutableOptions::default().version(3))
             .await
             .unwrap();
         assert_eq!(
             watch.next().await.unwrap().unwrap(),
-            Change::Deleted { seq: 3 }
+            Change::Deleted { version: 3 }
         );
         put(4, "four").await.unwrap();
         assert_eq!(written(watch.next().await), (4, b"four".to_vec()));
@@ -319,8 +343,8 @@ fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
         let mut slow = nodes[6].watch(key, WatchOptions::default());
         put(5, "five").await.unwrap();
         put(6, "six").await.unwrap();
-        let (seq, _) = written(late.next().await);
-        assert!(seq > 4, "versions that the caller has are not reported");
+        let (version, _) = written(late.next().await);
+        assert!(version > 4, "versions that the caller has are not reported");
         assert_eq!(
             written(slow.next().await),
             (6, b"six".to_vec()),
@@ -336,7 +360,7 @@ fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
 fn a_worker_that_returns_after_its_record_has_expired_is_seen_by_readers_and_watches() {
     testing::run(1, async |network| {
         let nodes = nodes(&network, 9, 0).await;
-        let key = mutable_key(nodes[1].id(), b"a");
+        let key = signed_key(nodes[1].id(), b"a");
         let mut watch = nodes[7].watch(key, WatchOptions::default());
         let mut next = async || {
             tokio::time::timeout(2 * MINUTE, watch.next())
@@ -345,19 +369,19 @@ fn a_worker_that_returns_after_its_record_has_expired_is_seen_by_readers_and_wat
         };
         let mut worker = nodes[1].clone();
         // A caller's own number may be lower than that of the expired version.
-        for seq in [None, None, Some(1)] {
-            let options = with_ttl(MINUTE).seq(seq);
-            let seq = worker
+        for version in [None, None, Some(1)] {
+            let options = with_ttl(MINUTE).version(version);
+            let version = worker
                 .put_mutable(worker.keypair(), b"a", "up", options)
                 .await
                 .unwrap()
-                .seq;
-            assert_eq!(written(next().await).0, seq);
+                .version;
+            assert_eq!(written(next().await).0, version);
             let read = nodes[2].get_mutable(&worker.keypair().public(), b"a").await;
-            assert_eq!(read.unwrap().unwrap().seq, seq);
+            assert_eq!(read.unwrap().unwrap().version, version);
 
             network.crash(&worker).await;
-            assert_eq!(next().await.unwrap().unwrap(), Change::Expired { seq });
+            assert_eq!(next().await.unwrap().unwrap(), Change::Expired { version });
             worker = network.restart(&worker).await.unwrap();
         }
     });

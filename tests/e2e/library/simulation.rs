@@ -65,7 +65,7 @@ async fn write_and_read(nodes: &[AppNode], round: u8) {
         let owner = writer.keypair();
         let topic = kad_node::topic_key("topic");
         let mut watch = reader.watch(
-            kad_node::mutable_key(writer.id(), b"state"),
+            kad_node::signed_key(writer.id(), b"state"),
             Default::default(),
         );
         let _ = writer
@@ -73,7 +73,7 @@ async fn write_and_read(nodes: &[AppNode], round: u8) {
             .await;
         let _ = tokio::time::timeout(MINUTE, watch.next()).await;
         let _ = writer
-            .provide(owner, topic, b"", PutOptions::default().pin(true))
+            .provide(owner, topic, b"", PutOptions::default().republish(true))
             .await;
         let _ = reader.providers(topic, 10).await;
         let options = PutFileOptions::default().encrypt(true);
@@ -136,14 +136,17 @@ fn compare_traces(count: usize) {
     }
 }
 
-/// A value of five minutes, and a pinned value.
-fn only_pinned_records_are_left_after(duration: Duration, count: usize) {
+/// A value of five minutes, and a leased value.
+fn only_leased_records_are_left_after(duration: Duration, count: usize) {
     testing::run(3, async |network| {
         let messages = count_messages(&network);
         let nodes = network.start_many(count, Node::builder()).await.unwrap();
         let options = PutOptions::default().ttl(5 * MINUTE);
         let short = nodes[0].put("short", options).await.unwrap();
-        let pinned = nodes[0].put("pinned", options.pin(true)).await.unwrap();
+        let pinned = nodes[0]
+            .put("pinned", options.republish(true))
+            .await
+            .unwrap();
         network.sleep(4 * MINUTE).await;
         assert!(is_found(&nodes[count - 1], short.key).await);
         network.sleep(2 * MINUTE).await;
@@ -158,14 +161,14 @@ fn only_pinned_records_are_left_after(duration: Duration, count: usize) {
 }
 
 #[test]
-fn a_pinned_record_outlasts_its_first_lifetime() {
-    only_pinned_records_are_left_after(DAY + HOUR, 3);
+fn a_leased_record_outlasts_its_first_ttl() {
+    only_leased_records_are_left_after(DAY + HOUR, 3);
 }
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn after_30_days_a_record_of_5_minutes_has_expired_and_a_pinned_record_is_readable() {
-    only_pinned_records_are_left_after(30 * DAY, 20);
+fn after_30_days_a_record_of_5_minutes_has_expired_and_a_leased_record_is_readable() {
+    only_leased_records_are_left_after(30 * DAY, 20);
 }
 
 fn count_messages(network: &Network) -> Arc<AtomicU64> {
@@ -178,10 +181,10 @@ fn count_messages(network: &Network) -> Arc<AtomicU64> {
 }
 
 #[test]
-fn an_unpinned_record_is_no_longer_renewed() {
+fn a_record_is_no_longer_republished_after_its_lease_has_ended() {
     testing::run(4, async |network| {
         let parameters = Parameters {
-            max_lifetime: 10 * MINUTE,
+            max_ttl: 10 * MINUTE,
             ..Parameters::default()
         };
         let builder = with_apps(Node::builder()).parameters(parameters);
@@ -189,7 +192,7 @@ fn an_unpinned_record_is_no_longer_renewed() {
         let [node, _, reader] = &nodes[..] else {
             unreachable!()
         };
-        let pin = PutOptions::default().ttl(10 * MINUTE).pin(true);
+        let pin = PutOptions::default().ttl(10 * MINUTE).republish(true);
         let mut version = MutableOptions::default();
         version.put = pin;
         let value = node.put("value", pin).await.unwrap().key;
@@ -208,10 +211,14 @@ fn an_unpinned_record_is_no_longer_renewed() {
             .unwrap()
             .key;
 
-        assert_eq!(node.unpin(value).await.unwrap(), 2);
-        assert_eq!(node.unpin(signed).await.unwrap(), 1);
-        assert_eq!(node.unpin(signed).await.unwrap(), 0);
-        assert_eq!(node.unpin(file).await.unwrap(), 0, "it has a label");
+        assert_eq!(node.stop_republishing(value).await.unwrap(), 2);
+        assert_eq!(node.stop_republishing(signed).await.unwrap(), 1);
+        assert_eq!(node.stop_republishing(signed).await.unwrap(), 0);
+        assert_eq!(
+            node.stop_republishing(file).await.unwrap(),
+            0,
+            "it has a label"
+        );
         let listed = node
             .pins()
             .list(kad_node::files::pins::PinFilter::All, None, 10)
@@ -260,7 +267,7 @@ fn a_record_crosses_a_partition_only_after_it_has_healed() {
     testing::run(6, async |network| {
         let nodes = network.start_many(6, Node::builder()).await.unwrap();
         network.partition(&nodes[..3]);
-        let options = PutOptions::default().min_copies(1);
+        let options = PutOptions::default().min_replicas(1);
         let stored = nodes[0].put("value", options).await.unwrap();
         assert!(is_found(&nodes[2], stored.key).await);
         assert!(!is_found(&nodes[3], stored.key).await);
@@ -314,7 +321,7 @@ async fn a_network_runs_on_the_runtime_of_a_test_with_the_given_key() {
 }
 
 #[test]
-fn nodes_that_start_at_once_form_one_network() {
+fn nodes_that_start_concurrently_form_one_network() {
     testing::run(10, async |network| {
         let starts = (0..5).map(|_| network.start(Node::builder()));
         let nodes = futures::future::try_join_all(starts).await.unwrap();

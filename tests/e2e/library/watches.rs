@@ -13,7 +13,7 @@ use kad_net::wire::watch::{Changes, MAX_WAIT, Watch};
 use kad_net::{Answer, Inbound, Reply as _, Transport, TransportStats, WireAddress};
 use kad_node::{
     Builder, Mdns, ModePolicy, MutableOptions, Node, NodeError, PutOptions, WatchOptions,
-    mutable_key, testing, topic_key,
+    signed_key, testing, topic_key,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -36,15 +36,15 @@ fn client() -> Builder {
 }
 
 fn key(salt: u16) -> Key {
-    mutable_key(keypair(200).node_id(), &salt.to_be_bytes())
+    signed_key(keypair(200).node_id(), &salt.to_be_bytes())
 }
 
 async fn write(node: &Node, salt: u16) -> u64 {
-    let options = MutableOptions::default().put(PutOptions::default().min_copies(1));
+    let options = MutableOptions::default().put(PutOptions::default().min_replicas(1));
     node.put_mutable(&keypair(200), &salt.to_be_bytes(), "value", options)
         .await
         .unwrap()
-        .seq
+        .version
 }
 
 async fn next<T>(watch: &mut (impl Stream<Item = Result<T, NodeError>> + Unpin)) -> T {
@@ -61,8 +61,8 @@ fn a_node_alone_watches_a_record_that_does_not_exist_yet() {
         let node = network.start(server()).await.unwrap();
         let mut watch = node.watch(key(0), WatchOptions::default());
         assert!(timeout(PATIENCE, watch.next()).await.is_err());
-        let seq = write(&node, 0).await;
-        assert_eq!(next(&mut watch).await.seq(), seq);
+        let version = write(&node, 0).await;
+        assert_eq!(next(&mut watch).await.version(), version);
     });
 }
 
@@ -70,18 +70,21 @@ fn a_node_alone_watches_a_record_that_does_not_exist_yet() {
 fn a_change_arrives_without_a_read_and_while_two_of_three_holders_are_dead() {
     testing::run(1, async |network| {
         let nodes = network.start_many(3, server()).await.unwrap();
-        let seq = write(&nodes[2], 0).await;
+        let version = write(&nodes[2], 0).await;
         let watcher = network.start(client()).await.unwrap();
         let mut watch = watcher.watch(key(0), WatchOptions::default());
-        assert_eq!(next(&mut watch).await.seq(), seq);
+        assert_eq!(next(&mut watch).await.version(), version);
         let (reads, counted) = watch::channel(0);
         watcher.observe_queries(move |_, _| reads.send_modify(|reads| *reads += 1));
-        let seq = write(&nodes[2], 0).await;
-        assert_eq!((next(&mut watch).await.seq(), *counted.borrow()), (seq, 0));
+        let version = write(&nodes[2], 0).await;
+        assert_eq!(
+            (next(&mut watch).await.version(), *counted.borrow()),
+            (version, 0)
+        );
         network.crash(&nodes[0]).await;
         network.crash(&nodes[1]).await;
-        let seq = write(&nodes[2], 0).await;
-        assert_eq!(next(&mut watch).await.seq(), seq);
+        let version = write(&nodes[2], 0).await;
+        assert_eq!(next(&mut watch).await.version(), version);
     });
 }
 
@@ -119,7 +122,7 @@ fn providers_are_reported_when_they_appear_withdraw_and_expire() {
     });
 }
 
-/// Answers each WATCH at once with the same records, and counts the sessions.
+/// Answers each WATCH immediately with the same records, and counts the sessions.
 struct Liar(MemoryTransport, Vec<Bytes>, watch::Sender<usize>);
 
 impl Transport for Liar {
@@ -175,7 +178,7 @@ fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_dropped
         let now = network.now();
         let signed = |number, key| {
             let announcement = Announcement {
-                seq: now.as_secs(),
+                version: now.as_secs(),
                 key,
                 issued: now,
                 expiry: now + 100 * PATIENCE,
@@ -250,8 +253,8 @@ fn one_subnet_cannot_take_all_waiting_requests_and_a_refused_watch_still_gets_it
         let watcher = network.start(client()).await.unwrap();
         let mut watch = watcher.watch(key(0), WatchOptions::default());
         for _ in 0..2 {
-            let seq = write(&node, 0).await;
-            assert_eq!(next(&mut watch).await.seq(), seq);
+            let version = write(&node, 0).await;
+            assert_eq!(next(&mut watch).await.version(), version);
         }
     });
 }
@@ -277,7 +280,7 @@ async fn hundreds_of_watches_share_one_connection_with_ordinary_requests() {
         let written: Vec<u64> = writes.buffered(parallel).collect().await;
         let changes = join_all(watches.iter_mut().map(next)).await;
         assert_eq!(
-            Vec::from_iter(changes.iter().map(|change| change.seq())),
+            Vec::from_iter(changes.iter().map(|change| change.version())),
             written
         );
     }
@@ -300,7 +303,7 @@ fn watches_move_to_the_new_holders_when_the_network_grows() {
             let written = join_all((0..20).map(|salt| write(&nodes[0], salt))).await;
             let changes = join_all(watches.iter_mut().map(next)).await;
             assert_eq!(
-                Vec::from_iter(changes.iter().map(|change| change.seq())),
+                Vec::from_iter(changes.iter().map(|change| change.version())),
                 written
             );
         }
@@ -334,9 +337,9 @@ fn one_address_with_the_ids_closest_to_a_key_does_not_silence_its_watch() {
         let mut watch = watcher.watch(key(0), WatchOptions::default());
         assert!(timeout(PATIENCE, watch.next()).await.is_err());
         for writer in &nodes[..5] {
-            let seq = write(writer, 0).await;
+            let version = write(writer, 0).await;
             let change = timeout(Duration::from_secs(1), watch.next()).await;
-            assert_eq!(change.unwrap().unwrap().unwrap().seq(), seq);
+            assert_eq!(change.unwrap().unwrap().unwrap().version(), version);
         }
     });
 }

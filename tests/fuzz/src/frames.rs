@@ -44,7 +44,7 @@ pub fn codec() -> Codec {
 pub fn records() -> Vec<Record> {
     let kinds = [
         Kind::Immutable,
-        Kind::Mutable,
+        Kind::Signed,
         Kind::Provider,
         Kind::KeyValue,
         Kind::Application(RecordTypeId::MIN),

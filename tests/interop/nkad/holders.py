@@ -10,7 +10,7 @@ from itertools import count
 from .records import Content, Immutable, Network, Record, distance
 from .wire import Contact, Socket
 
-# Loopback, private, link-local and unspecified addresses belong to no group.
+# Loopback, private, link-local and unspecified addresses belong to no subnet.
 LOCAL = [
     ip_network(prefix)
     for prefix in "0.0.0.0/32 10.0.0.0/8 127.0.0.0/8 169.254.0.0/16 172.16.0.0/12 192.168.0.0/16".split()
@@ -18,22 +18,22 @@ LOCAL = [
 ]
 
 
-def group(socket: Socket) -> IPv4Network | IPv6Network | None:
-    """The address group of a socket: its IPv4 /24 or IPv6 /48."""
+def subnet(socket: Socket) -> IPv4Network | IPv6Network | None:
+    """The subnet of a socket: its IPv4 /24 or IPv6 /48."""
     if any(socket.ip in prefix for prefix in LOCAL):
         return None
     return ip_network((socket.ip, 24 if socket.ip.version == 4 else 48), strict=False)
 
 
 def in_order(contacts: Iterable[Contact], key: bytes, is_open: bool) -> list[Contact]:
-    """Sorts contacts by distance from the key. In an open network, address groups take turns."""
+    """Sorts contacts by distance from the key. In an open network, replicas are spread across subnets."""
     by_distance = sorted(contacts, key=lambda contact: distance(contact.id, key))
     taken = defaultdict(set)
 
     def take_turn(contact: Contact) -> int:
-        groups = {group(socket) for socket in contact.address} - {None}
-        turn = next(turn for turn in count() if all(turn not in taken[each] for each in groups))
-        for each in groups:
+        subnets = {subnet(socket) for socket in contact.address} - {None}
+        turn = next(turn for turn in count() if all(turn not in taken[each] for each in subnets))
+        for each in subnets:
             taken[each].add(turn)
         return turn
 
@@ -47,4 +47,4 @@ def replicas(record: Record, network: Network) -> int:
     """The number of replicas of a record's class (section 8)."""
     if not (isinstance(record, Immutable) and record.content == Content.CHUNK):
         return network.k
-    return network.copies or -(-network.k // 4)
+    return network.replication_factor or -(-network.k // 4)

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from . import files, holders, records, wire
-from .records import Identity, Immutable, Mutable, Network, Pair, Provider, Record, Typed, distance
+from .records import Identity, Immutable, Network, Pair, Provider, Record, SignedRecord, Typed, distance
 from .transport import Busy, Connection, NoAnswer, StreamWasReset, Unreachable
 from .wire import Contact, Digest, Entry, FindNode, FindValue, Ping, RecordKind, Stored, Verdict, Want
 
@@ -46,7 +46,7 @@ FAILURES = (Unreachable, NoAnswer, Busy, StreamWasReset, wire.Malformed, wire.Un
 
 
 class Client:
-    """Sends requests to the network; use it in `async with`. Among one's own machines, `is_open` is false."""
+    """Sends requests to the network; use it in `async with`. In a cluster, `is_open` is false."""
 
     def __init__(self, identity: Identity, network: Network, is_open: bool = True) -> None:
         self.identity = identity
@@ -80,12 +80,12 @@ class Client:
     async def find_node(self, contact: Contact, target: bytes) -> list[Contact]:
         return (await self._ask(contact, FindNode(target), wire.Nodes)).contacts
 
-    async def peer_record_at(self, contact: Contact, node: bytes) -> Mutable | None:
+    async def peer_record_at(self, contact: Contact, node: bytes) -> SignedRecord | None:
         """The peer record of a node, if `contact` stores it."""
         nodes: wire.Nodes = await self._ask(contact, FindNode(node, wants_peer_record=True), wire.Nodes)
         if nodes.peer_record is None:
             return None
-        question = FindValue(node, RecordKind.MUTABLE)
+        question = FindValue(node, RecordKind.SIGNED)
         return self._check_found(wire.WireRecord(0, nodes.peer_record), question)
 
     async def space_at(self, contact: Contact) -> wire.FreeSpace:
@@ -139,7 +139,7 @@ class Client:
             raise BadAnswer(f"a record that does not verify: {refused}") from refused
         if record.KIND != question.record_kind or record.key != question.key:
             raise BadAnswer("a record of another slot")
-        if isinstance(record, Mutable | Pair) and record.seq < question.min_seq:
+        if isinstance(record, SignedRecord | Pair) and record.version < question.min_version:
             raise BadAnswer("an older version than the one asked for")
         return record
 
@@ -253,9 +253,9 @@ class Client:
         """The bytes of a file of any size. Raises files.BadFile where a part is missing or wrong."""
         return await files.read(key, self.get_immutable, self.network)
 
-    async def get_mutable(self, owner: bytes, salt: bytes, min_seq: int = 0) -> Mutable | None:
+    async def get_mutable(self, owner: bytes, salt: bytes, min_version: int = 0) -> SignedRecord | None:
         """The greatest version that the first holders have; it may be a tombstone."""
-        question = FindValue(records.mutable_key(owner, salt), RecordKind.MUTABLE, min_seq=min_seq)
+        question = FindValue(records.signed_key(owner, salt), RecordKind.SIGNED, min_version=min_version)
         found = await self._gather_records(question)
         return max(found, key=lambda record: record.rank, default=None)
 
@@ -304,9 +304,9 @@ class Client:
         await self._read(question.key, ask, lambda: found)
         return found
 
-    async def put(self, record: Record, lifetime: int = 86400, expected: int | None = None) -> list[tuple[int, int]]:
+    async def put(self, record: Record, ttl: int = 86400, expected: int | None = None) -> list[tuple[int, int]]:
         """Stores a record at the first nodes of its order that accept it. Returns the verdicts of all that answered."""
-        on_wire = record.on_wire(lifetime) if isinstance(record, Immutable) else record.on_wire()
+        on_wire = record.on_wire(ttl) if isinstance(record, Immutable) else record.on_wire()
         nodes = await self.lookup(
             record.key, lambda contact: self.find_node(contact, record.key), REACH * self.network.k
         )

@@ -58,7 +58,9 @@ class Member:
     def of(cls, file: dict) -> Member:
         """The member of a join file."""
         key, certificate, authority = (bytes.fromhex(file[it]) for it in ("private_key", "certificate", "authority"))
-        network = Network(authority.hex(), file["k"], file["max_lifetime_seconds"], file["max_value"], file["copies"])
+        network = Network(
+            authority.hex(), file["k"], file["max_ttl_seconds"], file["max_value"], file["replication_factor"]
+        )
         return cls(Identity(key), Certificate.parse(certificate), authority, network)
 
     async def introduce(self, connection: Connection, version: bytes = b"python") -> Certificate:

@@ -19,7 +19,7 @@ from .wire import APPLICATION_TYPES, HASH, MARK, Fingerprint, RecordKind, WireRe
 RECORD_VERSION = 1
 TOMBSTONE = 0x01
 MAX_VALUE = 262144
-MAX_MUTABLE_VALUE = 65536
+MAX_SIGNED_VALUE = 65536
 MAX_PAYLOAD = 1024
 MAX_TYPED_VALUE = 131072
 MAX_SALT = 64
@@ -28,7 +28,7 @@ MAX_OVERHEAD = 188
 MAX_CLOCK_AHEAD = 600
 
 # An immutable value with at most this many seconds left is listed as expiring.
-EXPIRING_LIFETIME = 4200
+EXPIRING_TTL = 4200
 SIGNATURE_BYTES = 64
 IMMUTABLE_HEADER = 3
 LEAF = 32
@@ -58,13 +58,13 @@ Check = Callable[[bytes, bytes, int], tuple[bytes, int, int] | None]
 
 @dataclass(frozen=True)
 class Network:
-    """The name and the three parameters that all nodes of a network share, and the copies of a chunk."""
+    """The name and the three parameters that all nodes of a network share, and the replicas of a chunk."""
 
     name: str = "nautilus"
     k: int = 20
-    max_lifetime: int = 604800
+    max_ttl: int = 604800
     max_value: int = MAX_VALUE
-    copies: int | None = None
+    replication_factor: int | None = None
     types: dict[int, Check] = field(default_factory=dict, compare=False)
     """The record types of the application that this node knows, by their numbers."""
 
@@ -73,7 +73,7 @@ class Network:
         return derive(
             "network",
             self.k.to_bytes(2, "big")
-            + self.max_lifetime.to_bytes(8, "big")
+            + self.max_ttl.to_bytes(8, "big")
             + self.max_value.to_bytes(4, "big")
             + self.name.encode(),
         )
@@ -127,7 +127,7 @@ class Refusal(IntEnum):
     WRONG_KEY = 4
     BAD_SIGNATURE = 5
     EXPIRED = 6
-    BAD_LIFETIME = 7
+    BAD_TTL = 7
     FROM_THE_FUTURE = 8
     DENIED = 9
     POSTPONED = 10
@@ -173,7 +173,7 @@ class Immutable:
 
 
 class Signed:
-    """The common fields of mutable records, provider records and key-value pairs: dates, an owner and a signature."""
+    """The common fields of signed records, provider records and key-value pairs: dates, an owner and a signature."""
 
     def signed_bytes(self) -> bytes:
         raise NotImplementedError
@@ -193,18 +193,20 @@ class Signed:
     @property
     def rank(self) -> tuple:
         """Among records of one slot, the greater rank wins."""
-        return (self.seq, self.tombstone, self.content, self.signer, self.expiry, getattr(self, "end", 0))
+        return (self.version, self.tombstone, self.content, self.signer, self.expiry, getattr(self, "end", 0))
 
     def header(self) -> bytes:
         flags = TOMBSTONE if self.tombstone else 0
-        return bytes([RECORD_VERSION, self.KIND, flags]) + self.signer + _numbers(self.seq, self.issued, self.expiry)
+        return (
+            bytes([RECORD_VERSION, self.KIND, flags]) + self.signer + _numbers(self.version, self.issued, self.expiry)
+        )
 
 
 @dataclass(frozen=True)
-class Mutable(Signed):
-    KIND: ClassVar[RecordKind] = RecordKind.MUTABLE
+class SignedRecord(Signed):
+    KIND: ClassVar[RecordKind] = RecordKind.SIGNED
     owner: bytes
-    seq: int
+    version: int
     issued: int
     expiry: int
     salt: bytes
@@ -222,7 +224,7 @@ class Mutable(Signed):
 
     @property
     def key(self) -> bytes:
-        return mutable_key(self.owner, self.salt)
+        return signed_key(self.owner, self.salt)
 
     def signed_bytes(self) -> bytes:
         return self.header() + bytes([len(self.salt)]) + self.salt + self.value
@@ -232,7 +234,7 @@ class Mutable(Signed):
 class Provider(Signed):
     KIND: ClassVar[RecordKind] = RecordKind.PROVIDER
     provider: bytes
-    seq: int
+    version: int
     issued: int
     expiry: int
     key: bytes
@@ -262,7 +264,7 @@ class Pair(Signed):
 
     KIND: ClassVar[RecordKind] = RecordKind.KEY_VALUE
     writer: bytes
-    seq: int
+    version: int
     issued: int
     expiry: int
     end: int
@@ -293,7 +295,7 @@ class Typed:
 
     KIND: int
     subkey: bytes
-    seq: int
+    version: int
     expiry: int
     name: bytes
     value: bytes
@@ -304,17 +306,17 @@ class Typed:
 
     @property
     def rank(self) -> tuple:
-        return (self.seq, self.value, self.expiry)
+        return (self.version, self.value, self.expiry)
 
     def encode(self) -> bytes:
-        header = bytes([RECORD_VERSION, self.KIND, 0]) + self.subkey + _numbers(self.seq, self.expiry)
+        header = bytes([RECORD_VERSION, self.KIND, 0]) + self.subkey + _numbers(self.version, self.expiry)
         return header + len(self.name).to_bytes(2, "big") + self.name + self.value
 
     def on_wire(self) -> WireRecord:
         return WireRecord(0, self.encode())
 
 
-Record = Immutable | Mutable | Provider | Pair | Typed
+Record = Immutable | SignedRecord | Provider | Pair | Typed
 
 
 def _numbers(*numbers: int) -> bytes:
@@ -325,7 +327,7 @@ def chosen_key(name: bytes) -> bytes:
     return Immutable(name).key
 
 
-def mutable_key(owner: bytes, salt: bytes) -> bytes:
+def signed_key(owner: bytes, salt: bytes) -> bytes:
     return derive("mutable key", node_id(owner) + salt) if salt else node_id(owner)
 
 
@@ -339,15 +341,15 @@ def mark(record: Record) -> bytes:
 
 def listed_mark(record: Record, remaining: int) -> bytes:
     """The mark in lists and fingerprints: its last bit says whether an immutable value is expiring (section 7)."""
-    is_expiring = isinstance(record, Immutable) and remaining <= EXPIRING_LIFETIME
+    is_expiring = isinstance(record, Immutable) and remaining <= EXPIRING_TTL
     plain = mark(record)
     return plain[:-1] + bytes([plain[-1] & 0xFE | is_expiring])
 
 
 def fingerprint(records: list[Record], remaining: int | None = None) -> Fingerprint:
-    """The fingerprint of records with this remaining lifetime, as COMPARE sends it (section 7).
+    """The fingerprint of records with this remaining TTL, as COMPARE sends it (section 7).
 
-    Without a lifetime the marks keep the last bit of their digests, as in the test vectors.
+    Without a TTL the marks keep the last bit of their digests, as in the test vectors.
     """
     marks = [mark(record) if remaining is None else listed_mark(record, remaining) for record in records]
     positions = sorted({record.key[:8] + its_mark for record, its_mark in zip(records, marks)})
@@ -376,8 +378,8 @@ def parse(data: bytes) -> Record:
     match data[1]:
         case RecordKind.IMMUTABLE:
             return _parse_immutable(data)
-        case RecordKind.MUTABLE:
-            return _parse_mutable(data)
+        case RecordKind.SIGNED:
+            return _parse_signed_record(data)
         case RecordKind.PROVIDER:
             return _parse_provider(data)
         case RecordKind.KEY_VALUE:
@@ -409,10 +411,10 @@ def _name_and_value(body: bytes, length_at: int, length_bytes: int, lengths: ran
     return body[name_at : name_at + length], body[name_at + length :]
 
 
-def _parse_mutable(data: bytes) -> Mutable:
+def _parse_signed_record(data: bytes) -> SignedRecord:
     salt, value = _name_and_value(data[:-SIGNATURE_BYTES], 59, 1, range(MAX_SALT + 1))
     numbers = (_big_endian(data, at) for at in (35, 43, 51))
-    return Mutable(data[3:35], *numbers, salt, value, _tombstone(data[2], value), data[-SIGNATURE_BYTES:])
+    return SignedRecord(data[3:35], *numbers, salt, value, _tombstone(data[2], value), data[-SIGNATURE_BYTES:])
 
 
 def _parse_provider(data: bytes) -> Provider:
@@ -459,8 +461,8 @@ def _verify_immutable(record: Immutable, remaining: int, network: Network) -> No
         raise Refused(Refusal.TOO_LARGE)
     if remaining == 0:
         raise Refused(Refusal.EXPIRED)
-    if remaining > network.max_lifetime:
-        raise Refused(Refusal.BAD_LIFETIME)
+    if remaining > network.max_ttl:
+        raise Refused(Refusal.BAD_TTL)
 
 
 def _verify_typed(record: Typed, network: Network, now: int) -> None:
@@ -470,32 +472,32 @@ def _verify_typed(record: Typed, network: Network, now: int) -> None:
         raise Refused(Refusal.TOO_LARGE)
     if record.expiry <= now:
         raise Refused(Refusal.EXPIRED)
-    if record.expiry > now + MAX_CLOCK_AHEAD + network.max_lifetime:
-        raise Refused(Refusal.BAD_LIFETIME)
+    if record.expiry > now + MAX_CLOCK_AHEAD + network.max_ttl:
+        raise Refused(Refusal.BAD_TTL)
     if not (checked := check(record.name, record.value, now)):
         raise Refused(Refusal.INVALID)
-    if checked[:2] != (record.subkey, record.seq):
+    if checked[:2] != (record.subkey, record.version):
         raise Refused(Refusal.MALFORMED)
     if record.expiry > checked[2]:
         if not (ahead := check(record.name, record.value, now + MAX_CLOCK_AHEAD)):
             raise Refused(Refusal.INVALID)
         if record.expiry > ahead[2]:
-            raise Refused(Refusal.BAD_LIFETIME)
+            raise Refused(Refusal.BAD_TTL)
 
 
-def _verify_signed(record: Mutable | Provider | Pair, network: Network, now: int) -> None:
+def _verify_signed(record: SignedRecord | Provider | Pair, network: Network, now: int) -> None:
     is_pair = isinstance(record, Pair)
-    limit = min(network.max_value, MAX_PAYLOAD if isinstance(record, Provider) else MAX_MUTABLE_VALUE)
+    limit = min(network.max_value, MAX_PAYLOAD if isinstance(record, Provider) else MAX_SIGNED_VALUE)
     if len(record.content) > limit:
         raise Refused(Refusal.TOO_LARGE)
     if record.expiry <= now:
         raise Refused(Refusal.EXPIRED)
-    if max(record.issued, record.seq // 10**6 if is_pair else 0) > now + MAX_CLOCK_AHEAD:
+    if max(record.issued, record.version // 10**6 if is_pair else 0) > now + MAX_CLOCK_AHEAD:
         raise Refused(Refusal.FROM_THE_FUTURE)
-    longest = record.issued + network.max_lifetime
+    longest = record.issued + network.max_ttl
     earliest = longest if record.tombstone or is_pair else record.issued
-    latest = now + MAX_CLOCK_AHEAD + network.max_lifetime if is_pair else longest
+    latest = now + MAX_CLOCK_AHEAD + network.max_ttl if is_pair else longest
     if not earliest <= record.expiry <= latest or is_pair and record.end > longest:
-        raise Refused(Refusal.BAD_LIFETIME)
+        raise Refused(Refusal.BAD_TTL)
     if not signature_holds(record.signer, record.signature_hash(network), record.signature):
         raise Refused(Refusal.BAD_SIGNATURE)

@@ -348,7 +348,7 @@ Difference = Same | InParts | Listed | UnknownKind
 class Digest:
     """The version and hash of a record, returned if the request wants only a digest."""
 
-    seq: int
+    version: int
     digest: bytes
 
 
@@ -360,7 +360,7 @@ class Want(IntEnum):
 
 class RecordKind(IntEnum):
     IMMUTABLE = 0
-    MUTABLE = 1
+    SIGNED = 1
     PROVIDER = 2
     KEY_VALUE = 3
 
@@ -483,7 +483,7 @@ class FindValue:
     key: bytes
     record_kind: int
     want: int = Want.RECORD
-    min_seq: int = 0
+    min_version: int = 0
     after: bytes | None = None
 
     @property
@@ -498,7 +498,7 @@ class FindValue:
         to.fixed(self.key)
         to.u8(self.record_kind)
         to.u8(self.want)
-        to.number(self.min_seq)
+        to.number(self.min_version)
         to.option(self.after, to.fixed)
 
     @staticmethod
@@ -523,7 +523,7 @@ class Values:
                 found.write(to)
             else:
                 to.u8(Want.DIGEST)
-                to.number(found.seq)
+                to.number(found.version)
                 to.fixed(found.digest)
 
         to.list(self.found, element)
@@ -600,7 +600,7 @@ class Stored:
 
 @dataclass(frozen=True)
 class Offered:
-    """A value that the receiver should hold, its lifetime in seconds, and ids of nodes that have it."""
+    """A value that the receiver should hold, its TTL in seconds, and ids of nodes that have it."""
 
     key: bytes
     remaining: int

@@ -31,7 +31,7 @@ SERVER = ("--mode", "server")
 
 
 class Internet(Lab):
-    """Dual-stack daemons at public addresses, each in its own address group. This process runs in their namespace, and
+    """Dual-stack daemons at public addresses, each in its own subnet. This process runs in their namespace, and
     attacks from 66.0.0.0/8 and 2a06::/32. Honest clients are behind home routers."""
 
     def __init__(self, count: int, config: str = "", later: int = 0) -> None:

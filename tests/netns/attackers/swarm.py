@@ -1,4 +1,4 @@
-"""Many ids in one address group that name only each other, and store nothing."""
+"""Many ids in one subnet that name only each other, and store nothing."""
 
 from __future__ import annotations
 

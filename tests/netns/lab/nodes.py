@@ -32,7 +32,7 @@ class PublicNetwork(Process):
         public = lab.public(count)
         addresses = [f"{address}:{PORT}" for address in public]
         if lab.v6:
-            # The IPv4-only nodes are spread over the address groups. The first node, which bootstraps, is dual-stack.
+            # The IPv4-only nodes are spread over the subnets. The first node, which bootstraps, is dual-stack.
             step = count // v4_only if v4_only else count + 1
             both = [index for index in range(count) if index % step != step - 1]
             for index, beside in zip(both, lab.public_v6([public[index] for index in both])):

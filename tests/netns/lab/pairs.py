@@ -193,7 +193,7 @@ class Connector(Process):
 def converse(
     connector: Connector, listener: Listener, direct_seconds: float, size: int = MEGABYTE, seconds: float = 60
 ) -> Outcome:
-    """Sends a kilobyte at once, and the rest after the time for the path to become direct."""
+    """Sends a kilobyte immediately, and the rest after the time for the path to become direct."""
     data = os.urandom(size)
     back = connector.exchange(data[:FIRST_BYTES], seconds)
     if back == FIRST_BYTES:

@@ -1,7 +1,7 @@
-//! Four-byte addresses of simulated nodes, and their address groups.
+//! Four-byte addresses of simulated nodes, and their subnets.
 
 use kad_core::Address;
-use kad_core::routing::{AddressGroups, MAX_HOSTS};
+use kad_core::routing::{MAX_HOSTS, Subnets};
 
 /// The address of a simulated node: its number and its subnet.
 ///
@@ -13,13 +13,13 @@ pub struct SimAddress(u32);
 /// Bits of an address that number the node: sixteen million nodes.
 const NUMBER_BITS: u32 = 24;
 
-/// The subnet of a node, which determines the address group limits that apply to it in routing
+/// The subnet of a node, which determines the subnet limits that apply to it in routing
 /// tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Site {
-    /// A private network, in which addresses have no groups and nothing is limited.
+    /// A private network, in which addresses have no subnets and nothing is limited.
     Private,
-    /// On the internet: a /24 of its own, in one of [`WIDE_GROUPS`] /16.
+    /// On the internet: a /24 of its own, in one of [`WIDE_SUBNETS`] /16.
     Scattered,
     /// One of 200 shared subnets, each a /24; subnets with the same number divided by four share a
     /// /16.
@@ -30,7 +30,7 @@ pub enum Site {
 
 /// The number of /16 prefixes of [`Site::Scattered`] nodes. About as many are announced on the
 /// internet.
-pub const WIDE_GROUPS: u32 = 40_000;
+pub const WIDE_SUBNETS: u32 = 40_000;
 
 /// The tag of [`Site::OneHost`], after those of the shared subnets.
 const ONE_HOST: u32 = 203;
@@ -98,22 +98,22 @@ impl std::fmt::Debug for SimAddress {
 }
 
 impl Address for SimAddress {
-    fn groups(&self) -> Option<AddressGroups> {
+    fn subnets(&self) -> Option<Subnets> {
         let number = self.0 & Self::MAX_NUMBER;
         match self.0 >> NUMBER_BITS {
             0 => None,
-            1 => Some(AddressGroups {
-                wide: u64::from(number.wrapping_mul(0x9e37_79b1) % WIDE_GROUPS),
+            1 => Some(Subnets {
+                wide: u64::from(number.wrapping_mul(0x9e37_79b1) % WIDE_SUBNETS),
                 narrow: 1 << 32 | u64::from(number),
                 host: 2 << 32 | u64::from(number),
             }),
-            ONE_HOST => Some(AddressGroups {
+            ONE_HOST => Some(Subnets {
                 wide: 5 << 32,
                 narrow: 6 << 32,
                 host: 7 << 32,
             }),
-            WITH_DECOY => Self::new(number % DECOYS, Site::Scattered).groups(),
-            tag => Some(AddressGroups {
+            WITH_DECOY => Self::new(number % DECOYS, Site::Scattered).subnets(),
+            tag => Some(Subnets {
                 wide: 3 << 32 | u64::from((tag - 2) / 4),
                 narrow: 4 << 32 | u64::from(tag - 2),
                 host: 2 << 32 | u64::from(number),
@@ -121,12 +121,12 @@ impl Address for SimAddress {
         }
     }
 
-    fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
+    fn all_subnets(&self) -> [Option<Subnets>; MAX_HOSTS] {
         let has_decoy = self.0 >> NUMBER_BITS == WITH_DECOY;
         let real = has_decoy.then_some(Self(ONE_HOST << NUMBER_BITS));
         [
-            self.groups(),
-            real.and_then(|real| real.groups()),
+            self.subnets(),
+            real.and_then(|real| real.subnets()),
             None,
             None,
         ]

@@ -66,9 +66,9 @@ impl Adversary for Silent {
     }
 }
 
-/// Answers at once, and only with colluders: the closest of them to the target. Acknowledges every
-/// record and stores none (S/Kademlia, section 5; the Sybils of the IPFS censorship attack, NDSS
-/// 2024).
+/// Answers immediately, and only with colluders: the closest of them to the target. Acknowledges
+/// every record and stores none (S/Kademlia, section 5; the Sybils of the IPFS censorship attack,
+/// NDSS 2024).
 #[derive(Debug, Clone, Copy)]
 pub struct Lying {
     /// Colluders per response, usually k.

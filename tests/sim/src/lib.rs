@@ -1,4 +1,4 @@
-//! A deterministic simulator of Kademlia networks, in one thread and in virtual time.
+//! A deterministic simulator of Kademlia networks, in one thread and in a deterministic simulation.
 //!
 //! A [`World`] holds any number of nodes. Each is the unchanged state machine of `kad-core`, with a
 //! routing table built by joining and the memory store of `kad-store`, so measurements apply to the
@@ -65,7 +65,7 @@
 //! | [`AccessLinks`] | access links with a rate and a queue in each direction (optional) |
 //! | [`Sessions`] | churn models |
 //! | [`adversary`] | nodes that violate the protocol |
-//! | [`SimAddress`], [`Site`] | addresses and address groups |
+//! | [`SimAddress`], [`Site`] | addresses and subnets |
 //! | [`NodeSet`] | the ground truth for lookups |
 //! | [`load`] | operations started at a fixed rate, and their outcomes |
 //! | [`traffic`] | message counts and encoded sizes |
@@ -95,7 +95,7 @@ mod trace;
 pub mod traffic;
 mod world;
 
-pub use self::address::{SimAddress, Site, WIDE_GROUPS};
+pub use self::address::{SimAddress, Site, WIDE_SUBNETS};
 pub use self::batch::Plan;
 pub use self::check::{SEED_VARIABLE, check};
 pub use self::links::{AccessLinks, Delay, Links, MIX};

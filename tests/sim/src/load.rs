@@ -51,19 +51,19 @@ pub(crate) fn random_put(
     let command = Command::Store {
         record,
         expected: None,
-        pin: false,
+        republish: false,
         quorum: enough,
     };
     (world.random_server(), command, slot)
 }
 
-/// Puts `count` random values with a lifetime of six days, `per_second` a second, from the nodes
+/// Puts `count` random values with a TTL of six days, `per_second` a second, from the nodes
 /// that `by` selects. Each put contacts all holders and then reports progress. Returns the slots.
 pub(crate) fn publish(
     world: &mut World,
     count: usize,
     per_second: f64,
-    pin: bool,
+    republish: bool,
     mut by: impl FnMut(&mut World) -> usize,
     mut done: impl FnMut(u64),
 ) -> Vec<Slot> {
@@ -84,7 +84,7 @@ pub(crate) fn publish(
             let command = Command::Store {
                 record,
                 expected,
-                pin,
+                republish,
                 quorum: enough,
             };
             (by(world), command, ())
@@ -103,12 +103,12 @@ pub fn store_in_bulk(
     world: &mut World,
     node: usize,
     records: &[Record],
-    pin: bool,
+    republish: bool,
 ) -> Vec<Result<outcome::Stored<SimAddress>, QueryError>> {
     let mut outcomes = Vec::new();
     for batch in records.chunks(MAX_BULK) {
         let records = batch.to_vec();
-        let placements = match world.ask(node, Command::StoreMany { records, pin }).0 {
+        let placements = match world.ask(node, Command::StoreMany { records, republish }).0 {
             Ok(outcome::StoredMany { placements }) => placements,
             Err(error) => {
                 outcomes.extend(batch.iter().map(|_| Err(error)));
@@ -119,7 +119,7 @@ pub fn store_in_bulk(
             let singly = Command::Store {
                 record: record.clone(),
                 expected: None,
-                pin,
+                republish,
                 quorum: usize::MAX,
             };
             outcomes.push(if placement.needs_lookup {

@@ -54,7 +54,7 @@ mod tests {
 
     /// Nodes other than the publisher that hold a value `after` the publisher has stopped, which
     /// pinned it for `pinned_for`.
-    fn copies_left(lifetime: u64, pinned_for: u64, after: u64) -> usize {
+    fn replicas_left(ttl: u64, pinned_for: u64, after: u64) -> usize {
         let mut world = World::new(7, Links::quick());
         world.grow(
             12,
@@ -63,13 +63,13 @@ mod tests {
             Growth::default(),
         );
         let now = world.now().unix;
-        let expiry = now + Duration::from_secs(lifetime);
+        let expiry = now + Duration::from_secs(ttl);
         let record = Record::immutable(b"kept", expiry, world.rules(), now).expect("a small value");
         let slot = record.slot();
         let command = Command::Store {
             record,
             expected: None,
-            pin: true,
+            republish: true,
             quorum: usize::MAX,
         };
         let _ = world.ask::<kad_core::outcome::Stored<_>>(0, command);
@@ -81,12 +81,12 @@ mod tests {
 
     #[test]
     #[ignore = "slow: .ci/long slow"]
-    fn a_published_value_is_renewed_with_its_original_lifetime() {
+    fn a_published_value_is_republished_with_its_original_ttl() {
         let week = 7 * 24 * HOUR;
         let pinned_for = 8 * 24 * HOUR;
-        assert_eq!(copies_left(week, pinned_for, week / 4), 11);
-        assert_eq!(copies_left(week, pinned_for, week + HOUR / 4), 0);
-        assert_eq!(copies_left(600, HOUR, 200), 11);
-        assert_eq!(copies_left(600, 2 * HOUR, 900), 0);
+        assert_eq!(replicas_left(week, pinned_for, week / 4), 11);
+        assert_eq!(replicas_left(week, pinned_for, week + HOUR / 4), 0);
+        assert_eq!(replicas_left(600, HOUR, 200), 11);
+        assert_eq!(replicas_left(600, 2 * HOUR, 900), 0);
     }
 }

@@ -43,7 +43,7 @@ impl Trace {
             } => {
                 self.fold(2 ^ u64::from(*peer_record) << 32 ^ target.to_limbs()[0]);
             }
-            Request::FindValue(ask) => self.fold(3 ^ ask.key.to_limbs()[0] ^ ask.min_seq),
+            Request::FindValue(ask) => self.fold(3 ^ ask.key.to_limbs()[0] ^ ask.min_version),
             Request::Store { entries, .. } => {
                 for entry in entries {
                     self.fold(
@@ -101,22 +101,22 @@ impl Trace {
                 self.fold(14);
                 return records
                     .iter()
-                    .for_each(|record| self.fold(record.key().to_limbs()[0] ^ record.seq()));
+                    .for_each(|record| self.fold(record.key().to_limbs()[0] ^ record.version()));
             }
             Response::Nodes {
                 closer,
                 peer_record,
             } => {
                 if let Some(peer_record) = peer_record {
-                    self.fold(16 ^ peer_record.seq());
+                    self.fold(16 ^ peer_record.version());
                 }
                 (7, closer)
             }
             Response::Values { found, closer, .. } => {
                 for found in found {
                     self.fold(match found {
-                        Found::Record(record) => record.key().to_limbs()[0] ^ record.seq(),
-                        Found::Digest { seq, .. } => *seq,
+                        Found::Record(record) => record.key().to_limbs()[0] ^ record.version(),
+                        Found::Digest { version, .. } => *version,
                     });
                 }
                 (8, closer)
@@ -153,7 +153,7 @@ impl Trace {
                     }),
                 ..
             }) => {
-                self.fold(17 ^ peer_record.as_ref().map_or(0, |record| record.seq()));
+                self.fold(17 ^ peer_record.as_ref().map_or(0, |record| record.version()));
                 for contact in closest {
                     self.fold(contact.id.to_key().to_limbs()[0]);
                 }
@@ -178,11 +178,11 @@ impl Trace {
                 result: Ok(outcome::StoredMany { placements }),
                 ..
             }) => {
-                let copies: usize = placements
+                let replicas: usize = placements
                     .iter()
                     .map(|placement| placement.stored.holders.len())
                     .sum();
-                self.fold((copies << 16 | placements.len()) as u64);
+                self.fold((replicas << 16 | placements.len()) as u64);
             }
             Event::Bootstrapped(Finished {
                 result: Ok(outcome::Bootstrapped { contacts }),
@@ -190,8 +190,9 @@ impl Trace {
             }) => self.fold(*contacts as u64),
             Event::Pong(Finished { result: Ok(_), .. }) => self.fold(10),
             Event::Counted(Finished {
-                result: Ok(copies), ..
-            }) => self.fold(15 ^ copies.under_replicated << 8),
+                result: Ok(replicas),
+                ..
+            }) => self.fold(15 ^ replicas.under_replicated << 8),
             Event::Contacts(Finished {
                 result: Ok(outcome::Contacts { closer, .. }),
                 ..

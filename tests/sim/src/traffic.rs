@@ -205,7 +205,7 @@ pub fn request_bytes(request: &Request) -> u64 {
             Request::FindNode { peer_record, .. } => ID_BYTES as u64 + 2 * u64::from(*peer_record),
             Request::FindValue(ask) => {
                 let after = 1 + ask.after.map_or(0, |_| ID_BYTES as u64);
-                ID_BYTES as u64 + 2 + number(ask.min_seq) + after
+                ID_BYTES as u64 + 2 + number(ask.min_version) + after
             }
             Request::Store { entries, .. } => {
                 let entry = |entry: &kad_core::protocol::StoreEntry| {
@@ -262,7 +262,7 @@ pub fn response_bytes(response: &Response<SimAddress>) -> u64 {
                 let one = |found: &Found| {
                     1 + match found {
                         Found::Record(found) => record(found),
-                        Found::Digest { seq, .. } => number(*seq) + 32,
+                        Found::Digest { version, .. } => number(*version) + 32,
                     }
                 };
                 number(found.len() as u64)
@@ -352,14 +352,14 @@ mod tests {
 
     fn peer_record() -> Record {
         let keypair = kad_core::Keypair::from_secret(&[3; 32]);
-        let version = kad_core::MutableVersion {
+        let draft = kad_core::SignedVersion {
             salt: b"",
-            seq: 1,
+            version: 1,
             issued: NOW,
             expiry: NOW + Duration::from_secs(86_400),
             value: Some(&[7; 300]),
         };
-        Record::mutable(&keypair, &version, codec().rules(), NOW)
+        Record::signed(&keypair, &draft, codec().rules(), NOW)
             .expect("a peer record that the network allows")
     }
 
@@ -417,8 +417,8 @@ mod tests {
     fn request_sizes_match_the_codec() {
         let ask = FindValue {
             key: SimRng::new(1).key(),
-            kind: Kind::Mutable,
-            min_seq: 0,
+            kind: Kind::Signed,
+            min_version: 0,
             after: None,
             want: Want::Record,
         };
@@ -448,7 +448,7 @@ mod tests {
             },
             Request::FindValue(ask),
             Request::FindValue(FindValue {
-                min_seq: 70_000,
+                min_version: 70_000,
                 ..ask
             }),
             Request::FindValue(page),
@@ -488,7 +488,7 @@ mod tests {
                 .collect()
         };
         let digest = Found::Digest {
-            seq: 3,
+            version: 3,
             digest: [1; 32],
         };
         for response in [

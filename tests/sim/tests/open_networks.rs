@@ -1,4 +1,4 @@
-//! Files in an open network where one address group runs many ids: the group gets one replica of a
+//! Files in an open network where one subnet runs many ids: the subnet gets one replica of a
 //! chunk at most.
 
 use std::sync::Arc;
@@ -251,8 +251,8 @@ impl Attack {
         );
     }
 
-    /// Stores a file from a client and from a server, singly and in bulk, renews it, and loses a
-    /// disk.
+    /// Stores a file from a client and from a server, singly and in bulk, republishes it, and loses
+    /// a disk.
     fn run(self, seed: u64) {
         let mut world = honest_network(seed, self.honest);
         let file = self.begin(&mut world);
@@ -268,14 +268,17 @@ impl Attack {
         }
         self.assert_safe(&mut world, &file, "after the put");
 
-        let renew = Command::Renew {
+        let extend_ttl = Command::ExtendTtl {
             keys: file.iter().map(Record::key).collect(),
             replicas: ReplicaClass::Chunk,
             expiry: world.now().unix + 24 * HOUR,
         };
-        let outcome::StoredMany { placements } = world.ask(writers[0], renew).0.unwrap();
+        let outcome::StoredMany { placements } = world.ask(writers[0], extend_ttl).0.unwrap();
         for (chunk, placement) in file.iter().zip(placements) {
-            assert!(!placement.needs_lookup, "{self:?}: a chunk was not renewed");
+            assert!(
+                !placement.needs_lookup,
+                "{self:?}: a chunk was not republished"
+            );
             self.assert_stored(&world, chunk, &placement.stored);
         }
         let pinned = records(&mut world, STRIPE, ReplicaClass::Chunk);
@@ -284,10 +287,10 @@ impl Attack {
         world.kill(1);
         world.clear_store(1);
         world.revive(1);
-        // The first lifetime ends after an hour. The next repair replaces a copy that was fetched
-        // with that lifetime.
+        // The first TTL ends after an hour. The next repair replaces a replica that was fetched
+        // with that TTL.
         world.run_for(2 * HOUR + 20 * MINUTE);
-        self.assert_safe(&mut world, &file, "after renewal and repair");
+        self.assert_safe(&mut world, &file, "after republication and repair");
         world.kill(writers[0]);
         self.assert_safe(&mut world, &pinned, "after republishing");
     }
@@ -332,7 +335,7 @@ fn ids_that_reject_requests_do_not_push_honest_nodes_out_of_a_lookup() {
 }
 
 #[test]
-fn decoy_hosts_give_an_address_group_no_further_replica() {
+fn decoy_hosts_give_a_subnet_no_further_replica() {
     let contacts = Contacts::WithDecoys;
     check([1], |seed| {
         Attack {
@@ -359,7 +362,7 @@ fn honest_nodes_listed_at_a_hostile_address_keep_their_rank() {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn no_attack_from_one_address_group_hides_a_file() {
+fn no_attack_from_one_subnet_hides_a_file() {
     let ways = [
         (Site::OneHost, Contacts::EachOther),
         (Site::OneHost, Contacts::WithDecoys),

@@ -9,8 +9,8 @@ use crate::driver::output::Outcome;
 use crate::protocol::message::{Found, Request, Response};
 use crate::query::outcome::{self, QueryStats};
 use crate::{
-    Command, Config, Duration, Event, Input, Instant, Key, Keypair, Kind, MutableVersion,
-    NetworkId, NodeId, Now, Outbox, Output, Parameters, QueryError, QueryId, Read, Record, Rules,
+    Command, Config, Duration, Event, Input, Instant, Key, Keypair, Kind, NetworkId, NodeId, Now,
+    Outbox, Output, Parameters, QueryError, QueryId, Read, Record, Rules, SignedVersion,
     StoreReply, UnixTime, Verdict,
 };
 
@@ -31,7 +31,7 @@ struct Harness {
     dead: BTreeSet<NodeId>,
     disks: BTreeMap<NodeId, Duration>,
     /// How long a STORE takes on the uplink of the machine, where they queue; `None` if they leave
-    /// at once.
+    /// immediately.
     uplink: Option<Duration>,
     /// When the uplink is free again.
     free: Instant,
@@ -202,7 +202,7 @@ impl Harness {
         let (outcome, stats) = self.run(Command::Store {
             record,
             expected: None,
-            pin: false,
+            republish: false,
             quorum,
         });
         let Ok(outcome::Stored { holders, .. }) = outcome else {
@@ -234,15 +234,15 @@ fn record(value: &[u8]) -> Record {
 }
 
 fn version(value: &[u8]) -> Record {
-    let version = MutableVersion {
+    let draft = SignedVersion {
         salt: b"",
-        seq: 1,
+        version: 1,
         issued: START,
         expiry: EXPIRY,
         value: Some(value),
     };
     let owner = Keypair::from_secret(&[7; 32]);
-    Record::mutable(&owner, &version, &rules(), START).expect("a small value")
+    Record::signed(&owner, &draft, &rules(), START).expect("a small value")
 }
 
 /// The contacts closest to a point.
@@ -427,7 +427,7 @@ fn a_stalled_uplink_does_not_count_against_peers() {
     let (outcome, stats) = harness.run::<outcome::Stored<_>>(Command::Store {
         record: record(b"one"),
         expected: None,
-        pin: false,
+        republish: false,
         quorum: usize::MAX,
     });
     assert!(outcome.is_err(), "{outcome:?}");
@@ -494,7 +494,7 @@ fn a_store_waits_for_a_shared_uplink_only_while_its_queue_advances() {
         let (stored, _) = harness.run::<outcome::Stored<_>>(Command::Store {
             record: record(b"one"),
             expected: None,
-            pin: false,
+            republish: false,
             quorum: usize::MAX,
         });
         assert_eq!(stored.is_ok(), advances);
@@ -544,7 +544,7 @@ fn a_get_hedges_its_only_request_early_although_the_connection_may_be_closed() {
 }
 
 #[test]
-fn a_holder_writes_its_own_copy_while_its_peers_write() {
+fn a_holder_writes_its_own_replica_while_its_peers_write() {
     let disk = Duration::from_millis(40);
     let mut harness = Harness::new();
     harness.disks = (1..=CONTACTS).map(|n| (contact(n).id, disk)).collect();

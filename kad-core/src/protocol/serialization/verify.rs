@@ -43,7 +43,7 @@ fn check_bytes<'a>(records: impl Iterator<Item = &'a RawRecord>) -> Result<(), I
 
 /// Limits the expiry of an immutable value, as the sender's clock may be ahead.
 fn with_valid_expiry(raw: &RawRecord, rules: &Rules, now: UnixTime) -> RawRecord {
-    raw.with_expiry(raw.expiry().min(now + rules.max_lifetime))
+    raw.with_expiry(raw.expiry().min(now + rules.max_ttl))
 }
 
 impl Request<RawRecord> {
@@ -82,7 +82,7 @@ impl Request<RawRecord> {
                 check("values", entries.len(), MAX_RECORDS)?;
                 for offered in &mut entries {
                     check("holders", offered.holders.len(), MAX_OFFER_HOLDERS)?;
-                    offered.expiry = offered.expiry.min(now + rules.max_lifetime);
+                    offered.expiry = offered.expiry.min(now + rules.max_ttl);
                 }
                 Request::Offer { entries }
             }
@@ -159,7 +159,7 @@ impl<A> Response<A, RawRecord> {
                 }))?;
                 let found = found.into_iter().filter_map(|found| match found {
                     Found::Record(raw) => verify(raw).map(Found::Record),
-                    Found::Digest { seq, digest } => Some(Found::Digest { seq, digest }),
+                    Found::Digest { version, digest } => Some(Found::Digest { version, digest }),
                 });
                 Response::Values {
                     found: found.collect(),

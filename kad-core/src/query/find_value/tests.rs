@@ -16,7 +16,7 @@ fn a_count_of_replicas_accepts_no_records() {
     let request = FindValue {
         key: record.key(),
         kind: Kind::Immutable,
-        min_seq: 0,
+        min_version: 0,
         after: None,
         want: Want::Digest,
     };
@@ -51,10 +51,10 @@ fn providers(count: u8) -> (Key, Vec<Record>) {
     let issued = UnixTime::from_secs(100);
     let provider = |number: u8| {
         let announcement = Announcement {
-            seq: issued.as_secs(),
+            version: issued.as_secs(),
             key,
             issued,
-            expiry: issued + parameters.max_lifetime,
+            expiry: issued + parameters.max_ttl,
             payload: Some(b"here"),
         };
         Record::provider(
@@ -80,7 +80,7 @@ fn read(
     let request = FindValue {
         key,
         kind: Kind::Provider,
-        min_seq: 0,
+        min_version: 0,
         after: Some(after),
         want: Want::Record,
     };
@@ -216,7 +216,7 @@ fn endless_pages_from_one_holder_do_not_starve_other_holders() {
     let request = FindValue {
         key,
         kind: Kind::Provider,
-        min_seq: 0,
+        min_version: 0,
         after: None,
         want: Want::Record,
     };
@@ -246,8 +246,8 @@ fn a_quorum_counts_only_holders_among_the_closest_nodes() {
     let key = Key::default();
     let request = FindValue {
         key,
-        kind: Kind::Mutable,
-        min_seq: 0,
+        kind: Kind::Signed,
+        min_version: 0,
         after: None,
         want: Want::Digest,
     };
@@ -265,14 +265,14 @@ fn a_quorum_counts_only_holders_among_the_closest_nodes() {
         });
     let hold = |task: &mut FindValueTask<u32>, from: Option<u64>| {
         let digest = Found::Digest {
-            seq: 1,
+            version: 1,
             digest: [0; 32],
         };
         let from = from.map(contact);
         task.on_values(from.as_ref(), vec![digest], None).unwrap();
         task.has_enough_holders(&lookup)
     };
-    assert!(!hold(&mut task, None), "its own copy");
+    assert!(!hold(&mut task, None), "its own replica");
     assert!(!hold(&mut task, Some(9)));
     assert!(!hold(&mut task, Some(8)));
     assert!(!hold(&mut task, Some(2)), "the first of the closest");
@@ -285,7 +285,7 @@ fn one_holder_cannot_choose_all_providers() {
     let request = FindValue {
         key,
         kind: Kind::Provider,
-        min_seq: 0,
+        min_version: 0,
         after: None,
         want: Want::Record,
     };

@@ -40,7 +40,7 @@ impl Deadlines {
         }
     }
 
-    /// Shortens the deadlines for an unresponsive peer: another peer is asked at once, and the
+    /// Shortens the deadlines for an unresponsive peer: another peer is asked immediately, and the
     /// request is abandoned when a request to a healthy peer would be hedged.
     pub(crate) fn for_unresponsive(self) -> Self {
         Self {

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::{CensusGoal, CensusPolicy};
 use crate::protocol::message::{Request, StoreEntry};
-use crate::query::outcome::{Copies, is_majority};
+use crate::query::outcome::{ReplicaCensus, is_majority};
 use crate::query::task::QueryAction;
 use crate::record::ReplicaClass;
 use crate::replication::holders;
@@ -136,9 +136,9 @@ impl Tally {
             .count();
         let is_short = match policy.kind {
             NetworkKind::Private => missing > 0,
-            NetworkKind::Own if policy.is_leaving => missing > 0,
+            NetworkKind::Cluster if policy.is_leaving => missing > 0,
             // An unreachable node counts, unless enough others replace it.
-            NetworkKind::Own => {
+            NetworkKind::Cluster => {
                 missing > 0
                     || nodes < replicas && !policy.storing_nodes.iter().copied().all(is_answering)
             }
@@ -160,10 +160,10 @@ impl Tally {
     }
 
     /// Counts this number of records.
-    pub(super) fn add_to(self, copies: &mut Copies, records: u64) {
-        copies.under_replicated += records * u64::from(self.is_under_replicated);
-        copies.only_here += records * u64::from(self.is_only_here);
-        copies.short_of_space += records * u64::from(self.is_short_of_space);
+    pub(super) fn add_to(self, census: &mut ReplicaCensus, records: u64) {
+        census.under_replicated += records * u64::from(self.is_under_replicated);
+        census.only_here += records * u64::from(self.is_only_here);
+        census.short_of_space += records * u64::from(self.is_short_of_space);
     }
 }
 
@@ -191,7 +191,7 @@ struct ListedRecord {
     mark: u128,
     order: Vec<Option<usize>>,
     holders: PeerSet,
-    /// The peers whose replica has missed a renewal. A renewal needs no space.
+    /// The peers whose replica has missed a TTL extension. A TTL extension needs no space.
     expiring_at: PeerSet,
     refused_by: PeerSet,
 }
@@ -350,7 +350,7 @@ impl Listing {
             self.records
                 .retain(|record| !marks.contains(&record.mark) || was_read(record.mark));
         }
-        // A value has no versions, so a full peer gets it only as a renewal.
+        // A value has no versions, so a full peer gets it only as a TTL extension.
         records.retain(|record| {
             let mut listed = self.records.iter_mut();
             let Some(listed) = listed.find(|listed| is_same_record(listed.mark, record.mark()))

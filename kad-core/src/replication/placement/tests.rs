@@ -139,7 +139,7 @@ proptest! {
             // Where nodes lie, those that ask them in vain are sent the value.
             prop_assert!(asked.len() < replicas || stores <= 1 + cannot_fetch.count(), "{stores}");
             let all_had_it = asked.iter().all(|holder| before[&key].contains(&holder.address));
-            prop_assert!(!all_had_it || stores == 0, "renewed without bytes");
+            prop_assert!(!all_had_it || stores == 0, "extended without bytes");
         }
     }
 

@@ -25,7 +25,7 @@ fn region(record: &Record) -> Prefix {
     Prefix::new(record.key().to_limbs()[0], 1)
 }
 
-fn task(records: Vec<Record>, pin: bool) -> Publish<u32> {
+fn task(records: Vec<Record>, republish: bool) -> Publish<u32> {
     let policy = PlacementPolicy {
         chunk_replicas: 5,
         k: K,
@@ -37,7 +37,12 @@ fn task(records: Vec<Record>, pin: bool) -> Publish<u32> {
         quorum: K,
     };
     let first = region(&records[0]);
-    Publish::for_application(first, records.into_iter().map(Payload::Record), pin, policy)
+    Publish::for_application(
+        first,
+        records.into_iter().map(Payload::Record),
+        republish,
+        policy,
+    )
 }
 
 fn node(n: u32) -> Contact<u32> {
@@ -132,7 +137,7 @@ fn a_due_record_whose_key_has_a_sybil_cluster_gets_a_lookup_of_its_own() {
         limit: MAX_RECORDS,
     };
     let policy = task(vec![record.clone()], false).placement.policy;
-    let mut task = Publish::for_due_records(due, Pinned::Record(record.clone()), now, policy);
+    let mut task = Publish::for_due_records(due, Leased::Record(record.clone()), now, policy);
     // The lookup goes to a point near the key, and finds only ids next to the key.
     let target = key.at(crate::Distance::from_limbs([1 << 50, 0, 0, 0]));
     let sybil = |n: u32| {

@@ -24,14 +24,14 @@ pub struct TableConfig {
     /// Consecutive failed requests that remove a contact, at most 127. Default 2, which allows for
     /// a lost packet.
     pub failures: u8,
-    /// Limits for the contacts of one address group, in global scope.
-    pub groups: GroupLimits,
+    /// Limits for the contacts of one subnet, in global scope.
+    pub subnets: SubnetLimits,
 }
 
-/// Limits for contacts of one address group. Small networks whose nodes share a provider need
-/// [`GroupLimits::NONE`]; addresses outside of global scope are never limited.
+/// Limits for contacts of one subnet. Small networks whose nodes share a provider need
+/// [`SubnetLimits::NONE`]; addresses outside of global scope are never limited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct GroupLimits {
+pub struct SubnetLimits {
     /// Contacts of one IPv4 /24 or IPv6 /48 in a bucket. Default 2, as in Ethereum's discv4 and
     /// discv5.
     pub narrow_per_bucket: usize,
@@ -45,7 +45,7 @@ pub struct GroupLimits {
     pub wide_per_table: usize,
 }
 
-impl GroupLimits {
+impl SubnetLimits {
     const DEFAULT: Self = Self {
         narrow_per_bucket: 2,
         narrow_per_table: 10,
@@ -62,7 +62,7 @@ impl GroupLimits {
     };
 }
 
-impl Default for GroupLimits {
+impl Default for SubnetLimits {
     fn default() -> Self {
         Self::DEFAULT
     }
@@ -79,7 +79,7 @@ impl TableConfig {
             fill_gaps: true,
             replacements: 4,
             failures: 2,
-            groups: GroupLimits::DEFAULT,
+            subnets: SubnetLimits::DEFAULT,
         }
     }
 

@@ -19,8 +19,8 @@
 //! protected, at most [`proximity_share`](super::TableConfig::proximity_share) of a bucket, and its
 //! contacts are not protected. In a bucket without gaps it replaces none. It replaces contacts that
 //! failed lately first, then the slowest, then those of the subrange with the most contacts, and of
-//! these the last that answered, so that frequent requests are no advantage. Limits of address
-//! groups apply before, and the neighbourhood is not changed.
+//! these the last that answered, so that frequent requests are no advantage. Limits of subnets
+//! apply before, and the neighbourhood is not changed.
 
 use super::{RoutingTable, TableEntry};
 use crate::{Address, Distance, NodeId};

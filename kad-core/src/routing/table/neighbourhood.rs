@@ -17,7 +17,7 @@
 //!
 //! While no node leaves, the table has exactly the closest of all nodes that ever answered. When a
 //! neighbour leaves, the next closest node may be unknown until it sends a request or a refresh
-//! finds it; a neighbourhood larger than k has it already. The limits of address groups apply to
+//! finds it; a neighbourhood larger than k has it already. The limits of subnets apply to
 //! neighbours too.
 
 use super::RoutingTable;

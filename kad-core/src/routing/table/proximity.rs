@@ -3,7 +3,7 @@
 //! All contacts of a far bucket serve a lookup equally well, but one that answers in 10 ms serves
 //! it sooner than one that takes 200. Round trips come from requests that are sent anyway. A
 //! contact that answers in at most three quarters of the time of another one, whose full bucket it
-//! belongs to, replaces it at once; the slower one becomes a replacement.
+//! belongs to, replaces it immediately; the slower one becomes a replacement.
 //!
 //! # Limits
 //!
@@ -17,7 +17,7 @@
 //!   are not protected, and later ones are only while there are fewer protected contacts than that.
 //!   So in a bucket that was full of honest contacts that stay, an attacker cannot replace this
 //!   share.
-//! - **Address groups.** Their limits apply before this rule.
+//! - **Subnets.** Their limits apply before this rule.
 //! - **The neighbourhood**, and as many contacts beyond it, are not changed: there the closest
 //!   nodes count, and the result must not depend on the position of this node in the network.
 //! - **Gaps.** The only contact of a subrange of the bucket is not replaced by one of another

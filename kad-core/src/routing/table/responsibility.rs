@@ -7,7 +7,7 @@
 //! closer even with all of the others, this node is responsible for the whole prefix. If k are
 //! certainly closer, it is responsible for no part of it. Else the prefix is halved.
 //!
-//! In an open network the nodes of one address group take turns (`replication/holders.rs`), so only
+//! In an open network the nodes of one subnet take turns (`replication/holders.rs`), so only
 //! the first few of them count.
 
 use alloc::collections::{BTreeMap, VecDeque};
@@ -27,7 +27,7 @@ impl<A: Address> RoutingTable<A> {
     /// this node, the largest first.
     pub(crate) fn responsibilities(&self, k: usize, kind: NetworkKind) -> Vec<Prefix> {
         let own = self.local.to_key().to_limbs()[0];
-        let (large_groups, turns) = self.large_groups(k, kind);
+        let (large_subnets, turns) = self.large_subnets(k, kind);
         // The contacts that are closer to all keys of a prefix, or to any of them, but have a later
         // turn.
         let later = |prefix: Prefix, to_any: bool| -> usize {
@@ -38,7 +38,7 @@ impl<A: Address> RoutingTable<A> {
                     to_any
                 }
             };
-            let closer = large_groups
+            let closer = large_subnets
                 .iter()
                 .map(|buckets| buckets.iter().filter(is_closer).count());
             closer.map(|closer| closer.saturating_sub(turns)).sum()
@@ -78,32 +78,32 @@ impl<A: Address> RoutingTable<A> {
         found
     }
 
-    /// The address groups with more contacts than turns, each as the buckets of its contacts, and
+    /// The subnets with more contacts than turns, each as the buckets of its contacts, and
     /// the number of turns that it takes to place k replicas.
-    fn large_groups(&self, k: usize, kind: NetworkKind) -> (Vec<Vec<u32>>, usize) {
-        let mut groups = BTreeMap::<u64, Vec<u32>>::new();
+    fn large_subnets(&self, k: usize, kind: NetworkKind) -> (Vec<Vec<u32>>, usize) {
+        let mut subnets = BTreeMap::<u64, Vec<u32>>::new();
         let mut ungrouped = 0;
         for entry in self.contacts() {
             let bucket = self.distance(entry.contact.id).leading_zeros();
             match entry
                 .contact
                 .address
-                .groups()
+                .subnets()
                 .filter(|_| kind == NetworkKind::Open)
             {
-                Some(group) => groups.entry(group.narrow).or_default().push(bucket),
+                Some(subnet) => subnets.entry(subnet.narrow).or_default().push(bucket),
                 None => ungrouped += 1,
             }
         }
         let placed = |turns: usize| {
             ungrouped
-                + groups
+                + subnets
                     .values()
-                    .map(|group| group.len().min(turns))
+                    .map(|subnet| subnet.len().min(turns))
                     .sum::<usize>()
         };
         let turns = (1..k).find(|&turns| placed(turns) >= k).unwrap_or(k);
-        let large = groups.into_values().filter(|group| group.len() > turns);
+        let large = subnets.into_values().filter(|subnet| subnet.len() > turns);
         (large.collect(), turns)
     }
 }

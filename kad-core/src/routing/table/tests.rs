@@ -10,13 +10,13 @@ mod neighbourhood;
 mod proximity;
 mod responsibility;
 
-/// An address whose groups are its upper bytes, or none if they are zero.
+/// An address whose subnets are its upper bytes, or none if they are zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct TestAddress(u32);
 
 impl Address for TestAddress {
-    fn groups(&self) -> Option<AddressGroups> {
-        (self.0 >= 1 << 16).then_some(AddressGroups {
+    fn subnets(&self) -> Option<Subnets> {
+        (self.0 >= 1 << 16).then_some(Subnets {
             wide: u64::from(self.0 >> 24),
             narrow: u64::from(self.0 >> 16),
             host: u64::from(self.0),
@@ -79,13 +79,13 @@ fn a_failure_at_an_unverified_address_counts_against_no_contact() {
     );
 }
 
-/// The nth contact of bucket 0 in a group of addresses.
-fn in_group(n: u64, wide: u32, narrow: u32) -> Contact<TestAddress> {
+/// The nth contact of bucket 0 in a subnet of addresses.
+fn in_subnet(n: u64, wide: u32, narrow: u32) -> Contact<TestAddress> {
     Contact::new(far(n).id, TestAddress(wide << 24 | narrow << 16 | n as u32))
 }
 
 #[test]
-fn a_bucket_accepts_two_contacts_per_narrow_group_and_five_per_wide_group() {
+fn a_bucket_accepts_two_contacts_per_narrow_subnet_and_five_per_wide_subnet() {
     let mut table = table_of(20);
     let refused = InsertResult::Refused(RejectReason::Diversity);
     for (n, wide, narrow, takes) in [
@@ -98,7 +98,7 @@ fn a_bucket_accepts_two_contacts_per_narrow_group_and_five_per_wide_group() {
         (6, 1, 5, false),
         (7, 2, 1, true),
     ] {
-        let contact = in_group(n, wide, narrow);
+        let contact = in_subnet(n, wide, narrow);
         assert_eq!(table.would_accept(&contact), takes, "contact {n}");
         let expected = if takes {
             InsertResult::Added
@@ -114,15 +114,15 @@ fn a_bucket_accepts_two_contacts_per_narrow_group_and_five_per_wide_group() {
 }
 
 #[test]
-fn a_contact_that_moves_into_a_full_group_keeps_its_old_address() {
+fn a_contact_that_moves_into_a_full_subnet_keeps_its_old_address() {
     let mut table = table_of(20);
     for (n, narrow) in [(0, 1), (1, 1), (2, 2)] {
         assert_eq!(
-            table.on_response(at(n), &in_group(n, 1, narrow), None),
+            table.on_response(at(n), &in_subnet(n, 1, narrow), None),
             InsertResult::Added
         );
     }
-    let moved = in_group(2, 1, 1);
+    let moved = in_subnet(2, 1, 1);
     assert!(!table.would_accept(&moved));
     assert_eq!(
         table.on_response(at(9), &moved, None),
@@ -130,15 +130,15 @@ fn a_contact_that_moves_into_a_full_group_keeps_its_old_address() {
     );
     assert_eq!(
         table.get(moved.id).map(|entry| *entry.contact),
-        Some(in_group(2, 1, 2))
+        Some(in_subnet(2, 1, 2))
     );
-    // Within its own group it may move.
+    // Within its own subnet it may move.
     assert_eq!(
-        table.on_response(at(9), &in_group(0, 1, 1), None),
+        table.on_response(at(9), &in_subnet(0, 1, 1), None),
         InsertResult::Updated
     );
     assert_eq!(
-        table.on_response(at(9), &in_group(2, 1, 3), None),
+        table.on_response(at(9), &in_subnet(2, 1, 3), None),
         InsertResult::Updated
     );
 }

@@ -91,7 +91,7 @@ impl Agent {
             .iter()
             .filter(|it| is_useful(it) && !self.was_asked(now, it))
             .collect();
-        // Dialled peers first, then those of address groups without an observation.
+        // Dialled peers first, then those of subnets without an observation.
         chosen.sort_by_cached_key(|it| {
             (
                 !it.dialled,

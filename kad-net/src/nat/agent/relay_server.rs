@@ -93,7 +93,7 @@ impl Agent {
         };
         let rtt = *self.client_rtts.get(&peer).ok_or(NatRefusal::NoCircuit)?;
         let [own_wait, wait] = if self.config.links_peers {
-            // A trusted peer that has restarted or moved needs a new round at once.
+            // A trusted peer that has restarted or moved needs a new round immediately.
             waits(from.rtt, rtt)
         } else {
             self.coordinator

@@ -127,7 +127,7 @@ impl Agent {
             Err(NoAnswer::Refused(_)) => self.drop_reservation(now, relay, out),
             Ok(_) | Err(NoAnswer::NoResponse) => {
                 refresh.missed += 1;
-                // Repeated at once, as a single packet may have been lost.
+                // Repeated immediately, as a single packet may have been lost.
                 refresh.due = now;
                 if refresh.missed >= MAX_MISSED {
                     out.push(Action::Discard { relay });

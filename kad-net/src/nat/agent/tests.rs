@@ -216,7 +216,7 @@ fn a_server_whose_connection_has_ended_is_forgotten() {
 }
 
 #[test]
-fn a_network_change_clears_addresses_and_refreshes_reservations_at_once() {
+fn a_network_change_clears_addresses_and_refreshes_reservations_immediately() {
     let mut node = Node::settled();
     let network = |changes, last| {
         Event::LocalNetwork(LocalNetwork {
@@ -235,7 +235,7 @@ fn a_network_change_clears_addresses_and_refreshes_reservations_at_once() {
 }
 
 #[test]
-fn a_new_observed_host_refreshes_reservations_at_once() {
+fn a_new_observed_host_refreshes_reservations_immediately() {
     let mut node = Node::settled();
     let mut actions = Vec::new();
     for observer in &node.open {

@@ -36,7 +36,7 @@ fn observed(observations: &Observations) -> Vec<String> {
 }
 
 #[test]
-fn an_address_counts_when_three_address_groups_agree() {
+fn an_address_counts_when_three_prefixes_agree() {
     let mut observations = Observations::new(Scope::Global);
     let same = "198.51.100.7:4001";
     let out = cast(
@@ -59,7 +59,7 @@ fn an_address_counts_when_three_address_groups_agree() {
 }
 
 #[test]
-fn an_address_group_has_one_vote() {
+fn a_customer_prefix_has_one_vote() {
     let mut observations = Observations::new(Scope::Global);
     let same = "[2001:db8:9::1]:4001";
     let sybils = [
@@ -278,7 +278,7 @@ proptest! {
 }
 
 #[test]
-fn votes_are_counted_by_family_age_and_address_group() {
+fn votes_are_counted_by_family_age_and_customer_prefix() {
     let mut observations = Observations::new(Scope::Global);
     cast(&mut observations, 0, &[("8.8.8.1", "198.51.100.7:4001")]);
     cast(

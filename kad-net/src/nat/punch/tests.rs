@@ -273,7 +273,7 @@ fn a_lost_connection_starts_a_new_round() {
 }
 
 #[test]
-fn a_network_change_starts_a_new_round_at_once() {
+fn a_network_change_starts_a_new_round_immediately() {
     let mut attempt = Attempt::new(true, true);
     attempt.feed(0, sync(0));
     attempt.run(3000);

@@ -12,7 +12,7 @@ use crate::nat::prefix::Family;
 /// dropped.
 const MAX_PROOFS: usize = 8;
 
-/// Groups of helpers that must have taken part in a result.
+/// Subnets of helpers that must have taken part in a result.
 const HELPER_QUORUM: usize = 2;
 
 /// Timeout of a helper's answer, which needs some round trips and perhaps a dial to the target.
@@ -172,7 +172,7 @@ impl AddressCheck {
     }
 
     /// Whether a probe through this helper can improve the proof. Once enough targets have reached
-    /// the address, only a helper of another group is missing.
+    /// the address, only a helper of another subnet is missing.
     pub(super) fn can_gain_from(&self, helper: IpAddr, grouping: Grouping) -> bool {
         self.is_reachable()
             || grouping.count(self.proofs.iter().map(|proof| proof.target)) < QUORUM
@@ -182,7 +182,7 @@ impl AddressCheck {
     }
 
     /// Lower is better: the helper of the last inconclusive probe comes last, the others by the
-    /// number of results that came through their group.
+    /// number of results that came through their subnet.
     pub(super) fn rank_helper(&self, id: NodeId, ip: IpAddr, grouping: Grouping) -> (bool, usize) {
         let helpers = self
             .proof_helpers()
@@ -228,8 +228,8 @@ impl AddressCheck {
         }
     }
 
-    /// While the address is unproven, another helper is asked at once: a joining node waits for the
-    /// result.
+    /// While the address is unproven, another helper is asked immediately: a joining node waits for
+    /// the result.
     pub(super) fn on_refused(&mut self, now: Instant, rng: &mut KeyedRng) {
         self.check = None;
         let retry = if self.is_reachable() {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use crate::nat::prefix::{Family, host, subnet};
 use crate::wire::Scope;
 
-/// Groups from which probes must arrive, and consecutive checks without a probe that disprove an
+/// Subnets from which probes must arrive, and consecutive checks without a probe that disprove an
 /// address.
 pub(super) const QUORUM: usize = 3;
 
@@ -42,7 +42,7 @@ impl Grouping {
         self.group(one) == self.group(other)
     }
 
-    /// The number of distinct groups among these hosts.
+    /// The number of distinct subnets among these hosts.
     pub(super) fn count(self, hosts: impl Iterator<Item = IpAddr>) -> usize {
         hosts
             .map(|ip| self.group(ip))

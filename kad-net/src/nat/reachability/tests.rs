@@ -117,7 +117,7 @@ impl Node {
         self.apply(|machine, now| machine.on_inbound_connection(now, from.ip(), is_unsolicited));
     }
 
-    /// Runs until then in a network that answers at once.
+    /// Runs until then in a network that answers immediately.
     fn run(&mut self, until: Instant, world: World) {
         while let Some(due) = self.machine.poll_timeout().filter(|due| *due <= until) {
             assert!(due >= self.now, "time must not go back");

@@ -10,12 +10,12 @@ use crate::wire::nat::CircuitLimits;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RelayConfig {
-    /// Reservations at this relay; 0 turns it off. When all are taken, the address group with the
+    /// Reservations at this relay; 0 turns it off. When all are taken, the subnet with the
     /// most loses one.
     pub reservations: usize,
     /// Lifetime of a reservation, within which it has to be renewed.
     pub reservation_duration: Duration,
-    /// Concurrent circuits. Full: the address group that opened the most loses the one that was
+    /// Concurrent circuits. Full: the subnet that opened the most loses the one that was
     /// idle longest.
     pub circuits: usize,
     /// Concurrent circuits that one peer has opened to one other peer.

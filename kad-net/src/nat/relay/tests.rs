@@ -13,7 +13,7 @@ fn id(n: u64) -> NodeId {
     NodeId::from_limbs([n, 0, 0, 0])
 }
 
-/// Each peer is in its own address group.
+/// Each peer is in its own subnet.
 fn address(n: u64) -> SocketAddr {
     SocketAddr::from(([20 + (n / 256) as u8, n as u8, 0, 1], 4001))
 }

@@ -11,8 +11,8 @@ use crate::nat::rate_limit::TargetLimiter;
 /// Dials per minute to one host: three addresses in several searches.
 const MAX_DIALS_PER_HOST: usize = 12;
 
-/// Dials per minute to one address group: those of two hosts.
-const MAX_DIALS_PER_GROUP: usize = 24;
+/// Dials per minute to one subnet: those of two hosts.
+const MAX_DIALS_PER_SUBNET: usize = 24;
 
 /// Dials per minute in total: one connection per second with four addresses.
 const MAX_DIALS: usize = 240;
@@ -21,8 +21,8 @@ const MAX_DIALS: usize = 240;
 /// attempt has at most three rounds of about 100 packets with 17 bytes, 35 s apart.
 const MAX_ATTEMPTS_PER_HOST: usize = 30;
 
-/// Hole-punching attempts per minute to one address group: those of two hosts.
-const MAX_ATTEMPTS_PER_GROUP: usize = 60;
+/// Hole-punching attempts per minute to one subnet: those of two hosts.
+const MAX_ATTEMPTS_PER_SUBNET: usize = 60;
 
 /// Hole-punching attempts per minute in total: twice the number of routes through relays.
 const MAX_ATTEMPTS: usize = 120;
@@ -35,7 +35,7 @@ const MAX_BACKOFFS: usize = 128;
 
 /// Limits dials to addresses in peer records, which may name third parties.
 pub(crate) const fn dial_limiter() -> TargetLimiter {
-    TargetLimiter::new(MINUTE, MAX_DIALS_PER_HOST, MAX_DIALS_PER_GROUP, MAX_DIALS)
+    TargetLimiter::new(MINUTE, MAX_DIALS_PER_HOST, MAX_DIALS_PER_SUBNET, MAX_DIALS)
 }
 
 /// Limits hole-punching attempts, as a malicious relay can report any address as that of a peer.
@@ -43,7 +43,7 @@ pub(crate) const fn attempt_limiter() -> TargetLimiter {
     TargetLimiter::new(
         MINUTE,
         MAX_ATTEMPTS_PER_HOST,
-        MAX_ATTEMPTS_PER_GROUP,
+        MAX_ATTEMPTS_PER_SUBNET,
         MAX_ATTEMPTS,
     )
 }
@@ -95,11 +95,7 @@ mod tests {
         };
         assert_eq!(granted(0, 1), MAX_DIALS_PER_HOST);
         assert_eq!(granted(1, 2), MAX_DIALS_PER_HOST);
-        assert_eq!(
-            granted(2, 3),
-            0,
-            "the limit of the address group is reached"
-        );
+        assert_eq!(granted(2, 3), 0, "the limit of the subnet is reached");
         assert_eq!(granted(59, 1), 0);
         assert_eq!(granted(60, 1), MAX_DIALS_PER_HOST);
         let elsewhere = (0..1000u32).filter(|n| {
@@ -118,7 +114,7 @@ mod tests {
             _ => format!("fd00::{n:x}:0:0:0:1").parse().unwrap(),
         });
         let granted = addresses.filter(|ip| dials.take(at(0), *ip, Scope::Global));
-        assert_eq!(granted.count(), MAX_DIALS_PER_GROUP);
+        assert_eq!(granted.count(), MAX_DIALS_PER_SUBNET);
     }
 
     #[test]
@@ -131,11 +127,7 @@ mod tests {
         };
         assert_eq!(granted(0, 1), MAX_ATTEMPTS_PER_HOST);
         assert_eq!(granted(1, 2), MAX_ATTEMPTS_PER_HOST);
-        assert_eq!(
-            granted(2, 3),
-            0,
-            "the limit of the address group is reached"
-        );
+        assert_eq!(granted(2, 3), 0, "the limit of the subnet is reached");
         assert_eq!(granted(60, 1), MAX_ATTEMPTS_PER_HOST);
         let all = (0..1000u32).filter(|n| {
             let ip = Ipv4Addr::from_bits(0x0900_0000 + (n << 8));

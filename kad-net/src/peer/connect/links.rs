@@ -111,7 +111,7 @@ impl Link {
         addresses.truncate(MAX_ADDRESSES);
     }
 
-    /// Searches at once if there is no healthy path, and resolves when there has been none for
+    /// Searches immediately if there is no healthy path, and resolves when there has been none for
     /// `limit`.
     pub(super) async fn failed(&self, limit: Duration) -> String {
         let mut healthy = self.session().healthy();

@@ -170,7 +170,7 @@ async fn path(
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
-async fn two_peers_behind_nats_are_relayed_at_once_and_direct_soon_after() {
+async fn two_peers_behind_nats_are_relayed_immediately_and_direct_soon_after() {
     let topology = Topology::new(121, generous_relay()).await;
     let connection = topology
         .connect_by(&topology.peer_record_behind_nat())

@@ -1,4 +1,4 @@
-//! Whole transports on hosts of the loopback network, each in an address group of its own, and
+//! Whole transports on hosts of the loopback network, each in a subnet of its own, and
 //! peers that follow a script.
 
 mod abuse;

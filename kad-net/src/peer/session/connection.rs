@@ -88,7 +88,7 @@ impl Connection {
         self.state().window.lock().trust();
     }
 
-    /// Opens a stream, which the peer can accept at once. Waits only at the
+    /// Opens a stream, which the peer can accept immediately. Waits only at the
     /// [limit](Self::raise_stream_limit) on open streams.
     ///
     /// # Errors
@@ -196,7 +196,8 @@ impl Connection {
         self.state().closed().await
     }
 
-    /// Closes the connection at once, for all clones. Data that the peer has not received is lost.
+    /// Closes the connection immediately, for all clones. Data that the peer has not received is
+    /// lost.
     pub fn abort(&self) {
         let state = self.state();
         state

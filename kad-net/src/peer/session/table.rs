@@ -33,7 +33,7 @@ use crate::quic::tasks::TaskTracker;
 pub(crate) const MAX_PEERS: usize = 128;
 
 /// Limit on sessions that peers open, so that outbound sessions remain possible. If all sessions
-/// have connections, the address group with the most sessions loses its newest. Peers that a
+/// have connections, the subnet with the most sessions loses its newest. Peers that a
 /// listener names displace the others.
 const MAX_INBOUND_PEERS: usize = 96;
 

@@ -262,7 +262,7 @@ async fn a_worse_path_is_used_only_when_no_other_path_is_left() {
 }
 
 #[tokio::test]
-async fn connections_without_a_path_request_one_at_once_and_time_out() {
+async fn connections_without_a_path_request_one_immediately_and_time_out() {
     let path_timeout = Duration::from_millis(300);
     let pair = Pair::with_path_timeout(path_timeout);
     let path = pair.path(PathKind::Punched).await;

@@ -221,9 +221,9 @@ impl Inbox {
 }
 
 impl Queue {
-    /// The source address for quinn, which changes after each outage. So quinn continues at once,
-    /// as after a migration, and not only with its next probe, which may take as long again as the
-    /// outage.
+    /// The source address for quinn, which changes after each outage. So quinn continues
+    /// immediately, as after a migration, and not only with its next probe, which may take as long
+    /// again as the outage.
     fn on_received(&mut self, from: SocketAddr) -> SocketAddr {
         let Some(client) = self.clients.get_mut(&canonical(from)) else {
             return from;

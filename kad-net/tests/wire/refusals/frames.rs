@@ -7,11 +7,11 @@ use kad_net::MAX_FRAME;
 use kad_net::wire::DecodeError;
 
 use super::super::messages::{LONGEST, NOW, Sockets, codec, rules};
-use super::{PING, answer, find, mutable_at, request};
+use super::{PING, answer, find, request, signed_at};
 
 #[test]
 fn a_frame_that_is_cut_short_is_refused_at_every_length() {
-    let record = mutable_at(NOW, NOW + LONGEST, &rules());
+    let record = signed_at(NOW, NOW + LONGEST, &rules());
     let entries = vec![
         StoreEntry {
             refused_key: None,
@@ -127,7 +127,7 @@ fn too_many_elements_are_refused() {
         answer(&five_sockets, &find_node),
         Err(DecodeError::TooManyElements("sockets"))
     );
-    let record = mutable_at(NOW, NOW + LONGEST, &rules());
+    let record = signed_at(NOW, NOW + LONGEST, &rules());
     assert_eq!(
         answer(&[1, 0x83, 0, 2], &Request::FindValue(find(&record))),
         Err(DecodeError::TooManyElements("records"))
@@ -156,10 +156,10 @@ fn too_many_bytes_of_records_are_refused() {
 
 #[test]
 fn invalid_integers_options_and_variants_are_refused() {
-    let find_value = |kind: u8, want: u8, min_seq: u8, after: u8| {
+    let find_value = |kind: u8, want: u8, min_version: u8, after: u8| {
         let mut frame = vec![1, 3, 0];
         frame.extend([0; 32]);
-        frame.extend([kind, want, min_seq, after, 0]);
+        frame.extend([kind, want, min_version, after, 0]);
         request(&frame)
     };
     assert!(find_value(0, 0, 0, 0).is_ok());

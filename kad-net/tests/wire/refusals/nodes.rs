@@ -1,7 +1,7 @@
 //! Answers to PING and FIND_NODE: where a node is, and its peer record.
 
 use kad_core::protocol::{MAX_PEER_RECORD_BYTES, Request, Response};
-use kad_core::{MutableVersion, Record, RecordError};
+use kad_core::{Record, RecordError, SignedVersion};
 use kad_net::wire::{DecodeError, EncodeError};
 
 use super::super::messages::{LONGEST, NOW, Sockets, codec, keypair, rules};
@@ -36,14 +36,14 @@ fn an_invalid_or_mismatched_peer_record_is_refused() {
         answer(&nodes(peer_record).unwrap(), &asked)
     };
     let peer_record = |seed: u8, salt: &[u8], value: &[u8]| {
-        let version = MutableVersion {
+        let draft = SignedVersion {
             salt,
-            seq: 1,
+            version: 1,
             issued: NOW,
             expiry: NOW + LONGEST,
             value: Some(value),
         };
-        Record::mutable(&keypair(seed), &version, &rules(), NOW).unwrap()
+        Record::signed(&keypair(seed), &draft, &rules(), NOW).unwrap()
     };
     let mine = peer_record(1, b"", b"here");
     let nodes_with = |peer_record| {
@@ -116,14 +116,14 @@ fn an_invalid_or_mismatched_peer_record_is_refused() {
 
 #[test]
 fn an_expired_peer_record_is_left_out_of_an_answer() {
-    let version = MutableVersion {
+    let draft = SignedVersion {
         salt: b"",
-        seq: 1,
+        version: 1,
         issued: NOW,
         expiry: NOW + LONGEST,
         value: Some(b"here"),
     };
-    let peer_record = Record::mutable(&keypair(1), &version, &rules(), NOW).unwrap();
+    let peer_record = Record::signed(&keypair(1), &draft, &rules(), NOW).unwrap();
     let asked = Request::FindNode {
         target: peer_record.key(),
         peer_record: true,

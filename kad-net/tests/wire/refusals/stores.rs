@@ -4,11 +4,11 @@ use kad_core::protocol::{Rejection, Request, Response, StoreEntry};
 use kad_core::{RecordError, Verdict};
 
 use super::super::messages::{LONGEST, NOW, codec, rules};
-use super::{answer, mutable_at, request};
+use super::{answer, request, signed_at};
 
 #[test]
 fn a_bad_record_in_a_store_request_invalidates_only_its_own_entry() {
-    let good = mutable_at(NOW, NOW + LONGEST, &rules());
+    let good = signed_at(NOW, NOW + LONGEST, &rules());
     let good = StoreEntry::from(good);
     let entries = vec![good.clone(), good.clone()];
     let mut frame = codec()

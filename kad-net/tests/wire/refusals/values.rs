@@ -8,7 +8,7 @@ use kad_core::{
 use kad_net::wire::{Codec, DecodeError, Scope};
 
 use super::super::messages::{LONGEST, NOW, Sockets, codec, rules};
-use super::{answer, answered, find, mutable_at, provider, values};
+use super::{answer, answered, find, provider, signed_at, values};
 
 #[test]
 fn a_value_that_hashes_to_another_key_is_refused() {
@@ -22,7 +22,7 @@ fn a_value_that_hashes_to_another_key_is_refused() {
 
 #[test]
 fn a_record_of_another_kind_is_refused() {
-    let record = mutable_at(NOW, NOW + LONGEST, &rules());
+    let record = signed_at(NOW, NOW + LONGEST, &rules());
     let asked = FindValue {
         kind: Kind::Immutable,
         ..find(&record)
@@ -35,9 +35,9 @@ fn a_record_of_another_kind_is_refused() {
 
 #[test]
 fn an_older_version_than_was_asked_for_is_refused() {
-    let record = mutable_at(NOW, NOW + LONGEST, &rules());
+    let record = signed_at(NOW, NOW + LONGEST, &rules());
     let asked = FindValue {
-        min_seq: 8,
+        min_version: 8,
         ..find(&record)
     };
     assert_eq!(
@@ -45,7 +45,7 @@ fn an_older_version_than_was_asked_for_is_refused() {
         DecodeError::OldVersion
     );
     let digest = Found::Digest {
-        seq: 7,
+        version: 7,
         digest: record.digest(),
     };
     let frame = codec()
@@ -63,7 +63,7 @@ fn an_older_version_than_was_asked_for_is_refused() {
 
 #[test]
 fn records_and_digests_are_not_mixed_up() {
-    let record = mutable_at(NOW, NOW + LONGEST, &rules());
+    let record = signed_at(NOW, NOW + LONGEST, &rules());
     let asked = FindValue {
         want: Want::Digest,
         ..find(&record)
@@ -119,7 +119,7 @@ fn a_page_of_providers_that_is_out_of_order_or_does_not_advance_is_refused() {
 
 #[test]
 fn a_bad_signature_is_refused() {
-    let record = mutable_at(NOW, NOW + LONGEST, &rules());
+    let record = signed_at(NOW, NOW + LONGEST, &rules());
     let asked = Request::FindValue(find(&record));
     let mut frame = codec()
         .encode_response(NOW, &values(vec![Found::Record(record)], None))
@@ -138,7 +138,7 @@ fn a_bad_signature_is_refused() {
 fn a_record_of_another_network_is_refused() {
     let parameters = Parameters::default();
     let elsewhere = Rules::new(NetworkId::new("elsewhere", &parameters), &parameters);
-    let record = mutable_at(NOW, NOW + LONGEST, &elsewhere);
+    let record = signed_at(NOW, NOW + LONGEST, &elsewhere);
     let asked = find(&record);
     let there = Codec::new(elsewhere, Scope::Any);
     assert_eq!(
@@ -166,9 +166,9 @@ fn found_in(records: &[Record], then: UnixTime) -> Vec<Found> {
 fn a_record_that_has_expired_or_is_from_the_future_counts_as_absent() {
     let before = NOW - Duration::from_secs(3600);
     let ahead = NOW + Duration::from_secs(601);
-    assert_eq!(found_in(&[mutable_at(before, NOW, &rules())], before), []);
+    assert_eq!(found_in(&[signed_at(before, NOW, &rules())], before), []);
     assert_eq!(
-        found_in(&[mutable_at(ahead, ahead + LONGEST, &rules())], ahead),
+        found_in(&[signed_at(ahead, ahead + LONGEST, &rules())], ahead),
         []
     );
 }
@@ -183,7 +183,7 @@ fn one_bad_provider_does_not_void_its_page() {
         let key = Key::default();
         let payload = Some(b"here".as_slice());
         let announcement = Announcement {
-            seq: issued.as_secs(),
+            version: issued.as_secs(),
             key,
             issued,
             expiry,
@@ -222,6 +222,6 @@ fn an_immutable_record_that_claims_to_live_too_long_is_refused() {
     let before = NOW - Duration::from_secs(1);
     assert_eq!(
         answered(&codec(), before, record, asked),
-        DecodeError::Record(RecordError::BadLifetime)
+        DecodeError::Record(RecordError::BadTtl)
     );
 }

@@ -5,8 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::record::{Content, ReplicaClass, Slot, immutable_key};
 use kad_core::{ErrorChain, Key, Kind, QueryError, Record, UnixTime};
-use kad_dht::unstable::{Check, Environment, HolderCounter, Renewed};
-use kad_dht::{Contact, CopyCount, NodeAddress, NodeError, PutOptions, QueryStats, Stored, Value};
+use kad_dht::unstable::{Check, Environment, Extended, HolderCounter};
+use kad_dht::{
+    Contact, NodeAddress, NodeError, PutOptions, QueryStats, ReplicaCount, Stored, Value,
+};
 use tracing::Instrument as _;
 
 use super::CHUNK_ATTEMPTS;
@@ -16,7 +18,7 @@ use crate::AppNode;
 #[derive(Debug, Clone)]
 pub(super) struct StoredChunk {
     pub(super) key: Key,
-    pub(super) copies: CopyCount,
+    pub(super) replicas: ReplicaCount,
     /// The peers that have acknowledged it.
     pub(super) holders: Vec<Contact<NodeAddress>>,
     pub(super) expires: UnixTime,
@@ -27,7 +29,7 @@ impl From<Stored> for StoredChunk {
     fn from(stored: Stored) -> Self {
         Self {
             key: stored.key,
-            copies: stored.copies,
+            replicas: stored.replicas,
             holders: stored.holders,
             expires: stored.expires,
             stats: stored.stats,
@@ -68,14 +70,14 @@ pub(super) trait ChunkStore: Sync {
         options: PutOptions,
     ) -> impl Future<Output = Result<StoredChunk, NodeError>> + Send;
 
-    /// Extends the lifetime of stored values of one class.
-    fn renew(
+    /// Extends the TTL of stored values of one class.
+    fn extend_ttl(
         &self,
         keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
         options: PutOptions,
-    ) -> impl Future<Output = Result<Renewed, NodeError>> + Send;
+    ) -> impl Future<Output = Result<Extended, NodeError>> + Send;
 
     /// The bytes of new values of a class that still fit; `None` if that is unknown.
     fn capacity(
@@ -152,15 +154,15 @@ impl ChunkStore for AppNode {
             .await
     }
 
-    async fn renew(
+    async fn extend_ttl(
         &self,
         keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
         options: PutOptions,
-    ) -> Result<Renewed, NodeError> {
+    ) -> Result<Extended, NodeError> {
         self.internals()
-            .renew(keys, replicas, expiry, options)
+            .extend_ttl(keys, replicas, expiry, options)
             .await
     }
 
@@ -197,7 +199,7 @@ impl ChunkStore for AppNode {
             .internals()
             .read_store(move |reader| reader.entry(&Slot::new(key, Kind::Immutable)));
         match entry.await {
-            Ok(entry) => entry.is_some_and(|entry| entry.own.is_some()),
+            Ok(entry) => entry.is_some_and(|entry| entry.lease_ttl.is_some()),
             Err(error) => {
                 tracing::error!(%key, error = %ErrorChain(&error), "the store could not be read");
                 false
@@ -279,7 +281,7 @@ async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
 /// Whether the same operation may succeed a moment later.
 pub(super) fn is_transient(error: &NodeError) -> bool {
     match error {
-        NodeError::TooFewCopies { .. } | NodeError::NotPinned | NodeError::RateLimited => true,
+        NodeError::TooFewReplicas { .. } | NodeError::NotLeased | NodeError::RateLimited => true,
         NodeError::Undecided => true,
         NodeError::Unconfirmed(reason) => is_transient(reason),
         NodeError::Query(query) => !matches!(query, QueryError::NoContacts),

@@ -48,7 +48,7 @@ pub struct ErasureCode {
     parity: u8,
 }
 
-/// The default erasure code. With 5 copies of each chunk, a large file takes 6.3 times its size
+/// The default erasure code. With 5 replicas of each chunk, a large file takes 6.3 times its size
 /// across the network instead of 20 times, and is lost less often (`kad-sim run files`).
 pub const DEFAULT_CODE: ErasureCode = match ErasureCode::new(20, 5) {
     Ok(code) => code,
@@ -57,8 +57,8 @@ pub const DEFAULT_CODE: ErasureCode = match ErasureCode::new(20, 5) {
 
 /// The parity of files: an erasure code, or `none`. The default is [`DEFAULT_CODE`].
 ///
-/// Without parity, a chunk is lost with its last copy. Parity adds nothing while each storing node
-/// holds every chunk.
+/// Without parity, a chunk is lost with its last replica. Parity adds nothing while each storing
+/// node holds every chunk.
 ///
 /// ```
 /// # mod kad_node { pub use {kad_apps::*, kad_dht::*}; }

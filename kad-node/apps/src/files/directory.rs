@@ -127,7 +127,7 @@ impl Directory {
     }
 }
 
-/// Starts blocking work at once. The future fails if the work panics or the runtime shuts down.
+/// Starts blocking work immediately. The future fails if the work panics or the runtime shuts down.
 fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = io::Result<T>> {

@@ -18,7 +18,7 @@ pub enum PutFileError {
     /// The source could not be read.
     #[error("the file cannot be read")]
     Read(#[source] io::Error),
-    /// A chunk did not get enough copies in any attempt.
+    /// A chunk did not get enough replicas in any attempt.
     #[error("chunk {index} (at byte {offset}, key {key}) could not be stored")]
     Chunk {
         /// Number of the chunk, from 0.
@@ -30,7 +30,7 @@ pub enum PutFileError {
         /// Error of the last attempt.
         source: NodeError,
     },
-    /// A parity chunk did not get enough copies in any attempt.
+    /// A parity chunk did not get enough replicas in any attempt.
     #[error("a parity chunk (key {key}) could not be stored")]
     Parity {
         /// Number of the stripe, from 0.
@@ -42,7 +42,7 @@ pub enum PutFileError {
         /// Error of the last attempt.
         source: NodeError,
     },
-    /// An index node did not get enough copies in any attempt.
+    /// An index node did not get enough replicas in any attempt.
     #[error("an index of level {level} (key {key}) could not be stored")]
     Index {
         /// Its level, from 1.
@@ -60,18 +60,18 @@ pub enum PutFileError {
     NoSpace {
         /// Bytes that stores count for its chunks, parity chunks and index nodes.
         needed: u64,
-        /// Bytes that can get enough copies.
+        /// Bytes that can get enough replicas.
         available: u64,
     },
     /// The file was stored, but its pin could not be saved.
     #[error("the pin could not be saved")]
     Pin(#[source] NodeError),
     /// The time to live is longer than the network allows. Nothing was stored.
-    #[error("the lifetime is longer than this network allows")]
-    LifetimeTooLong,
-    /// A stored record had too few copies in every attempt to extend its lifetime.
-    #[error("the lifetime of chunk {key} could not be extended")]
-    Renewal {
+    #[error("the TTL is longer than this network allows")]
+    TtlTooLong,
+    /// A stored record had too few replicas in every attempt to extend its TTL.
+    #[error("the TTL of chunk {key} could not be extended")]
+    Extension {
         /// Its key.
         key: Key,
         /// Error of the last attempt.

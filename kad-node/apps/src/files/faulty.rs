@@ -8,8 +8,8 @@ use bytes::Bytes;
 use kad_core::outcome::QueryStats;
 use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::{Key, QueryError, UnixTime};
-use kad_dht::unstable::{Environment, Renewed};
-use kad_dht::{CopyCount, NodeError, PutOptions};
+use kad_dht::unstable::{Environment, Extended};
+use kad_dht::{NodeError, PutOptions, ReplicaCount};
 use tokio::time::Instant;
 
 use crate::files::chunk_store::{ChunkStore, FoundChunk, StoredChunk};
@@ -21,10 +21,10 @@ pub(super) struct Map {
     pub(super) calls: Arc<Mutex<Calls>>,
     /// Number of puts that fail, by key.
     pub(super) put_failures: Arc<Mutex<HashMap<Key, u32>>>,
-    /// When each value expires. Only renewals treat an expired value as absent.
+    /// When each value expires. Only TTL extensions treat an expired value as absent.
     pub(super) expiries: Arc<Mutex<HashMap<Key, Instant>>>,
-    /// Number of renewals that fail, by key.
-    pub(super) renewal_failures: Arc<Mutex<HashMap<Key, u32>>>,
+    /// Number of TTL extensions that fail, by key.
+    pub(super) extension_failures: Arc<Mutex<HashMap<Key, u32>>>,
     /// The bytes that the network says it has space for.
     pub(super) space: Option<u64>,
     /// Number of gets that find nothing, by key.
@@ -33,11 +33,11 @@ pub(super) struct Map {
     pub(super) unanswered: Arc<Mutex<HashMap<Key, u32>>>,
     /// Keys with too few replicas, until they are put again.
     pub(super) lacking: Arc<Mutex<HashSet<Key>>>,
-    /// Keys of this node's own records.
+    /// Keys of this node's leased records.
     pub(super) pinned: Arc<Mutex<HashSet<Key>>>,
-    /// Number of attempts to add a key to this node's own records that fail.
+    /// Number of attempts to add a key to this node's leased records that fail.
     pub(super) pin_failures: Arc<Mutex<HashMap<Key, u32>>>,
-    /// The most own records, if limited.
+    /// The most leased records, if limited.
     pub(super) capacity: Arc<Mutex<Option<usize>>>,
     /// Keys whose puts meet a Sybil cluster.
     pub(super) clustered: HashSet<Key>,
@@ -92,9 +92,9 @@ impl Map {
         }
     }
 
-    fn pin_own(&self, key: Key) -> Result<(), NodeError> {
+    fn add_lease(&self, key: Key) -> Result<(), NodeError> {
         if fails(&self.pin_failures, key) {
-            return Err(NodeError::NotPinned);
+            return Err(NodeError::NotLeased);
         }
         let mut pinned = self.pinned.lock().unwrap();
         let is_full = self
@@ -126,17 +126,17 @@ impl Map {
     }
 }
 
-fn copies(copies: usize) -> CopyCount {
-    let mut count = CopyCount::default();
-    count.copies = copies;
+fn replica_count(replicas: usize) -> ReplicaCount {
+    let mut count = ReplicaCount::default();
+    count.replicas = replicas;
     count.configured = 1;
-    count.wanted = 1;
+    count.replication_factor = 1;
     count
 }
 
-fn too_few_copies() -> NodeError {
-    NodeError::TooFewCopies {
-        copies: copies(0),
+fn too_few_replicas() -> NodeError {
+    NodeError::TooFewReplicas {
+        replicas: replica_count(0),
         needed: 1,
     }
 }
@@ -156,7 +156,7 @@ impl ChunkStore for Map {
         let key = immutable_key(content, value);
         self.wait(key).await;
         if fails(&self.put_failures, key) {
-            return Err(too_few_copies());
+            return Err(too_few_replicas());
         }
         self.expiries
             .lock()
@@ -165,12 +165,12 @@ impl ChunkStore for Map {
         self.replace(key, content, value.clone());
         self.lacking.lock().unwrap().remove(&key);
         self.calls.lock().unwrap().put_in_order.push(key);
-        if options.pin {
-            self.pin_own(key)?;
+        if options.republish {
+            self.add_lease(key)?;
         }
         Ok(StoredChunk {
             key,
-            copies: copies(1),
+            replicas: replica_count(1),
             holders: Vec::new(),
             expires: UnixTime::from_secs(1000),
             stats: QueryStats {
@@ -181,26 +181,26 @@ impl ChunkStore for Map {
         })
     }
 
-    async fn renew(
+    async fn extend_ttl(
         &self,
         keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
         _: PutOptions,
-    ) -> Result<Renewed, NodeError> {
+    ) -> Result<Extended, NodeError> {
         let now = Instant::now();
         let ttl = Duration::from_secs(expiry.secs_since(UnixTime::system()));
-        let renew = |key: Key| {
+        let extend_ttl = |key: Key| {
             assert_eq!(self.values.lock().unwrap()[&key].0.replicas(), replicas);
             let mut expiries = self.expiries.lock().unwrap();
-            if expiries[&key] <= now || fails(&self.renewal_failures, key) {
-                return (key, Err(too_few_copies()));
+            if expiries[&key] <= now || fails(&self.extension_failures, key) {
+                return (key, Err(too_few_replicas()));
             }
             expiries.insert(key, now + ttl);
-            (key, Ok(copies(1)))
+            (key, Ok(replica_count(1)))
         };
-        Ok(Renewed {
-            outcomes: keys.into_iter().map(renew).collect(),
+        Ok(Extended {
+            outcomes: keys.into_iter().map(extend_ttl).collect(),
             requests: 0,
         })
     }
@@ -256,6 +256,6 @@ impl ChunkStore for Map {
         _: UnixTime,
     ) -> Result<(), NodeError> {
         let key = immutable_key(content, value);
-        self.pin_own(key)
+        self.add_lease(key)
     }
 }

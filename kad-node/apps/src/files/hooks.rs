@@ -48,11 +48,11 @@ impl StoreHooks for State {
                 store.retain(record.key())?;
             }
         }
-        if !matches!(put.origin, Origin::Pin { .. }) || !verdict.is_acknowledgement() {
+        if !matches!(put.origin, Origin::Lease { .. }) || !verdict.is_acknowledgement() {
             return Ok(());
         }
         if record.kind() != Kind::Immutable {
-            return store.update_meta(|meta| tables::on_signed_pinned(meta, record));
+            return store.update_meta(|meta| tables::on_signed_leased(meta, record));
         }
         if store.update_meta(|meta| tables::is_pinned_alone(meta, record))? {
             let added = Editor::new(store, self, None).add_value(record);
@@ -74,10 +74,10 @@ impl StoreHooks for State {
 
     /// Removes the pin that [`after_put`](Self::after_put) has added for a record. The pin of a
     /// member's value is in the shared set, and stays.
-    fn on_unpin(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
+    fn on_lease_end(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
         match slot.kind {
             Kind::Immutable => unpin_value(meta, slot.key, self.is_member()),
-            Kind::Mutable if NAMES.has_any(meta, slot.key)? => Ok(false),
+            Kind::Signed if NAMES.has_any(meta, slot.key)? => Ok(false),
             _ => tables::remove_pins_of_signed(meta, slot).map(|_| true),
         }
     }
@@ -101,7 +101,7 @@ impl StoreHooks for State {
 }
 
 fn pins_a_value(put: Put<'_>) -> bool {
-    matches!(put.origin, Origin::Pin { .. }) && put.record.kind() == Kind::Immutable
+    matches!(put.origin, Origin::Lease { .. }) && put.record.kind() == Kind::Immutable
 }
 
 /// Removes the only pin of a value if it has no label. Returns whether no file needs the value.
@@ -198,11 +198,11 @@ impl PinList for State {
     }
 
     fn add_signed(&self, meta: &mut Meta<'_>, record: &Record) -> Result<(), StoreError> {
-        tables::on_signed_pinned(meta, record)
+        tables::on_signed_leased(meta, record)
     }
 
     fn remove_signed(&self, store: &mut Store, slot: &Slot) -> Result<(), StoreError> {
-        store.unpin(slot, true)?;
+        store.stop_republishing(slot, true)?;
         store.update_meta(|meta| tables::remove_pins_of_signed(meta, slot).map(drop))
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::{Key, UnixTime};
-use kad_dht::unstable::{Environment, Renewed};
+use kad_dht::unstable::{Environment, Extended};
 use kad_dht::{NodeError, PutOptions};
 use kad_store::{Meta, Prefetch, Store, StoreError};
 
@@ -107,7 +107,7 @@ impl<'a> Lease<'a> {
     /// finds them.
     pub(crate) async fn revive(&self) -> Result<(), NodeError> {
         let id = self.id;
-        let expiry = self.node.now() + self.node.files().replica_lifetime();
+        let expiry = self.node.now() + self.node.files().replica_ttl();
         let mut after = None;
         loop {
             let extend = move |store: &mut Store| leases::extend_page(store, id, after, expiry);
@@ -169,20 +169,23 @@ impl ChunkStore for Lease<'_> {
             .await
     }
 
-    async fn renew(
+    async fn extend_ttl(
         &self,
         keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
         options: PutOptions,
-    ) -> Result<Renewed, NodeError> {
-        let renewed = self.node.renew(keys, replicas, expiry, options).await?;
-        // The pins get the new lifetime too, also where this node is not a holder.
+    ) -> Result<Extended, NodeError> {
+        let extended = self
+            .node
+            .extend_ttl(keys, replicas, expiry, options)
+            .await?;
+        // The pins get the new TTL too, also where this node is not a holder.
         let now = self.node.now();
         let due = now
             + (Duration::from_secs(expiry.secs_since(now)) / 2)
                 .min(self.node.internals().config().republish_interval);
-        for page in renewed.outcomes.chunks(PAGE_SIZE) {
+        for page in extended.outcomes.chunks(PAGE_SIZE) {
             let keys: Vec<Key> = page.iter().map(|(key, _)| *key).collect();
             let storage = self.node.internals().storage();
             let queued = storage.enqueue(move |store| {
@@ -192,7 +195,7 @@ impl ChunkStore for Lease<'_> {
             });
             queued.await.await?;
         }
-        Ok(renewed)
+        Ok(extended)
     }
 
     async fn capacity(&self, replicas: ReplicaClass, options: PutOptions) -> Option<u64> {

@@ -68,7 +68,7 @@ impl<C: ChunkStore> Fetcher<'_, C> {
         repaired
     }
 
-    /// Maintains the replicas of a record, if requested. `expires` is when the fetched copy
+    /// Maintains the replicas of a record, if requested. `expires` is when the fetched replica
     /// expires.
     pub(super) async fn maintain(
         &self,
@@ -87,28 +87,34 @@ impl<C: ChunkStore> Fetcher<'_, C> {
             if pin && self.chunks.is_pinned(immutable_key(content, value)).await {
                 return Ok(false);
             }
-            let lacks_copies = self
+            let lacks_replicas = self
                 .chunks
                 .is_under_replicated(content, value, MIN_REPLICAS)
                 .await;
-            // A node without peers cannot count copies, and its own store may lack the record.
-            let is_alone = matches!(lacks_copies, Err(NodeError::Query(QueryError::NoContacts)));
-            let lacks_copies = if is_alone { Ok(!pin) } else { lacks_copies };
-            if matches!(lacks_copies, Ok(true)) {
-                // Any copy improves on what there is, and a pin matters most when other nodes are
-                // down.
-                let put = PutOptions::default().ttl(ttl).pin(pin).min_copies(1);
+            // A node without peers cannot count replicas, and its own store may lack the record.
+            let is_alone = matches!(
+                lacks_replicas,
+                Err(NodeError::Query(QueryError::NoContacts))
+            );
+            let lacks_replicas = if is_alone { Ok(!pin) } else { lacks_replicas };
+            if matches!(lacks_replicas, Ok(true)) {
+                // Any replica improves on what there is, and a pin matters most when other nodes
+                // are down.
+                let put = PutOptions::default()
+                    .ttl(ttl)
+                    .republish(pin)
+                    .min_replicas(1);
                 put_with_retries(self.chunks, content, value, put, self.plan.retry_delay).await?;
                 repaired.stored = 1;
             } else if pin {
                 self.chunks.pin(content, value, ttl, expires).await?;
             }
-            // A node that reaches no peer still pins the record, and counts its copies when it
+            // A node that reaches no peer still pins the record, and counts its replicas when it
             // republishes it.
             if pin {
                 Ok(true)
             } else {
-                lacks_copies.map(|_| false)
+                lacks_replicas.map(|_| false)
             }
         };
         match self.window.run(maintained).await {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use kad_core::record::mutable_key;
+use kad_core::record::signed_key;
 use kad_core::{Key, NodeId};
 
 use crate::members::NameOrId;
@@ -71,7 +71,7 @@ impl Name {
     /// has no effect.
     #[must_use]
     pub fn key(&self, owner: NodeId) -> Key {
-        mutable_key(owner, self.salt.as_bytes())
+        signed_key(owner, self.salt.as_bytes())
     }
 
     /// The name without its owner.

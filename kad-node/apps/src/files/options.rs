@@ -10,7 +10,7 @@ use super::{DEFAULT_PARALLEL, GetFileError, Parity, Secret};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PutFileOptions {
-    /// How each record is stored: time to live, needed copies, and with `pin` whether this node
+    /// How each record is stored: time to live, needed replicas, and with `pin` whether this node
     /// pins the file, that is, holds all of it and republishes it.
     pub put: PutOptions,
     /// Most chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default
@@ -26,7 +26,7 @@ pub struct PutFileOptions {
     pub secret: Option<Secret>,
     /// Parity chunks, which restore lost ones. Default `None`:
     /// [the network's parity](crate::Apps::parity). Other parity gives the file another key. A
-    /// file of one chunk has k copies and no parity, and a file of one stripe has no more parity
+    /// file of one chunk has k replicas and no parity, and a file of one stripe has no more parity
     /// chunks than data chunks.
     pub parity: Option<Parity>,
     /// The expected size in bytes. Default `None`. With it, a file that cannot fit into a network
@@ -65,8 +65,8 @@ impl PutFileOptions {
 
     /// Sets how many holders must acknowledge each record.
     #[must_use]
-    pub fn min_copies(mut self, min_copies: impl Into<Option<usize>>) -> Self {
-        self.put.min_copies = min_copies.into();
+    pub fn min_replicas(mut self, min_replicas: impl Into<Option<usize>>) -> Self {
+        self.put.min_replicas = min_replicas.into();
         self
     }
 
@@ -80,7 +80,7 @@ impl PutFileOptions {
     /// Sets whether this node pins the file.
     #[must_use]
     pub fn pin(mut self, pin: bool) -> Self {
-        self.put.pin = pin;
+        self.put.republish = pin;
         self
     }
 

@@ -1,9 +1,9 @@
 //! Pins: what this node keeps in the network until the pin is removed.
 //!
-//! The node has a full copy of each pinned file. It renews the copies at other nodes, restores lost
-//! copies, and fetches again what its own disk has lost. Pins are in the store, so they outlast a
-//! restart, and only space limits their number. A file has one pin for each of its labels and
-//! [names](Names), and stays until its last pin is removed.
+//! The node has a full copy of each pinned file. It republishes the replicas at other nodes,
+//! restores lost replicas, and fetches again what its own disk has lost. Pins are in the store, so
+//! they outlast a restart, and only space limits their number. A file has one pin for each of its
+//! labels and [names](Names), and stays until its last pin is removed.
 //!
 //! In a network of [members](crate::members), each member lists all pins, but adds and removes only
 //! its own, also while it reaches no other member. The chunks of a pinned file never expire on the
@@ -31,10 +31,9 @@
 //! # }
 //! ```
 //!
-//! Records that were written with [`PutOptions::pin`](kad_dht::PutOptions::pin) are pins too, and so
-//! are the key-value pairs that the node renews.
+//! Records that were written with [`PutOptions::republish`](kad_dht::PutOptions::republish) are
+//! pins too, and so are the key-value pairs that the node republishes.
 
-mod copies;
 pub(super) mod editor;
 mod error;
 mod health;
@@ -42,6 +41,7 @@ mod list;
 mod names;
 pub(crate) mod pinner;
 mod records;
+mod replicas;
 mod secrets;
 mod undo;
 mod upkeep;
@@ -52,12 +52,12 @@ use kad_store::Store;
 use tokio::io::AsyncRead;
 use tokio::sync::broadcast;
 
-pub use self::copies::{FileCopies, Verified};
 use self::editor::{EditError, Editor};
 pub use self::error::PinError;
 pub use self::health::{AffectedFiles, PinProblem};
 pub use self::list::{Cursor, MAX_PAGE, Pin, PinFilter, PinKind, PinPage, PinState};
 pub use self::names::{MAX_KEEP, Names, Version};
+pub use self::replicas::{FileReplicas, Verified};
 pub use self::undo::{Collected, Recovered};
 use crate::AppNode;
 use crate::files::lease::Lease;
@@ -71,7 +71,8 @@ use crate::members::shared_set::Collection;
 use crate::members::{MemberError, NameOrId, ResolveError};
 use kad_dht::NodeError;
 
-/// The entries of an edit that a member sends at once. The other members fetch any further entries.
+/// The entries of an edit that a member sends at a time. The other members fetch any further
+/// entries.
 const MAX_SENT_ENTRIES: usize = 32;
 
 /// The earlier files of a label or a name of which the largest is taken for the predecessor of a new
@@ -107,7 +108,7 @@ struct Upload<'a> {
     stored: StoredFile,
     /// The lease with this node's full copy.
     lease: Option<Lease<'a>>,
-    min_copies: Option<usize>,
+    min_replicas: Option<usize>,
 }
 
 impl AppNode {
@@ -175,7 +176,7 @@ impl<'a> Pins<'a> {
         Ok(upload.stored)
     }
 
-    /// Pins a stored file or value, and waits until this node has all of it. Missing copies are
+    /// Pins a stored file or value, and waits until this node has all of it. Missing replicas are
     /// restored meanwhile. An encrypted file needs no secret. Without a label, a file that has a
     /// labelled pin of this node gets no further pin.
     ///
@@ -233,7 +234,7 @@ impl<'a> Pins<'a> {
     }
 
     /// Removes this node's pin of a file with this label, or all its pins of a key. Removing the last
-    /// pin ends a download, and lets the copies expire. Their bytes stay for the
+    /// pin ends a download, and lets the replicas expire. Their bytes stay for the
     /// [undo period](crate::Apps::undo_period). Works on a full disk, and reads no chunk.
     ///
     /// # Errors
@@ -275,31 +276,31 @@ impl<'a> Pins<'a> {
         self.node.files_state().changed_pins.subscribe()
     }
 
-    /// Stops renewing a mutable record, which stays until it expires. A new version alone does not
-    /// end a pin.
+    /// Stops republishing a signed record, which stays until it expires. A new version alone does
+    /// not end a pin.
     ///
     /// # Errors
     /// [`NodeError::Store`].
-    pub async fn stop_renewing_record(self, name: &Name) -> Result<(), NodeError> {
+    pub async fn stop_republishing_record(self, name: &Name) -> Result<(), NodeError> {
         let key = self.names().record_key(name);
-        self.stop_renewing(key, Reason::Record(name.salt().to_owned()))
+        self.stop_republishing(key, Reason::Record(name.salt().to_owned()))
             .await
     }
 
-    /// Stops renewing an announcement, which stays until it expires.
+    /// Stops republishing an announcement, which stays until it expires.
     ///
     /// # Errors
     /// [`NodeError::Store`].
-    pub async fn stop_renewing_announcement(
+    pub async fn stop_republishing_announcement(
         self,
         provider: NodeId,
         key: Key,
     ) -> Result<(), NodeError> {
-        self.stop_renewing(key, Reason::Announcement(provider))
+        self.stop_republishing(key, Reason::Announcement(provider))
             .await
     }
 
-    async fn stop_renewing(self, key: Key, reason: Reason) -> Result<(), NodeError> {
+    async fn stop_republishing(self, key: Key, reason: Reason) -> Result<(), NodeError> {
         self.node
             .internals()
             .storage()
@@ -307,7 +308,7 @@ impl<'a> Pins<'a> {
             .await
     }
 
-    /// Ends the renewal of all signed records under a key, and returns their number.
+    /// Ends the republication of all signed records under a key, and returns their number.
     async fn remove_signed(self, key: Key) -> Result<u64, NodeError> {
         let remove_page = move |store: &mut Store| {
             let page =
@@ -368,7 +369,7 @@ impl<'a> Pins<'a> {
         Ok(())
     }
 
-    /// Stores a file. Among members, its lifetime is the time within which the holders retain its
+    /// Stores a file. Among members, its TTL is the time within which the holders retain its
     /// records. `tag` selects earlier files with which the file may share chunks.
     async fn upload(
         self,
@@ -378,13 +379,13 @@ impl<'a> Pins<'a> {
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<Upload<'a>, PinError> {
         let files = self.node.files();
-        let min_copies = options.put.min_copies;
+        let min_replicas = options.put.min_replicas;
         let is_encrypted = options.encrypt || options.secret.is_some();
         if let (Some(size), Some(tag), false) = (options.size, tag, is_encrypted) {
             options.size = Some(size.saturating_sub(self.largest_file(tag).await?));
         }
         if self.node.is_member() {
-            options.put.ttl = files.replica_lifetime();
+            options.put.ttl = files.replica_ttl();
         }
         let (stored, lease) = if self.is_local || !self.node.is_member() {
             let (stored, lease) = files.put_leased(reader, options, progress).await?;
@@ -395,7 +396,7 @@ impl<'a> Pins<'a> {
         Ok(Upload {
             stored,
             lease,
-            min_copies,
+            min_replicas,
         })
     }
 
@@ -436,21 +437,21 @@ impl<'a> Pins<'a> {
         Ok(entries)
     }
 
-    /// Among members, waits until the pin of an upload has as many copies as its chunks need, and this
-    /// node has retained its share.
+    /// Among members, waits until the pin of an upload has as many replicas as its chunks need, and
+    /// this node has retained its share.
     async fn confirm(self, entries: Vec<Record>, upload: &Upload<'a>) -> Result<(), PinError> {
         let file = upload.stored.key;
         if !self.node.is_member() {
             return Ok(());
         }
         for entry in entries {
-            let sent = self.node.shared().send(entry, upload.min_copies).await;
+            let sent = self.node.shared().send(entry, upload.min_replicas).await;
             sent.map_err(|source| PinError::NotShared {
                 file: Box::new(upload.stored.reference()),
                 source,
             })?;
         }
-        // The upload has proven the copies, and the node retries by itself.
+        // The upload has proven the replicas, and the node retries by itself.
         if let Some(id) = self.lease_of(file).await? {
             let lease = Lease::lock(self.node, id, false).await;
             let is_unretained = self

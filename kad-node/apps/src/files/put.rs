@@ -11,7 +11,7 @@ use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::routing::ID_BYTES;
 use kad_core::{Key, NetworkKind, QueryError, UnixTime};
 use kad_dht::unstable::Environment;
-use kad_dht::{CopyCount, NodeError, PutOptions};
+use kad_dht::{NodeError, PutOptions, ReplicaCount};
 use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -29,14 +29,14 @@ const RECORD_OVERHEAD: u64 = 3;
 impl<'a> Files<'a> {
     /// Stores all bytes of `reader` as one file. The length need not be known, so pipes work too.
     ///
-    /// Each record needs [enough copies](PutOptions::min_copies) within
-    /// [`CHUNK_ATTEMPTS`](super::CHUNK_ATTEMPTS) attempts; [`StoredFile::copies`] says whether all
-    /// wanted copies were made. The root is stored last, and gets its time to live last, so its key
+    /// Each record needs [enough replicas](PutOptions::min_replicas) within
+    /// [`CHUNK_ATTEMPTS`](super::CHUNK_ATTEMPTS) attempts; [`StoredFile::replicas`] says whether
+    /// all replicas were made. The root is stored last, and gets its time to live last, so its key
     /// always names a complete file.
     ///
     /// Records get their time to live only when all of them are stored. Until then they live for an
     /// hour plus the duration of the upload so far, so that a put that fails gives its space back.
-    /// Files of one chunk get their time to live at once.
+    /// Files of one chunk get their time to live immediately.
     ///
     /// With [`PutFileOptions::pin`], the complete file gets a [pin](crate::files::pins) without a
     /// label.
@@ -58,7 +58,7 @@ impl<'a> Files<'a> {
         options: PutFileOptions,
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<StoredFile, PutFileError> {
-        if options.put.pin {
+        if options.put.republish {
             let pins = self.node.pins().local(true);
             return Ok(pins.put("", reader, options, progress).await?);
         }
@@ -99,10 +99,10 @@ impl<'a> Files<'a> {
         mut options: PutFileOptions,
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<StoredFile, PutFileError> {
-        if options.put.ttl > self.node.rules().max_lifetime {
-            return Err(PutFileError::LifetimeTooLong);
+        if options.put.ttl > self.node.rules().max_ttl {
+            return Err(PutFileError::TtlTooLong);
         }
-        if self.node.network_kind() == NetworkKind::Own && !self.node.is_storing() {
+        if self.node.network_kind() == NetworkKind::Cluster && !self.node.is_storing() {
             // If the node cannot join or has stopped, the first chunk reports that.
             let _ = self.node.joined().await;
             let _ = self.node.count_storing_nodes().await;
@@ -128,7 +128,7 @@ pub(super) async fn store<C: ChunkStore>(
     mut reader: impl AsyncRead + Unpin + Send,
     mut progress: impl FnMut(Progress) + Send,
 ) -> Result<StoredFile, PutFileError> {
-    options.put.wanted = ReplicaClass::Chunk;
+    options.put.replication_factor = ReplicaClass::Chunk;
     let mut chunker = Chunker::new(
         plan.limits,
         &options,
@@ -186,11 +186,11 @@ pub(super) async fn store<C: ChunkStore>(
         if at_end && in_flight.is_empty() {
             break;
         }
-        // A renewal needs all queued records to be stored, so reading pauses when one is due.
+        // A TTL extension needs all queued records to be stored, so reading pauses when one is due.
         let is_due = is_provisional && upload.due <= tokio::time::Instant::now();
         if is_due && in_flight.is_empty() {
             upload
-                .renew(chunker.unindexed(), upload.provisional_options().ttl)
+                .extend_ttl(chunker.unindexed(), upload.provisional_options().ttl)
                 .await?;
             continue;
         }
@@ -204,7 +204,7 @@ pub(super) async fn store<C: ChunkStore>(
                 if let JobKind::Index { level } = job.kind {
                     upload.add_index(level, job.key);
                 }
-                tally.add(stored.copies);
+                tally.add(stored.replicas);
                 progress(file.add(&job, stored));
             }
             read = reader.read_buf(&mut buffer), if may_read => {
@@ -232,7 +232,7 @@ pub(super) async fn store<C: ChunkStore>(
             .store(chunks, plan, put, options.put.ttl)
             .await?;
         last_indexes.push(job.key);
-        tally.add(stored.copies);
+        tally.add(stored.replicas);
         progress(file.add(&job, stored));
     }
     if is_provisional {
@@ -240,7 +240,7 @@ pub(super) async fn store<C: ChunkStore>(
         tally = upload.finish(unindexed, last_indexes).await?;
         file.requests += upload.requests;
     }
-    file.copies = tally.weakest;
+    file.replicas = tally.weakest;
     file.min_replicas = tally.min;
     file.mean_replicas = tally.sum as f64 / tally.records as f64;
     Ok(file)
@@ -294,7 +294,7 @@ impl StoredFile {
             chunks: 0,
             parity: 0,
             indexes: 0,
-            copies: CopyCount::default(),
+            replicas: ReplicaCount::default(),
             min_replicas: 0,
             mean_replicas: 0.0,
             record_bytes: 0,
@@ -316,7 +316,7 @@ impl StoredFile {
             JobKind::Index { .. } => self.indexes += 1,
         }
         self.record_bytes += job.bytes.len() as u64;
-        self.stored_bytes += (job.bytes.len() * stored.copies.copies) as u64;
+        self.stored_bytes += (job.bytes.len() * stored.replicas.replicas) as u64;
         self.requests += u64::from(stored.stats.requests);
         self.expires = self.expires.min(stored.expires);
         self.key = stored.key;
@@ -374,9 +374,9 @@ impl Job {
         )
     }
 
-    /// Stores the record with the lifetime of `options`. A renewal does not reach the nodes beyond
-    /// a Sybil cluster, so near a cluster the record gets the lifetime of the complete file at
-    /// once.
+    /// Stores the record with the TTL of `options`. A TTL extension does not reach the nodes beyond
+    /// a Sybil cluster, so near a Sybil cluster the record gets the TTL of the complete file
+    /// immediately.
     async fn store<C: ChunkStore>(
         self,
         chunks: &C,

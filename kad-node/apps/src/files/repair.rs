@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use kad_core::Key;
-use kad_dht::DEFAULT_LIFETIME;
+use kad_dht::DEFAULT_TTL;
 
 use super::chunk_store::ChunkStore;
 use super::download::{Download, Root};
@@ -28,8 +28,8 @@ const SMALL_PIN: u64 = 20 * MAX_CHUNK;
 
 impl Lease<'_> {
     /// Pins the records of a file that are not pinned yet, and restores their missing replicas.
-    /// Returns the bytes of its data chunks. A file that `is_new` is refused at once if it does not
-    /// fit into the store.
+    /// Returns the bytes of its data chunks. A file that `is_new` is refused immediately if it does
+    /// not fit into the store.
     pub(crate) async fn download(
         &self,
         key: Key,
@@ -55,7 +55,7 @@ impl Lease<'_> {
             self,
             plan,
             root,
-            Maintenance::Pin(self.node.files().replica_lifetime()),
+            Maintenance::Pin(self.node.files().replica_ttl()),
             |done| {
                 self.set_progress(done.bytes, total);
                 progress(done);
@@ -113,7 +113,7 @@ impl Lease<'_> {
 impl Files<'_> {
     /// Restores missing replicas of a file. The nodes closest to each record are asked whether they
     /// hold it. A record with less than three quarters of its replicas is stored again for
-    /// [`DEFAULT_LIFETIME`], from parity if necessary. An encrypted file needs no secret.
+    /// [`DEFAULT_TTL`], from parity if necessary. An encrypted file needs no secret.
     ///
     /// # Errors
     /// [`GetFileError`]; records stored until then remain. Failures to repair a record are counted
@@ -128,15 +128,15 @@ impl Files<'_> {
     ) -> Result<RepairStats, GetFileError> {
         let plan = self.plan(PARALLEL_FOR_PIN);
         let root = Root::fetch(self.node, plan, key).await?;
-        let maintenance = Maintenance::Repair(self.replica_lifetime());
+        let maintenance = Maintenance::Repair(self.replica_ttl());
         let totals = maintain(self.node, plan, root, maintenance, progress).await?;
         Ok(totals.repair)
     }
 
-    /// The time to live of restored replicas, and of the chunks that members pin. The default exceeds the longest lifetime of some
-    /// networks.
-    pub(super) fn replica_lifetime(self) -> Duration {
-        DEFAULT_LIFETIME.min(self.node.rules().max_lifetime)
+    /// The time to live of restored replicas, and of the chunks that members pin. The default
+    /// exceeds the maximum TTL of some networks.
+    pub(super) fn replica_ttl(self) -> Duration {
+        DEFAULT_TTL.min(self.node.rules().max_ttl)
     }
 }
 

@@ -49,7 +49,7 @@ pub(crate) struct State {
     pub(crate) leases: watch::Sender<HashMap<LeaseId, LeaseUse>>,
     /// Wakes the task that completes pins and releases leases.
     pub(crate) pinner: Notify,
-    /// Downloads of pins that have failed before this time are due at once.
+    /// Downloads of pins that have failed before this time are due immediately.
     pub(crate) retry_before: watch::Sender<UnixTime>,
     /// The keys whose pins have changed.
     pub(crate) changed_pins: broadcast::Sender<Key>,
@@ -95,7 +95,7 @@ impl AppNode {
         self.state()
     }
 
-    /// Lets the node repeat the failed downloads of pins at once.
+    /// Lets the node repeat the failed downloads of pins immediately.
     pub(super) fn retry_pins(&self) {
         self.files_state().retry_before.send_replace(self.now());
         self.files_state().pinner.notify_one();

@@ -81,8 +81,9 @@ pub(crate) struct PinRow {
     pub(crate) author: Option<NodeId>,
     /// Unix time in seconds.
     pub(crate) since: u64,
-    /// The sequence number of a version of a name, of a mutable record or of a key-value pair.
-    pub(crate) seq: Option<u64>,
+    /// The sequence number of a version of a name, of a signed record or of a key-value pair.
+    #[serde(rename = "seq")]
+    pub(crate) version: Option<u64>,
     /// How often a followed name had begun again at a lower number before this version.
     pub(crate) restarts: u32,
 }
@@ -110,13 +111,13 @@ pub(crate) enum Reason {
     Label(String),
     /// A file is a version of this name, which is written without its owner.
     Name(#[serde(with = "as_text")] Name),
-    /// A mutable record with this salt is renewed.
+    /// A signed record with this salt is republished.
     Record(String),
-    /// An announcement of this provider is renewed.
+    /// An announcement of this provider is republished.
     Announcement(#[serde(with = "as_text")] NodeId),
-    /// A key-value pair with this key is renewed.
+    /// A key-value pair with this key is republished.
     Pair(String),
-    /// A record of an application's type is renewed.
+    /// A record of an application's type is republished.
     Typed {
         /// The key that the writer has chosen.
         name: String,
@@ -152,15 +153,15 @@ impl PinRow {
             owner,
             author: None,
             since: now.as_secs(),
-            seq: None,
+            version: None,
             restarts: 0,
         }
     }
 
     /// A version of a name, which includes its owner.
-    pub(crate) fn version(name: &Name, seq: u64, now: UnixTime) -> Self {
+    pub(crate) fn version(name: &Name, version: u64, now: UnixTime) -> Self {
         Self {
-            seq: Some(seq),
+            version: Some(version),
             ..Self::new(Reason::Name(name.bare()), name.owner().cloned(), now)
         }
     }
@@ -220,7 +221,7 @@ impl Reason {
     pub(crate) fn signed_slot(&self, key: Key) -> Option<Slot> {
         let (kind, subkey) = match *self {
             Self::Label(_) | Self::Name(_) => return None,
-            Self::Record(_) => (Kind::Mutable, Subkey::NONE),
+            Self::Record(_) => (Kind::Signed, Subkey::NONE),
             Self::Announcement(provider) => (Kind::Provider, provider.into()),
             Self::Pair(_) => (Kind::KeyValue, Subkey::NONE),
             Self::Typed { id, subkey, .. } => (Kind::Application(id), subkey),
@@ -262,10 +263,10 @@ pub(crate) fn unlist_signed(meta: &mut Meta<'_>, key: Key, reason: Reason) {
     remove(meta, key, &PinRow::new(reason, None, meta.now()));
 }
 
-/// Stops the renewal of a signed record, which stays until it expires.
+/// Stops the republication of a signed record, which stays until it expires.
 pub(crate) fn remove_signed(store: &mut Store, key: Key, reason: Reason) -> Result<(), StoreError> {
     if let Some(slot) = reason.signed_slot(key) {
-        store.unpin(&slot, true)?;
+        store.stop_republishing(&slot, true)?;
         store.update_meta(|meta| {
             unlist_signed(meta, key, reason);
             Ok(())
@@ -399,20 +400,20 @@ pub(crate) fn mark_incomplete(
 
 /// Lists a signed record that the store has just pinned, unless it belongs to a name. So each pinned
 /// record can be found and removed, however it was written.
-pub(crate) fn on_signed_pinned(meta: &mut Meta<'_>, record: &Record) -> Result<(), StoreError> {
+pub(crate) fn on_signed_leased(meta: &mut Meta<'_>, record: &Record) -> Result<(), StoreError> {
     let key = record.key();
     let name = || String::from_utf8_lossy(record.name()).into_owned();
     let subkey = record.subkey();
-    let (reason, seq) = match record.kind() {
+    let (reason, version) = match record.kind() {
         Kind::Immutable => return Ok(()),
         // The node maintains its peer record by itself.
-        Kind::Mutable if record.salt().is_empty() || NAMES.has_any(meta, key)? => return Ok(()),
-        Kind::Mutable => (Reason::Record(name()), Some(record.seq())),
+        Kind::Signed if record.salt().is_empty() || NAMES.has_any(meta, key)? => return Ok(()),
+        Kind::Signed => (Reason::Record(name()), Some(record.version())),
         Kind::Provider => (
             Reason::Announcement(NodeId::from_bytes(subkey.to_bytes())),
             None,
         ),
-        Kind::KeyValue => (Reason::Pair(name()), Some(record.seq())),
+        Kind::KeyValue => (Reason::Pair(name()), Some(record.version())),
         Kind::Application(id) => (
             Reason::Typed {
                 name: name(),
@@ -423,14 +424,14 @@ pub(crate) fn on_signed_pinned(meta: &mut Meta<'_>, record: &Record) -> Result<(
         ),
     };
     let pin = PinRow {
-        seq,
+        version,
         ..PinRow::new(reason, None, meta.now())
     };
     if record.is_tombstone() {
         remove(meta, key, &pin);
     } else if PINS
         .get(meta, [pin.tag(), key])?
-        .is_none_or(|old| old.seq != seq)
+        .is_none_or(|old| old.version != version)
     {
         insert(meta, key, &pin);
     }
@@ -463,7 +464,7 @@ pub(crate) fn on_lost(meta: &mut Meta<'_>, slot: &Slot) -> Result<(), StoreError
     if slot.kind != Kind::Immutable {
         let was_pinned = remove_pins_of_signed(meta, slot)?;
         if was_pinned {
-            tracing::warn!(key = %slot.key, "a signed record was dropped, and is no longer renewed");
+            tracing::warn!(key = %slot.key, "a signed record was dropped, and is no longer republished");
         }
         return Ok(());
     }

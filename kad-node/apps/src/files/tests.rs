@@ -2,10 +2,10 @@
 
 mod defaults;
 mod encrypted;
-mod lifetimes;
 mod parity;
 mod pinned;
 mod survival;
+mod ttls;
 mod vectors;
 
 use std::io;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use kad_core::record::{Content, immutable_key};
 use kad_core::{ErrorChain, Key};
-use kad_dht::DEFAULT_LIFETIME;
+use kad_dht::DEFAULT_TTL;
 use proptest::prelude::*;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -30,8 +30,8 @@ use super::{
     PutFileError, PutFileOptions, Reference, ResumableFile, StoredFile, Totals, get, put, repair,
 };
 
-const REPAIR: Maintenance = Maintenance::Repair(DEFAULT_LIFETIME);
-const PIN: Maintenance = Maintenance::Pin(DEFAULT_LIFETIME);
+const REPAIR: Maintenance = Maintenance::Repair(DEFAULT_TTL);
+const PIN: Maintenance = Maintenance::Pin(DEFAULT_TTL);
 
 /// Bytes of a chunk. It is smaller than an index node with two keys, which should not matter.
 const CHUNK: u64 = 8;
@@ -279,7 +279,7 @@ async fn a_put_retries_a_chunk_and_then_fails_with_its_number() {
     let error = store(&map, &bytes).await.unwrap_err();
     assert_eq!(
         ErrorChain(&error).to_string(),
-        format!("chunk 7 (at byte 56, key {key}) could not be stored: no node took a copy")
+        format!("chunk 7 (at byte 56, key {key}) could not be stored: no node took a replica")
     );
     assert_eq!(
         map.put_failures.lock().unwrap()[&key],

@@ -103,7 +103,7 @@ impl Adoption<'_> {
         let mut scan = Some(Scan::all(PAGE_SIZE));
         while let Some(page) = scan {
             let (entries, next) = reader.entries(&page)?;
-            let is_signed = |kind| matches!(kind, Kind::Mutable | Kind::Provider | Kind::KeyValue);
+            let is_signed = |kind| matches!(kind, Kind::Signed | Kind::Provider | Kind::KeyValue);
             for (slot, _) in entries.iter().filter(|(slot, _)| is_signed(slot.kind)) {
                 self.convert(store, slot, old_id)?;
             }
@@ -129,8 +129,8 @@ impl Adoption<'_> {
         slot: &Slot,
         old_id: Option<NodeId>,
     ) -> Result<(), StoreError> {
-        let (raw, lifetime) = match store.reader().get(slot) {
-            Ok(Some(stored)) => (stored.raw, stored.own),
+        let (raw, ttl) = match store.reader().get(slot) {
+            Ok(Some(stored)) => (stored.raw, stored.lease_ttl),
             // The scrub handles damage.
             Ok(None) | Err(StoreError::Corrupt { .. }) => return Ok(()),
             Err(error) => return Err(error),
@@ -145,19 +145,18 @@ impl Adoption<'_> {
             return Ok(());
         }
         self.pins.remove_signed(store, slot)?;
-        let is_name = slot.kind == Kind::Mutable
+        let is_name = slot.kind == Kind::Signed
             && store
                 .reader()
                 .read_meta(|meta| self.pins.is_name(meta, slot.key))?;
         store.remove(slot)?;
         // Members need neither peer records nor signed records for names.
-        let is_obsolete = is_name || slot.kind == Kind::Mutable && raw.salt().is_empty();
-        let Some(lifetime) = lifetime.filter(|_| is_own && !is_obsolete && !raw.is_tombstone())
-        else {
+        let is_obsolete = is_name || slot.kind == Kind::Signed && raw.salt().is_empty();
+        let Some(ttl) = ttl.filter(|_| is_own && !is_obsolete && !raw.is_tombstone()) else {
             return Ok(());
         };
-        if let Some(record) = self.sign_again(&raw, lifetime) {
-            let verdict = store.put(Put::pinned(&record, self.environment.now()))?;
+        if let Some(record) = self.sign_again(&raw, ttl) {
+            let verdict = store.put(Put::leased(&record, self.environment.now()))?;
             if verdict.is_acknowledgement() {
                 return store.update_meta(|meta| self.pins.add_signed(meta, &record));
             }
@@ -168,12 +167,12 @@ impl Adoption<'_> {
         Ok(())
     }
 
-    fn sign_again(&self, old: &RawRecord, lifetime: Duration) -> Option<Record> {
-        let lifetime = lifetime.min(self.rules.max_lifetime);
+    fn sign_again(&self, old: &RawRecord, ttl: Duration) -> Option<Record> {
+        let ttl = ttl.min(self.rules.max_ttl);
         sign_again(
             old,
             self.file.keypair(),
-            lifetime,
+            ttl,
             self.rules,
             self.environment.now(),
         )

@@ -23,7 +23,7 @@ const MAX_BOOTSTRAP: usize = 16;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct MemberOptions {
-    /// Whether the member holds copies for others. Default true.
+    /// Whether the member holds replicas for others. Default true.
     pub stores: bool,
     /// The address at which the other members dial the member while it is absent. Default none: the
     /// member dials them.
@@ -109,9 +109,9 @@ pub enum MemberError {
     /// A revoked node could not spread its own revocation.
     #[error("a member cannot revoke itself")]
     OwnRevocation,
-    /// The member may hold the last good copy of this data.
+    /// The member may hold the last good replica of this data.
     #[error("without the member {member}, {loss}")]
-    LastCopy {
+    LastReplica {
         /// The member that was to be revoked.
         member: MemberName,
         /// What the other members that answer do not have.
@@ -173,7 +173,7 @@ impl Members<'_> {
     }
 
     /// Adds a member with a new key, and returns its join file. No other copy of that key exists.
-    /// The file has this node's copies and parity, and up to 16 addresses of members. No other
+    /// The file has this node's replicas and parity, and up to 16 addresses of members. No other
     /// member needs to be online.
     ///
     /// # Errors
@@ -212,7 +212,7 @@ impl Members<'_> {
             identity::generate()?,
             options.stores,
         );
-        file.copies = node.internals().config().chunk_replicas;
+        file.replication_factor = node.internals().config().chunk_replicas;
         file.parity = node.members_state().rows.pins().parity();
         file.revocations = membership.revocations();
         file.address = options.address;
@@ -230,14 +230,15 @@ impl Members<'_> {
     }
 
     /// Revokes a member for good. Each member that gets the revocation closes its connections with
-    /// that member, and no longer counts its copies. Its pins and names remain. Revoking an id
+    /// that member, and no longer counts its replicas. Its pins and names remain. Revoking an id
     /// again is not an error.
     ///
-    /// If the member holds copies for others, the other members first read their copies of all pinned
-    /// files. A stolen member needs [`revoke_now`](Self::revoke_now), which does not wait for that.
+    /// If the member holds replicas for others, the other members first read their replicas of all
+    /// pinned files. A stolen member needs [`revoke_now`](Self::revoke_now), which does not wait
+    /// for that.
     ///
     /// # Errors
-    /// [`MemberError::LastCopy`], and as for [`revoke_now`](Self::revoke_now).
+    /// [`MemberError::LastReplica`], and as for [`revoke_now`](Self::revoke_now).
     ///
     /// # Cancel safety
     /// The member may have been revoked; the revocation then spreads in the background.
@@ -252,17 +253,17 @@ impl Members<'_> {
         upkeep::load(node, membership).await?;
         let certificate = self.certificate_of(member)?;
         let id = certificate.id();
-        let may_hold_copies = certificate.stores() && id != node.id() && !self.is_revoked(id);
-        if may_hold_copies && let Some(loss) = node.internals().check_loss_of(id).await? {
+        let may_hold_replicas = certificate.stores() && id != node.id() && !self.is_revoked(id);
+        if may_hold_replicas && let Some(loss) = node.internals().check_loss_of(id).await? {
             let member = certificate.name().clone();
-            return Err(MemberError::LastCopy { member, loss });
+            return Err(MemberError::LastReplica { member, loss });
         }
         self.revoke_now(authority, &id.into()).await
     }
 
     /// Like [`revoke`](Self::revoke), but takes effect on this node before any peer is asked, even if the
-    /// member holds the last copy of a chunk. If the store of this node fails, the acknowledgement of
-    /// another member is enough.
+    /// member holds the last replica of a chunk. If the store of this node fails, the
+    /// acknowledgement of another member is enough.
     ///
     /// # Errors
     /// [`MemberError::WrongAuthority`], [`MemberError::OwnRevocation`], and the other

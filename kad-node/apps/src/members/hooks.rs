@@ -87,7 +87,7 @@ impl State {
             parameters: file.parameters,
             keypair: file.keypair().clone(),
             gate: membership.gate().clone(),
-            copies: file.copies,
+            replication_factor: file.replication_factor,
             stores: file.certificate().stores(),
             bootstrap: file.bootstrap.clone(),
             mainline_seed: file.mainline_seed,

@@ -15,8 +15,8 @@ use zeroize::Zeroizing;
 
 use super::membership::{Certificate, MemberName, Membership, Revocation};
 
-/// The copies of a chunk in a new network of members.
-pub const DEFAULT_COPIES: usize = 3;
+/// The replicas of a chunk in a new network of members.
+pub const DEFAULT_REPLICATION_FACTOR: usize = 3;
 
 const SEED_CONTEXT: &str = "nautilus-kad 2026-12 mainline seed";
 
@@ -30,8 +30,8 @@ pub struct JoinFile {
     pub network: MemberName,
     /// The parameters of the network.
     pub parameters: Parameters,
-    /// The copies of each chunk; at most k are made. Default 3.
-    pub copies: usize,
+    /// The replicas of each chunk; at most k are made. Default 3.
+    pub replication_factor: usize,
     /// The parity of new files, in the form of `files::Parity`: `none`, the default, or `20+5`.
     pub parity: String,
     /// Addresses of other members. Any member that answers there is accepted.
@@ -57,7 +57,7 @@ impl JoinFile {
 
     /// Certifies `keypair` as the member `name` of the network of `authority`, with the default
     /// parameters. The first call with a new authority creates a network. `stores` says whether the
-    /// member holds copies for others.
+    /// member holds replicas for others.
     #[must_use]
     pub fn new(
         authority: &Keypair,
@@ -69,7 +69,7 @@ impl JoinFile {
         Self {
             network,
             parameters: Parameters::default(),
-            copies: DEFAULT_COPIES,
+            replication_factor: DEFAULT_REPLICATION_FACTOR,
             parity: "none".to_owned(),
             bootstrap: Vec::new(),
             address: None,
@@ -177,10 +177,10 @@ struct Fields {
     address: Option<String>,
     #[serde(default)]
     has_other_members: bool,
-    copies: usize,
+    replication_factor: usize,
     parity: String,
     k: u16,
-    max_lifetime_seconds: u64,
+    max_ttl_seconds: u64,
     max_value: u32,
     private_key: String,
     authority: String,
@@ -197,10 +197,10 @@ impl From<JoinFile> for Fields {
             bootstrap: file.bootstrap.iter().map(Peer::to_string).collect(),
             address: file.address.as_ref().map(Peer::to_string),
             has_other_members: file.has_other_members,
-            copies: file.copies,
+            replication_factor: file.replication_factor,
             parity: file.parity.clone(),
             k: file.parameters.k,
-            max_lifetime_seconds: file.parameters.max_lifetime.as_secs(),
+            max_ttl_seconds: file.parameters.max_ttl.as_secs(),
             max_value: file.parameters.max_value,
             private_key: to_hex(file.keypair.secret()),
             authority: file.authority.to_string(),
@@ -237,10 +237,10 @@ impl TryFrom<Fields> for JoinFile {
             network: parse("network", &fields.network)?,
             parameters: Parameters {
                 k: fields.k,
-                max_lifetime: Duration::from_secs(fields.max_lifetime_seconds),
+                max_ttl: Duration::from_secs(fields.max_ttl_seconds),
                 max_value: fields.max_value,
             },
-            copies: fields.copies,
+            replication_factor: fields.replication_factor,
             parity: fields.parity,
             bootstrap: fields
                 .bootstrap

@@ -24,7 +24,7 @@ pub(crate) trait PinList: Send + Sync {
     /// Whether a member owns any pin. Reads all pins if it does not.
     fn has_pins_of(&self, meta: &Meta<'_>, member: &MemberName) -> Result<bool, StoreError>;
 
-    /// Whether the mutable record with this key publishes a name.
+    /// Whether the signed record with this key publishes a name.
     fn is_name(&self, meta: &Meta<'_>, key: Key) -> Result<bool, StoreError>;
 
     /// Lists a signed record that a new member has signed again and pinned.

@@ -84,11 +84,11 @@ impl SharedSet<'_> {
     pub(crate) async fn send(
         self,
         entry: Record,
-        min_copies: Option<usize>,
+        min_replicas: Option<usize>,
     ) -> Result<usize, NodeError> {
         let options = PutOptions::default()
-            .wanted(ReplicaClass::Chunk)
-            .min_copies(min_copies)
+            .replication_factor(ReplicaClass::Chunk)
+            .min_replicas(min_replicas)
             .wait_for_all(true);
         Ok(self.node.store(entry, options).await?.holders.len())
     }

@@ -15,14 +15,14 @@ use super::reference::NameOrId;
 /// A member that is not found, or does not answer, within this time is offline.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Members that are asked at once.
+/// Members that are asked concurrently.
 const MAX_REQUESTS: usize = 32;
 
 /// A member, as this node sees it now.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct MemberStatus {
-    /// Its name, its key, and whether it holds copies.
+    /// Its name, its key, and whether it holds replicas.
     pub certificate: Certificate,
     /// Whether it is revoked.
     pub is_revoked: bool,
@@ -34,7 +34,7 @@ pub struct MemberStatus {
     pub rtt: Option<Duration>,
     /// Its software version; `None` if it has not been connected since this node started.
     pub version: Option<String>,
-    /// The bytes that it would still store; `None` if it is offline or holds no copies.
+    /// The bytes that it would still store; `None` if it is offline or holds no replicas.
     pub free_bytes: Option<u64>,
 }
 

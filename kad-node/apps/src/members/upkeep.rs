@@ -21,7 +21,7 @@ use crate::members::shared_set::entry::{Collection, revocation_entry};
 /// The pause between two rounds of dials, and after a failure of the store.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// Addresses that are dialled at once.
+/// Addresses that are dialled concurrently.
 const MAX_DIALS: usize = 16;
 
 /// Runs until it is dropped, and does nothing more once the node is revoked.

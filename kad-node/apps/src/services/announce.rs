@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 use super::address::ServiceName;
 use crate::AppNode;
 
-/// How long an announcement outlasts its node. It is renewed after half of this time.
-const LIFETIME: Duration = Duration::from_secs(600);
+/// How long an announcement outlasts its node. It is republished after half of this time.
+const TTL: Duration = Duration::from_secs(600);
 
 /// The pause after a failed announcement.
 const RETRY_DELAY: Duration = Duration::from_secs(15);
@@ -23,11 +23,11 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Never returns.
 pub(super) async fn repeatedly(node: AppNode, name: ServiceName) {
-    let lifetime = LIFETIME.min(node.rules().max_lifetime);
-    let options = PutOptions::default().ttl(lifetime);
+    let ttl = TTL.min(node.rules().max_ttl);
+    let options = PutOptions::default().ttl(ttl);
     loop {
         let pause = match node.provide(node.keypair(), name.key(), &[], options).await {
-            Ok(_) => lifetime / 2,
+            Ok(_) => ttl / 2,
             Err(error) => {
                 tracing::debug!(service = %name, error = %ErrorChain(&error), "a service could not be announced");
                 RETRY_DELAY

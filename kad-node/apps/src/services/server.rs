@@ -54,8 +54,8 @@ struct Server {
     node: AppNode,
     service: watch::Sender<Service>,
     open: AtomicUsize,
-    /// The shares of hosts whose peers are not named, as new ids cost nothing.
-    shares: Mutex<Arc<FairSemaphore>>,
+    /// The quotas of hosts whose peers are not named, as new ids cost nothing.
+    quotas: Mutex<Arc<FairSemaphore>>,
     refusing: Semaphore,
     /// Tunnels that were refused at the limit, and that the target did not accept.
     refused: AtomicU64,
@@ -65,10 +65,10 @@ struct Server {
 /// Counts a tunnel against the limit of its service.
 struct Slot<'a> {
     open: &'a AtomicUsize,
-    _share: Permit,
+    _quota: Permit,
 }
 
-/// Closes a connection at once, so that it accepts no further streams while its last data is
+/// Closes a connection immediately, so that it accepts no further streams while its last data is
 /// delivered.
 struct AbortOnDrop(Arc<Connection>);
 
@@ -79,7 +79,7 @@ impl RunningService {
         let announcing = announce::repeatedly(node.for_background(), service.name.clone());
         let server = Arc::new(Server {
             node: node.for_background(),
-            shares: Mutex::new(FairSemaphore::new(service.max_connections.into())),
+            quotas: Mutex::new(FairSemaphore::new(service.max_connections.into())),
             service: watch::Sender::new(service),
             open: AtomicUsize::default(),
             refusing: Semaphore::new(MAX_REFUSING),
@@ -119,7 +119,7 @@ impl RunningService {
     pub(super) fn replace(&self, service: Service) {
         if service != self.service() {
             log_definition(&self.server.node, &service);
-            *self.server.shares.lock() = FairSemaphore::new(service.max_connections.into());
+            *self.server.quotas.lock() = FairSemaphore::new(service.max_connections.into());
             self.server.service.send_replace(service);
         }
     }
@@ -190,7 +190,7 @@ impl Server {
         }
     }
 
-    /// Applies the current definition to a connection. Returns whose share it uses; `None` if its
+    /// Applies the current definition to a connection. Returns whose quota it uses; `None` if its
     /// peer is not admitted.
     fn admit(&self, connection: &Connection) -> Option<Source> {
         let service = self.service.borrow();
@@ -281,12 +281,12 @@ impl Server {
     }
 
     fn take_slot(&self, limit: u16, source: Source) -> Option<Slot<'_>> {
-        let share = self.shares.lock().take(source)?;
+        let quota = self.quotas.lock().take(source)?;
         let increment = |open: usize| (open < limit.into()).then_some(open + 1);
         self.open.fetch_update(Relaxed, Relaxed, increment).ok()?;
         Some(Slot {
             open: &self.open,
-            _share: share,
+            _quota: quota,
         })
     }
 }

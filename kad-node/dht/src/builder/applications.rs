@@ -29,8 +29,8 @@ pub struct ClosedNetwork {
     pub keypair: Keypair,
     /// Decides which nodes are admitted.
     pub gate: Gate,
-    /// The default of [`Builder::copies`].
-    pub copies: usize,
+    /// The default of [`Builder::replication_factor`].
+    pub replication_factor: usize,
     /// Whether the network lets this node store for other nodes.
     pub stores: bool,
     /// Bootstrap nodes besides those of the builder.
@@ -66,9 +66,9 @@ impl Builder {
         };
         self.keypair = Some(network.keypair.clone());
         self.parameters = network.parameters;
-        self.network_kind = Some(NetworkKind::Own);
-        self.copies
-            .get_or_insert_with(|| network.copies.min(network.parameters.k.into()));
+        self.network_kind = Some(NetworkKind::Cluster);
+        self.replication_factor
+            .get_or_insert_with(|| network.replication_factor.min(network.parameters.k.into()));
         self.stores &= network.stores;
         self.peers.extend(network.bootstrap.iter().cloned());
         self.scope.get_or_insert(Scope::Any);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use kad_core::limits::{WRITER_BURST, WriteLimits};
-use kad_core::routing::table::GroupLimits;
+use kad_core::routing::table::SubnetLimits;
 use kad_core::{Config, Contact, Kademlia, Keypair, Rules};
 use kad_net::Transport;
 use kad_net::admission::{Gate, Gated, RULE_DEADLINE};
@@ -34,7 +34,7 @@ use crate::engine::rpc::Rpc;
 use crate::engine::watchers::{ChangeFeed, Watchers};
 use crate::environment::Clock;
 use crate::node::{
-    Applications, Inner, PeerConnector, PinningWrites, RecordLocks, RunState, Subscriptions,
+    Applications, Inner, LeasingWrites, PeerConnector, RecordLocks, RunState, Subscriptions,
 };
 use crate::transport::DynTransport;
 use crate::{Mode, Node, SpawnError};
@@ -163,7 +163,7 @@ impl Builder {
             reader: reader.clone(),
             storage: storage.clone(),
             environment: environment.clone(),
-            max_lifetime: rules.max_lifetime,
+            max_ttl: rules.max_ttl,
             stores: config.stores,
             allows_reads: config.network_kind.is_trusted(),
         };
@@ -276,7 +276,7 @@ impl Builder {
             policy,
             signers,
             record_locks: RecordLocks::default(),
-            pinning_writes: PinningWrites::default(),
+            leasing_writes: LeasingWrites::default(),
             write_limits: Mutex::new(WriteLimits::new(
                 WRITER_BURST,
                 config.tuning.rewrite_interval,
@@ -328,11 +328,11 @@ impl Builder {
         config.optional_classes = self.types.classes();
         config.client_mode = mode == Mode::Client;
         config.stores = self.stores;
-        config.chunk_replicas = self.copies.unwrap_or(config.chunk_replicas);
+        config.chunk_replicas = self.replication_factor.unwrap_or(config.chunk_replicas);
         config.network_kind = self.network_kind.unwrap_or_default();
         if config.network_kind.is_trusted() {
-            // One's own machines often share a subnet.
-            config.table.groups = GroupLimits::NONE;
+            // The machines of a cluster often share a subnet.
+            config.table.subnets = SubnetLimits::NONE;
         }
         if self.gate.has_rule() {
             // The first request to a peer waits for the rules of both ends.
@@ -345,7 +345,7 @@ impl Builder {
         }
         if !(1..=config.k).contains(&config.chunk_replicas) {
             return Err(SpawnError::Parameters(
-                "the copies of a chunk must be 1 to k",
+                "the replicas of a chunk must be 1 to k",
             ));
         }
         if let Some(tune) = &self.tune.0 {
@@ -362,7 +362,7 @@ impl Builder {
             tune(&mut config);
             if reserved(&config) != before {
                 return Err(SpawnError::Parameters(
-                    "`tune` changes a setting that has its own setter; use `parameters`, `copies`, \
+                    "`tune` changes a setting that has its own setter; use `parameters`, `replication_factor`, \
                      `stores`, `mode` or `network_kind`",
                 ));
             }

@@ -149,7 +149,7 @@ impl Builder {
         let limits = Limits {
             max_bytes: self.max_storage.unwrap_or(defaults.max_bytes),
             max_subkeys: self.max_subkeys,
-            has_shares: self.network_kind.unwrap_or_default() == NetworkKind::Open,
+            has_quotas: self.network_kind.unwrap_or_default() == NetworkKind::Open,
         };
         let backend = match (self.store.0, file) {
             (Some(backend), _) => Some(Deadlines::new(backend)),

@@ -15,7 +15,8 @@ const OPEN_MAX_STORAGE: u64 = 5_000_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Kind {
-    Own,
+    #[serde(rename = "own")]
+    Cluster,
     Private,
     Open,
 }
@@ -64,7 +65,7 @@ impl Recorded {
 
     pub(super) fn network_kind(self) -> Option<NetworkKind> {
         self.network_kind.map(|kind| match kind {
-            Kind::Own => NetworkKind::Own,
+            Kind::Cluster => NetworkKind::Cluster,
             Kind::Private => NetworkKind::Private,
             Kind::Open => NetworkKind::Open,
         })
@@ -73,7 +74,7 @@ impl Recorded {
     pub(super) fn record_network_kind(&mut self, saved: &SavedState, kind: NetworkKind) {
         if self.network_kind() != Some(kind) {
             self.network_kind = Some(match kind {
-                NetworkKind::Own => Kind::Own,
+                NetworkKind::Cluster => Kind::Cluster,
                 NetworkKind::Private => Kind::Private,
                 NetworkKind::Open => Kind::Open,
             });
@@ -85,7 +86,7 @@ impl Recorded {
     pub(super) fn max_storage(self, kind: NetworkKind) -> Option<u64> {
         let half = self.free_bytes? / 2;
         Some(match kind {
-            NetworkKind::Own | NetworkKind::Private => half,
+            NetworkKind::Cluster | NetworkKind::Private => half,
             NetworkKind::Open => half.min(OPEN_MAX_STORAGE),
         })
     }
@@ -105,7 +106,8 @@ mod tests {
                 network_kind: None,
                 free_bytes: Some(free),
             };
-            [NetworkKind::Own, NetworkKind::Open].map(|kind| recorded.max_storage(kind).unwrap())
+            [NetworkKind::Cluster, NetworkKind::Open]
+                .map(|kind| recorded.max_storage(kind).unwrap())
         };
         assert_eq!(limits(100_000_000_000), [50_000_000_000, 5_000_000_000]);
         assert_eq!(limits(4_000_000_000), [2_000_000_000; 2]);
@@ -123,7 +125,7 @@ mod tests {
             .record_network_kind(&saved, NetworkKind::Open);
         let recorded = Recorded::open(&saved).unwrap();
         assert_eq!(recorded.network_kind(), Some(NetworkKind::Open));
-        assert_eq!(recorded.max_storage(NetworkKind::Own), Some(500));
+        assert_eq!(recorded.max_storage(NetworkKind::Cluster), Some(500));
         fs::write(&file, "{").unwrap();
         assert!(
             Recorded::open(&saved)

@@ -199,7 +199,7 @@ impl Builder {
         }
         if let Some(key) = &self.standalone_key {
             self.local_authority = Some(key.clone());
-            self.network_kind = Some(NetworkKind::Own);
+            self.network_kind = Some(NetworkKind::Cluster);
             self.listen = vec![(Ipv4Addr::LOCALHOST, 0).into()];
             return None;
         }

@@ -212,7 +212,7 @@ impl Joiner {
     /// Waits for the first contact of a node without bootstrap nodes; false if the node has
     /// stopped.
     async fn wait_to_be_contacted(&self) -> bool {
-        // A peer that mDNS finds is used to join at once.
+        // A peer that mDNS finds is used to join immediately.
         if self.uses_mdns
             && let Ok(is_running) =
                 timeout(MDNS_TIMEOUT, self.wait_for_table(TableState::Joined)).await
@@ -323,7 +323,7 @@ impl Joiner {
         }
     }
 
-    /// Dials `parallel` bootstrap nodes at once, and another one after each failure and each
+    /// Dials `parallel` bootstrap nodes concurrently, and another one after each failure and each
     /// [`MAX_GRACE_PERIOD`] without an answer. After the first answer, or with `has_contacts`, the
     /// others have a grace period. Returns the contacts, and the number of peers tried.
     async fn dial(

@@ -1,12 +1,12 @@
-//! The peer record of this node: a signed mutable record under its own id, with its current
+//! The peer record of this node: a signed signed record under its own id, with its current
 //! addresses.
 //!
 //! Clients can be found only by their peer record, as no routing table has them; servers are found
 //! a little sooner with it. The record is written after joining, after changes with a minimum
-//! interval, and before it expires. Its lifetime is short, as a wrong address costs readers a
+//! interval, and before it expires. Its TTL is short, as a wrong address costs readers a
 //! timeout.
 //!
-//! - It is not pinned: a later run of the node would publish it again, with old addresses.
+//! - It is not leased: a later run of the node would publish it again, with old addresses.
 //! - A server publishes it only if other nodes have verified an address. Otherwise, as in private
 //!   networks, the routing tables of others already have all of its content. An earlier record
 //!   expires.
@@ -17,8 +17,8 @@ mod schedule;
 
 use std::time::Duration;
 
-use kad_core::record::next_seq;
-use kad_core::{Command, ErrorChain, Keypair, MutableVersion, Record, Rules, Verdict, outcome};
+use kad_core::record::next_version_number;
+use kad_core::{Command, ErrorChain, Keypair, Record, Rules, SignedVersion, Verdict, outcome};
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::NodeAddress;
@@ -34,9 +34,9 @@ use crate::environment::Environment;
 use crate::error::NodeError;
 use crate::tasks::Tasks;
 
-/// The lifetime of the record. It is renewed after half of it, so a node whose clock is ten minutes
+/// The TTL of the record. It is republished after half of it, so a node whose clock is ten minutes
 /// off can still be found, and the addresses of a dead node disappear after this time.
-const LIFETIME: Duration = Duration::from_secs(2 * 3600);
+const TTL: Duration = Duration::from_secs(2 * 3600);
 
 /// The minimum average interval between two writes. During a change of network the addresses change
 /// several times within seconds, and each write costs a STORE at every closest node.
@@ -113,11 +113,11 @@ impl PeerRecordPublisher {
         published: watch::Sender<bool>,
     ) {
         let mut last_record = None;
-        let mut last_seq = 0;
+        let mut last_version = 0;
         let mut schedule = Schedule::new(self.min_interval);
         loop {
             let wanted = to_publish(&self.reachability.borrow_and_update());
-            // Without addresses to publish, the last record is neither changed nor renewed: its
+            // Without addresses to publish, the last record is neither changed nor republished: its
             // addresses may be useful until it expires, while an empty record means that the node
             // has stopped.
             schedule.set_changed(wanted.is_some() && wanted != last_record, Instant::now());
@@ -132,7 +132,7 @@ impl PeerRecordPublisher {
                 withdrawal = withdrawals.recv() => {
                     if let Some(done) = withdrawal {
                         if last_record.is_some() {
-                            let _ = self.publish(&PeerRecord::default(), last_seq).await;
+                            let _ = self.publish(&PeerRecord::default(), last_version).await;
                         }
                         // The shutdown may have timed out.
                         let _ = done.send(());
@@ -149,10 +149,10 @@ impl PeerRecordPublisher {
                     Ok(()) => {}
                     Err(_) => return,
                 },
-                Some(record) = next_write => match self.publish(&record, last_seq).await {
-                    Ok(seq) => {
+                Some(record) = next_write => match self.publish(&record, last_version).await {
+                    Ok(version) => {
                         last_record = Some(record);
-                        last_seq = seq;
+                        last_version = version;
                         schedule.written(Instant::now());
                         published.send_replace(true);
                     }
@@ -170,47 +170,47 @@ impl PeerRecordPublisher {
     async fn publish(
         &self,
         peer_record: &PeerRecord<NodeAddress>,
-        last_seq: u64,
+        last_version: u64,
     ) -> Result<u64, PublishError> {
-        let mut seq = next_seq(last_seq, self.environment.wall_clock());
-        match self.store(peer_record, seq).await {
+        let mut version = next_version_number(last_version, self.environment.wall_clock());
+        match self.store(peer_record, version).await {
             // The clock was set back, or another node has this key. Reports may be false, so read
             // the record.
             Err(PublishError::Stale) => {
-                let newest = self.newest_seq().await.unwrap_or_default();
-                seq = next_seq(newest.max(seq), self.environment.wall_clock());
-                self.store(peer_record, seq).await?;
+                let newest = self.newest_version().await.unwrap_or_default();
+                version = next_version_number(newest.max(version), self.environment.wall_clock());
+                self.store(peer_record, version).await?;
             }
             stored => stored?,
         }
         tracing::debug!(
-            seq,
+            version,
             candidates = peer_record.candidates.len(),
             relays = peer_record.relays.len(),
             "published the peer record of this node"
         );
-        Ok(seq)
+        Ok(version)
     }
 
     async fn store(
         &self,
         peer_record: &PeerRecord<NodeAddress>,
-        seq: u64,
+        version: u64,
     ) -> Result<(), PublishError> {
         let value = peer_record.encode()?;
         let issued = self.environment.now();
-        let version = MutableVersion {
+        let draft = SignedVersion {
             salt: b"",
-            seq,
+            version,
             issued,
-            expiry: issued + LIFETIME.min(self.rules.max_lifetime),
+            expiry: issued + TTL.min(self.rules.max_ttl),
             value: Some(&value),
         };
         let command = Command::Store {
-            record: Record::mutable(&self.keypair, &version, &self.rules, issued)
+            record: Record::signed(&self.keypair, &draft, &self.rules, issued)
                 .map_err(NodeError::from)?,
             expected: None,
-            pin: false,
+            republish: false,
             quorum: self.quorum,
         };
         let outcome::Stored {
@@ -230,11 +230,11 @@ impl PeerRecordPublisher {
     }
 
     /// The sequence number of the newest version in the network, if one is found.
-    async fn newest_seq(&self) -> Option<u64> {
+    async fn newest_version(&self) -> Option<u64> {
         let id = self.keypair.node_id();
         let outcome::Located { peer_record, .. } =
             self.engine.ask(Command::Locate { id }).await.ok()?;
-        Some(peer_record?.seq())
+        Some(peer_record?.version())
     }
 }
 

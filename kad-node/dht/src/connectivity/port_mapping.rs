@@ -21,7 +21,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use kad_core::routing::AddressGroups;
+use kad_core::routing::Subnets;
 use kad_net::quic::NetworkReport;
 use kad_net::wire::Scope;
 use tokio::sync::{oneshot, watch};
@@ -214,5 +214,5 @@ impl<R: Router> Mapper<R> {
 /// Whether an address can be a public one.
 fn is_public(ip: IpAddr) -> bool {
     let shared = matches!(ip.to_canonical(), IpAddr::V4(ip) if is_behind_nat(ip));
-    AddressGroups::of_ip(ip).is_some() && !shared && !ip.is_multicast()
+    Subnets::of_ip(ip).is_some() && !shared && !ip.is_multicast()
 }

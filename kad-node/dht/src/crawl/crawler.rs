@@ -268,7 +268,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
             }
             // The request was not sent. Retry it after another one, or drop it if there is none.
             _ if !dump.is_last => self.postponed.push_back(dump),
-            // It has not answered before, and its address group has reached its dial limit.
+            // It has not answered before, and its subnet has reached its dial limit.
             _ if dump.unanswered > 0 => self.give_up(dump.contact),
             _ => {}
         }

@@ -4,15 +4,15 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use kad_core::routing::AddressGroups;
+use kad_core::routing::Subnets;
 use kad_net::WireAddress as _;
 use kad_net::quic::NodeAddress;
 
 use super::bucket_counts::BucketCount;
 use super::crawler::{Crawler, KnownNode, State};
 
-/// The number of address groups that are listed, largest first.
-pub const MAX_GROUPS: usize = 20;
+/// The number of subnets that are listed, largest first.
+pub const MAX_SUBNETS: usize = 20;
 
 /// The result of a crawl.
 #[derive(Debug, Clone, PartialEq)]
@@ -28,7 +28,7 @@ pub struct CrawlReport {
     pub refused: usize,
     /// Known nodes that did not answer at any known address.
     pub dead: usize,
-    /// Known nodes that were not asked: the dial limits of their address group were reached, only a
+    /// Known nodes that were not asked: the dial limits of their subnet were reached, only a
     /// node that names too many dead ones named them, or the crawl was stopped.
     pub unknown: usize,
     /// How often answers had nodes beyond `CrawlOptions::max_nodes`. If it is above 0, the crawl
@@ -44,8 +44,8 @@ pub struct CrawlReport {
     pub elapsed: Duration,
     /// Round-trip times to the nodes that answered.
     pub latency: Latency,
-    /// Address groups of the reachable nodes.
-    pub groups: AddressGroupStats,
+    /// Subnets of the reachable nodes.
+    pub subnets: SubnetStats,
     /// Buckets of all routing tables, the most distant first, without empty ones.
     pub buckets: Vec<BucketStats>,
 }
@@ -127,58 +127,58 @@ impl Latency {
     }
 }
 
-/// Address groups of the nodes, by the first socket address of each.
+/// Subnets of the nodes, by the first socket address of each.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub struct AddressGroupStats {
-    /// Nodes with loopback, private or link-local addresses, which belong to no group.
+pub struct SubnetStats {
+    /// Nodes with loopback, private or link-local addresses, which belong to no subnet.
     pub private: usize,
     /// IPv4 /16 and IPv6 /32, typical for one organisation.
-    pub wide: GroupSizes,
+    pub wide: SubnetSizes,
     /// IPv4 /24 and IPv6 /48, typical for one location.
-    pub narrow: GroupSizes,
+    pub narrow: SubnetSizes,
 }
 
-/// The distribution of nodes over address groups with one prefix length.
+/// The distribution of nodes over subnets with one prefix length.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub struct GroupSizes {
-    /// Number of groups.
+pub struct SubnetSizes {
+    /// Number of subnets.
     pub distinct: usize,
-    /// The [`MAX_GROUPS`] largest groups with their numbers of nodes, largest first.
+    /// The [`MAX_SUBNETS`] largest subnets with their numbers of nodes, largest first.
     pub largest: Vec<(String, usize)>,
 }
 
-impl AddressGroupStats {
+impl SubnetStats {
     fn new(ips: impl Iterator<Item = IpAddr>) -> Self {
         let mut wide = HashMap::new();
         let mut narrow = HashMap::new();
         let mut private = 0;
         for ip in ips {
-            let Some(groups) = AddressGroups::of_ip(ip) else {
+            let Some(subnets) = Subnets::of_ip(ip) else {
                 private += 1;
                 continue;
             };
-            wide.entry(groups.wide).or_insert((ip, 0)).1 += 1;
-            narrow.entry(groups.narrow).or_insert((ip, 0)).1 += 1;
+            wide.entry(subnets.wide).or_insert((ip, 0)).1 += 1;
+            narrow.entry(subnets.narrow).or_insert((ip, 0)).1 += 1;
         }
         Self {
             private,
-            wide: GroupSizes::new(wide.into_values(), 16, 32),
-            narrow: GroupSizes::new(narrow.into_values(), 24, 48),
+            wide: SubnetSizes::new(wide.into_values(), 16, 32),
+            narrow: SubnetSizes::new(narrow.into_values(), 24, 48),
         }
     }
 }
 
-impl GroupSizes {
-    fn new(groups: impl ExactSizeIterator<Item = (IpAddr, usize)>, v4: u32, v6: u32) -> Self {
-        let distinct = groups.len();
-        let named = groups.map(|(ip, nodes)| (prefix(ip, v4, v6), nodes));
+impl SubnetSizes {
+    fn new(subnets: impl ExactSizeIterator<Item = (IpAddr, usize)>, v4: u32, v6: u32) -> Self {
+        let distinct = subnets.len();
+        let named = subnets.map(|(ip, nodes)| (prefix(ip, v4, v6), nodes));
         let mut largest: Vec<(String, usize)> = named.collect();
         largest.sort_unstable_by(|(a, a_nodes), (b, b_nodes)| {
             b_nodes.cmp(a_nodes).then_with(|| a.cmp(b))
         });
-        largest.truncate(MAX_GROUPS);
+        largest.truncate(MAX_SUBNETS);
         Self { distinct, largest }
     }
 }
@@ -231,7 +231,7 @@ impl Crawler<NodeAddress> {
             unanswered: self.unanswered,
             elapsed,
             latency: Latency::new(self.nodes.values().filter_map(KnownNode::min_rtt)),
-            groups: AddressGroupStats::new(ips),
+            subnets: SubnetStats::new(ips),
             buckets: self.bucket_counts.buckets().map(bucket_stats).collect(),
         }
     }
@@ -273,24 +273,24 @@ mod tests {
             "::ffff:203.0.113.1",
             "2001:db8:1::7",
         ];
-        let groups = AddressGroupStats::new(ips.into_iter().map(at));
-        assert_eq!(groups.private, 2);
+        let subnets = SubnetStats::new(ips.into_iter().map(at));
+        assert_eq!(subnets.private, 2);
         let named = |name: &str, nodes| (name.to_owned(), nodes);
         assert_eq!(
-            groups.wide.largest,
+            subnets.wide.largest,
             [named("203.0.0.0/16", 4), named("2001:db8::/32", 1)]
         );
-        assert_eq!(groups.narrow.distinct, 3);
-        assert_eq!(groups.narrow.largest[0], named("203.0.113.0/24", 3));
-        assert_eq!(groups.narrow.largest[1], named("2001:db8:1::/48", 1));
+        assert_eq!(subnets.narrow.distinct, 3);
+        assert_eq!(subnets.narrow.largest[0], named("203.0.113.0/24", 3));
+        assert_eq!(subnets.narrow.largest[1], named("2001:db8:1::/48", 1));
     }
 
     #[test]
-    fn only_the_largest_groups_are_listed() {
+    fn only_the_largest_subnets_are_listed() {
         let ip = |n: u32| IpAddr::from([44, (n % 100) as u8, (n / 100) as u8, 1]);
-        let groups = AddressGroupStats::new((0..250).map(ip));
-        assert_eq!((groups.wide.distinct, groups.narrow.distinct), (100, 250));
-        assert_eq!(groups.wide.largest.len(), MAX_GROUPS);
-        assert_eq!(groups.wide.largest[0], ("44.0.0.0/16".to_owned(), 3));
+        let subnets = SubnetStats::new((0..250).map(ip));
+        assert_eq!((subnets.wide.distinct, subnets.narrow.distinct), (100, 250));
+        assert_eq!(subnets.wide.largest.len(), MAX_SUBNETS);
+        assert_eq!(subnets.wide.largest[0], ("44.0.0.0/16".to_owned(), 3));
     }
 }

@@ -291,7 +291,7 @@ fn a_node_that_has_moved_is_found_at_one_of_its_first_three_addresses() {
 
 #[test]
 fn dial_limits_delay_a_crawl_but_do_not_change_its_result() {
-    // There are three address groups, with two parallel requests each.
+    // There are three subnets, with two parallel requests each.
     let mut world = World::new(3, 150, 8, 0);
     let mut crawler = world.crawler(usize::MAX);
     let host = |dump: &TableDump<u32>| dump.contact.address % 3;
@@ -330,7 +330,7 @@ fn dial_limits_delay_a_crawl_but_do_not_change_its_result() {
 #[test]
 fn nodes_beyond_the_dial_limits_stay_unknown() {
     let mut crawler = new_crawler((1..=20).map(|n| contact(n, n as u32)));
-    // All are in one address group, which is not dialled any more after six dead nodes.
+    // All are in one subnet, which is not dialled any more after six dead nodes.
     let mut dead = 0;
     let mut steps = 0;
     while let Some(dump) = crawler.next() {

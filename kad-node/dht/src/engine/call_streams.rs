@@ -31,7 +31,7 @@ pub(crate) async fn exchange(connection: &Connection, frame: &[u8]) -> io::Resul
     read_frame(&mut stream).await
 }
 
-/// Listens at once, and returns the task that serves the calls until the transport is closed.
+/// Listens immediately, and returns the task that serves the calls until the transport is closed.
 pub(crate) fn serve(
     transport: &QuicTransport,
     handlers: Arc<Handlers>,
@@ -92,7 +92,7 @@ async fn answer(
     Ok(())
 }
 
-/// The address group of the peer, or of its relay.
+/// The subnet of the peer, or of its relay.
 fn source_of(connection: &Connection) -> Source {
     let peer = connection.peer();
     let remote = connection.path().borrow().remote;

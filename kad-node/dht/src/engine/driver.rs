@@ -74,8 +74,8 @@ pub(crate) enum DriverCommand {
     Input(Input<NodeAddress>),
     /// Read from the state machine.
     Inspect(Inspector),
-    /// Pin a record, to be republished at `due`; the answer is the verdict of the store.
-    Pin {
+    /// Lease a record, to be republished at `due`; the answer is the verdict of the store.
+    Lease {
         record: Record,
         due: UnixTime,
         answer: oneshot::Sender<Verdict>,
@@ -114,7 +114,7 @@ pub(crate) struct DriverParts {
     pub(crate) events: broadcast::Sender<Event<NodeAddress>>,
     pub(crate) table_state: watch::Sender<TableState>,
     pub(crate) recent_contacts: RecentContacts,
-    /// The keys that sign renewals of pinned records.
+    /// The keys that sign republications of leased records.
     pub(crate) signers: Arc<[Keypair]>,
 }
 
@@ -264,11 +264,11 @@ impl Driver {
             }
             DriverCommand::Input(input) => self.feed(input),
             DriverCommand::Inspect(inspect) => inspect(&self.parts.machine),
-            DriverCommand::Pin {
+            DriverCommand::Lease {
                 record,
                 due,
                 answer,
-            } => self.pin(record, due, answer),
+            } => self.lease(record, due, answer),
             DriverCommand::Shutdown => {
                 // Tasks that end from now on have not failed.
                 self.parts.commands.close();

@@ -257,8 +257,8 @@ impl WeakDriverHandle {
             .is_none_or(|sender| sender.is_closed())
     }
 
-    /// Runs a command, and returns its outcome. Dropping the future does not cancel the query at
-    /// once: callers stop with the node.
+    /// Runs a command, and returns its outcome. Dropping the future does not cancel the query
+    /// immediately: callers stop with the node.
     pub(crate) async fn ask<T: Outcome<NodeAddress>>(
         &self,
         command: Command<NodeAddress>,

@@ -24,8 +24,8 @@ pub(crate) const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// The time that a handler has for a query: half of the time for which a lookup waits.
 const QUERY_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Requests of one protocol that are handled and answered at once, shared fairly between address
-/// groups. They take 64 MiB at most. Full: the request is answered as busy.
+/// Requests of one protocol that are handled and answered concurrently, shared fairly between
+/// subnets. They take 64 MiB at most. Full: the request is answered as busy.
 pub(super) const MAX_RUNNING: usize = 128;
 
 /// A request of a peer, as its [handler](crate::Builder::handler) gets it.

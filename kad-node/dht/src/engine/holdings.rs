@@ -126,8 +126,8 @@ pub(crate) struct HoldingsServer {
     pub(crate) reader: Reader,
     pub(crate) storage: Arc<Storage>,
     pub(crate) environment: Environment,
-    /// The longest lifetime in the network.
-    pub(crate) max_lifetime: Duration,
+    /// The maximum TTL in the network.
+    pub(crate) max_ttl: Duration,
     /// Whether this node stores records for others.
     pub(crate) stores: bool,
     /// Whether peers may ask for reads. A stranger could keep the disk busy with small requests.
@@ -144,7 +144,7 @@ impl HoldingsServer {
         let server = self.clone();
         let checked = self.environment.blocking(move || {
             let now = server.environment.now();
-            server.reader.set_time(now, server.max_lifetime);
+            server.reader.set_time(now, server.max_ttl);
             keys.into_iter()
                 .map(|key| server.check(key, check))
                 .collect::<Result<Vec<_>, _>>()

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::limits::{Source, is_within_share};
+use kad_core::limits::{Source, is_within_quota};
 use kad_core::protocol::{MAX_RECORDS, Rejection, Response};
-use kad_core::record::{MAX_MUTABLE_VALUE, ReplicaClass, Slot};
+use kad_core::record::{MAX_SIGNED_VALUE, ReplicaClass, Slot};
 use kad_core::{Kademlia, NodeId};
 use kad_net::admission::Gate;
 use kad_net::quic::NodeAddress;
@@ -27,7 +27,7 @@ use crate::tasks::Tasks;
 /// Requests that wait for their admission. The transport holds back further requests.
 const MAX_QUEUED: usize = 64;
 
-/// Answers that are read from the store at once. Further answers wait.
+/// Answers that are read from the store concurrently. Further answers wait.
 const MAX_READS: usize = 4;
 
 /// An answer takes no further record once it has this many bytes.
@@ -132,7 +132,7 @@ impl ChangeFeed {
     pub(crate) fn is_writable(&self) -> bool {
         self.storage.error().is_none()
             && !self.storage.may_be_taken_over()
-            && self.storage.stats().free_bytes > MAX_MUTABLE_VALUE as u64
+            && self.storage.stats().free_bytes > MAX_SIGNED_VALUE as u64
     }
 }
 
@@ -155,7 +155,7 @@ impl Watchers {
         sender
     }
 
-    /// A peer has one waiting request, and an address group has its share of all. A dropped reply
+    /// A peer has one waiting request, and a subnet has its quota of all. A dropped reply
     /// answers *busy*.
     async fn run(self: Arc<Self>, mut requests: mpsc::Receiver<Inbound<NodeAddress, impl Reply>>) {
         let mut tasks = JoinSet::new();
@@ -174,7 +174,7 @@ impl Watchers {
                 previous.abort();
             }
             let source = Source::of(&from);
-            if !is_within_share(waiting.values().map(|(source, _)| *source), source, limit) {
+            if !is_within_quota(waiting.values().map(|(source, _)| *source), source, limit) {
                 if next_warning <= Instant::now() {
                     next_warning = Instant::now() + WARNING_INTERVAL;
                     tracing::warn!(address = %from.address, waiting = waiting.len(), limit,

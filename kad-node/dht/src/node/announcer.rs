@@ -1,9 +1,9 @@
-//! Signs and stores provider announcements, and keeps the address in pinned announcements current.
+//! Signs and stores provider announcements, and keeps the address in leased announcements current.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::record::{MAX_CLOCK_SKEW, MAX_PROVIDER_PAYLOAD, Slot, next_seq};
+use kad_core::record::{MAX_CLOCK_SKEW, MAX_PROVIDER_PAYLOAD, Slot, next_version_number};
 use kad_core::{
     Announcement, ErrorChain, Event, Key, Keypair, Kind, NodeId, Record, RecordError, UnixTime,
 };
@@ -23,7 +23,7 @@ use crate::{BatchReport, KeyOutcome, NodeError};
 /// different versions.
 const MAX_ATTEMPTS: usize = 3;
 
-/// The delay before pinned announcements get a new address, as addresses change several times
+/// The delay before leased announcements get a new address, as addresses change several times
 /// during a change of network. It doubles after failures, up to the maximum.
 const MIN_ADDRESS_DELAY: Duration = Duration::from_secs(2);
 const MAX_ADDRESS_DELAY: Duration = Duration::from_secs(600);
@@ -32,7 +32,7 @@ const MAX_ADDRESS_DELAY: Duration = Duration::from_secs(600);
 pub(crate) struct Announcer<'a> {
     node: &'a Node,
     provider: &'a Keypair,
-    lifetime: Duration,
+    ttl: Duration,
     /// `None` withdraws.
     payload: Option<Bytes>,
 }
@@ -44,7 +44,7 @@ impl<'a> Announcer<'a> {
         node: &'a Node,
         provider: &'a Keypair,
         payload: &[u8],
-        lifetime: Duration,
+        ttl: Duration,
     ) -> Self {
         let address = if provider.public() == node.inner.keypair.public() {
             node.announced_address().await
@@ -54,7 +54,7 @@ impl<'a> Announcer<'a> {
         Self {
             node,
             provider,
-            lifetime,
+            ttl,
             payload: Some(signed_payload(address.as_ref(), payload)),
         }
     }
@@ -65,7 +65,7 @@ impl<'a> Announcer<'a> {
         Self {
             node,
             provider,
-            lifetime: node.inner.rules.max_lifetime,
+            ttl: node.inner.rules.max_ttl,
             payload: None,
         }
     }
@@ -149,17 +149,17 @@ impl<'a> Announcer<'a> {
     fn record(&self, key: Key, previous: u64) -> Result<Record, RecordError> {
         self.sign(
             key,
-            next_seq(previous, self.node.inner.environment.wall_clock()),
+            next_version_number(previous, self.node.inner.environment.wall_clock()),
         )
     }
 
-    fn sign(&self, key: Key, seq: u64) -> Result<Record, RecordError> {
+    fn sign(&self, key: Key, version: u64) -> Result<Record, RecordError> {
         let now = self.node.now();
         let announcement = Announcement {
             key,
-            seq,
+            version,
             issued: now,
-            expiry: now + self.lifetime,
+            expiry: now + self.ttl,
             payload: self.payload.as_deref(),
         };
         Record::provider(self.provider, &announcement, &self.node.inner.rules, now)
@@ -193,8 +193,8 @@ impl Node {
         self.external_address().await
     }
 
-    /// Announces the pinned announcements of this node again whenever its address may have changed.
-    /// Their renewals then have the present address. Ends when the node stops.
+    /// Announces the leased announcements of this node again whenever its address may have changed.
+    /// Their republications then have the present address. Ends when the node stops.
     pub(super) async fn keep_announcements_current(self) {
         let mut events = self.events();
         let mut mode = self.inner.mode.clone();
@@ -234,9 +234,10 @@ impl Node {
         }
     }
 
-    /// Replaces the pinned announcements of this node that lack its present address. Returns the first error.
+    /// Replaces the leased announcements of this node that lack its present address. Returns the
+    /// first error.
     async fn update_announcements(&self) -> Result<(), NodeError> {
-        if self.inner.storage.stats().pinned_bytes == 0 {
+        if self.inner.storage.stats().leased_bytes == 0 {
             return Ok(());
         }
         let mut result = Ok(());
@@ -258,7 +259,7 @@ impl Node {
             }
             for slot in slots {
                 match self.update_announcement(slot, address).await {
-                    // A refused announcement stays pinned, and would fail at each attempt.
+                    // A refused announcement stays leased, and would fail at each attempt.
                     Err(NodeError::Denied(_)) => {}
                     updated => result = result.and(updated),
                 }
@@ -276,7 +277,7 @@ impl Node {
         let _guard = self.inner.record_locks.lock(slot).await;
         let stored = self.read_store(move |reader| reader.get(&slot)).await?;
         let Some(stored) =
-            stored.filter(|stored| stored.own.is_some() && !stored.raw.is_tombstone())
+            stored.filter(|stored| stored.lease_ttl.is_some() && !stored.raw.is_tombstone())
         else {
             return Ok(());
         };
@@ -289,17 +290,17 @@ impl Node {
         let announcer = Announcer {
             node: self,
             provider: self.keypair(),
-            lifetime: Duration::from_secs(stored.raw.expiry().secs_since(issued)),
+            ttl: Duration::from_secs(stored.raw.expiry().secs_since(issued)),
             payload: Some(payload),
         };
         // A concurrent write of many announcements has the clock as its version, and so wins.
-        let record = announcer.sign(slot.key, stored.raw.seq().saturating_add(1))?;
-        let options = PutOptions::default().pin(true).min_copies(1);
+        let record = announcer.sign(slot.key, stored.raw.version().saturating_add(1))?;
+        let options = PutOptions::default().republish(true).min_replicas(1);
         self.publish(&record, options).await.map(drop)
     }
 }
 
-/// The slots of a provider's pinned announcements in one page, and the scan of the next page.
+/// The slots of a provider's leased announcements in one page, and the scan of the next page.
 fn announcements_of(
     provider: NodeId,
     reader: &Reader,

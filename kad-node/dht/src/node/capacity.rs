@@ -38,14 +38,14 @@ impl Node {
         if self.is_storing() {
             free.push(self.inner.storage.stats().free_bytes);
         }
-        let wanted = storing
+        let replication_factor = storing
             .max(free.len())
             .min(config.replicas(replicas))
-            .min(config.replicas(options.wanted));
+            .min(config.replicas(options.replication_factor));
         let needed = options
-            .min_copies
+            .min_replicas
             .unwrap_or_else(|| match self.network_kind() {
-                NetworkKind::Own | NetworkKind::Private => wanted / 2 + 1,
+                NetworkKind::Cluster | NetworkKind::Private => replication_factor / 2 + 1,
                 // Full nodes do not count as storing nodes.
                 NetworkKind::Open => 1,
             });
@@ -54,14 +54,14 @@ impl Node {
 }
 
 /// The bytes that nodes with this free space take until fewer than `needed` of them have space.
-/// Each byte goes to `copies` of the nodes that have space, or to all of them, so these nodes fill
-/// at the same rate.
-fn capacity(mut free: Vec<u64>, copies: usize, needed: usize) -> u64 {
+/// Each byte goes to `replicas` of the nodes that have space, or to all of them, so these nodes
+/// fill at the same rate.
+fn capacity(mut free: Vec<u64>, replicas: usize, needed: usize) -> u64 {
     free.sort_unstable();
     let mut total = 0_u64;
     let mut used = 0;
     for (nodes, limit) in (needed..=free.len()).rev().zip(free) {
-        let share = (limit - used).saturating_mul(nodes.max(copies) as u64) / copies as u64;
+        let share = (limit - used).saturating_mul(nodes.max(replicas) as u64) / replicas as u64;
         total = total.saturating_add(share);
         used = limit;
     }
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn many_nodes_share_the_copies() {
+    fn many_nodes_share_the_replicas() {
         assert_eq!(capacity(vec![100; 10], 5, 3), 200);
         assert_eq!(capacity([[0; 6], [100; 6]].concat(), 5, 3), 120);
     }

@@ -370,7 +370,7 @@ impl Node {
     }
 
     /// Like [`listen`](Self::listen), for the peers that `rule` admits. Other peers are refused
-    /// before anything is reserved for them. `rule` must return at once.
+    /// before anything is reserved for them. `rule` must return immediately.
     ///
     /// # Errors
     /// As for [`listen`](Self::listen).

@@ -1,4 +1,4 @@
-//! Extends the lifetimes of stored values by their keys, region by region.
+//! Extends the TTLs of stored values by their keys, region by region.
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::driver::MAX_BULK;
@@ -7,28 +7,28 @@ use kad_core::replication::summary::Prefix;
 use kad_core::{Command, Key, QueryError, UnixTime, outcome};
 
 use super::many::PARALLEL_REGIONS;
-use super::{CopyCount, Node, PutOptions};
+use super::{Node, PutOptions, ReplicaCount};
 use crate::NodeError;
 
-/// The result of a renewal.
+/// The result of a TTL extension.
 #[derive(Debug, Default)]
-pub struct Renewed {
+pub struct Extended {
     /// The outcome for each distinct key, in any order.
-    pub outcomes: Vec<(Key, Result<CopyCount, NodeError>)>,
+    pub outcomes: Vec<(Key, Result<ReplicaCount, NodeError>)>,
     /// Requests sent to other nodes, without those of failed queries.
     pub requests: u64,
 }
 
 impl Node {
-    /// Extends the lifetime of immutable values of one class. Holders that lack a value fetch it
+    /// Extends the TTL of immutable values of one class. Holders that lack a value fetch it
     /// from the others. A key succeeds by the same rule as a put with `options`.
-    pub(crate) async fn renew(
+    pub(crate) async fn extend_ttl(
         &self,
         mut keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
         options: PutOptions,
-    ) -> Result<Renewed, NodeError> {
+    ) -> Result<Extended, NodeError> {
         keys.sort_unstable();
         keys.dedup();
         let bits = self.region_bits().await?;
@@ -39,28 +39,28 @@ impl Node {
             .map(Vec::from)
             .collect();
         let mut batches = stream::iter(batches)
-            .map(|batch| self.renew_batch(batch, replicas, expiry, options))
+            .map(|batch| self.extend_batch(batch, replicas, expiry, options))
             .buffer_unordered(PARALLEL_REGIONS);
-        let mut all = Renewed::default();
-        while let Some(renewed) = batches.next().await {
-            all.outcomes.extend(renewed.outcomes);
-            all.requests += renewed.requests;
+        let mut all = Extended::default();
+        while let Some(extended) = batches.next().await {
+            all.outcomes.extend(extended.outcomes);
+            all.requests += extended.requests;
         }
         Ok(all)
     }
 
     /// Repeats the query for keys that it has not tried. Each query settles at least its first key.
-    async fn renew_batch(
+    async fn extend_batch(
         &self,
         mut keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
         options: PutOptions,
-    ) -> Renewed {
-        let mut renewed = Renewed::default();
+    ) -> Extended {
+        let mut extended = Extended::default();
         while !keys.is_empty() {
             let asked = std::mem::take(&mut keys);
-            let command = Command::Renew {
+            let command = Command::ExtendTtl {
                 keys: asked.clone(),
                 replicas,
                 expiry,
@@ -69,13 +69,13 @@ impl Node {
                 match self.inner.engine.ask(command).await {
                     Ok(result) => result,
                     Err(error) => {
-                        renewed
+                        extended
                             .outcomes
                             .extend(asked.into_iter().map(|key| (key, Err(error.clone()))));
                         break;
                     }
                 };
-            renewed.requests += u64::from(stats.requests);
+            extended.requests += u64::from(stats.requests);
             for (position, (key, placement)) in asked.into_iter().zip(placements).enumerate() {
                 if placement.needs_lookup && position > 0 {
                     keys.push(key);
@@ -84,12 +84,12 @@ impl Node {
                 let outcome = if placement.needs_lookup {
                     Err(QueryError::Unanswered.into())
                 } else {
-                    self.count_copies(&placement.stored, replicas, options)
-                        .check(options.min_copies)
+                    self.count_replicas(&placement.stored, replicas, options)
+                        .check(options.min_replicas)
                 };
-                renewed.outcomes.push((key, outcome));
+                extended.outcomes.push((key, outcome));
             }
         }
-        renewed
+        extended
     }
 }

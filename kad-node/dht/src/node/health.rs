@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::outcome::{Copies, Repaired};
+use kad_core::outcome::{Repaired, ReplicaCensus};
 use kad_core::record::MAX_RECORD;
 use kad_core::replication::StoringNode;
 use kad_core::{Command, ErrorChain, Event, Input, NetworkKind, QueryError};
@@ -30,9 +30,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Health {
     /// What is wrong, the gravest first; empty if the node is healthy.
     pub problems: Vec<Problem>,
-    /// The records that lack replicas: all records of this node among one's own machines, and a
-    /// sample of its pins in an open network.
-    pub copies: Copies,
+    /// The records that lack replicas: all records of this node in a cluster, and a
+    /// sample of its leases in an open network.
+    pub census: ReplicaCensus,
     /// An estimate of the records that this node has yet to fetch.
     pub left_to_fetch: u64,
 }
@@ -42,7 +42,7 @@ pub struct Health {
 pub enum HealthState {
     /// Any one machine may now be lost.
     Healthy,
-    /// The node works, but data lacks copies, or that is not known yet.
+    /// The node works, but data lacks replicas, or that is not known yet.
     Degraded,
     /// The node cannot store records, or has not reached its network.
     Unhealthy,
@@ -60,7 +60,7 @@ pub enum Problem {
     /// The node is [leaving](Node::leave).
     Leaving,
     /// This number of records is at no other node.
-    OneCopy(u64),
+    OneReplica(u64),
     /// This number of further records has fewer replicas than it should.
     UnderReplicated(u64),
     /// An application on this node has a problem with its data.
@@ -134,7 +134,7 @@ impl Health {
     fn of_problem(problem: Problem) -> Self {
         Self {
             problems: vec![problem],
-            copies: Copies::default(),
+            census: ReplicaCensus::default(),
             left_to_fetch: 0,
         }
     }
@@ -168,10 +168,12 @@ impl fmt::Display for Problem {
             Self::NotJoined(error) => write!(f, "the node has no peers: {error}"),
             Self::Application(problem) => problem.fmt(f),
             Self::Leaving => f.write_str("the node is leaving"),
-            Self::OneCopy(1) => f.write_str("1 record has no copy on another node"),
-            Self::OneCopy(records) => write!(f, "{records} records have no copy on another node"),
-            Self::UnderReplicated(1) => f.write_str("1 record has too few copies"),
-            Self::UnderReplicated(records) => write!(f, "{records} records have too few copies"),
+            Self::OneReplica(1) => f.write_str("1 record has no replica on another node"),
+            Self::OneReplica(records) => {
+                write!(f, "{records} records have no replica on another node")
+            }
+            Self::UnderReplicated(1) => f.write_str("1 record has too few replicas"),
+            Self::UnderReplicated(records) => write!(f, "{records} records have too few replicas"),
             Self::Fetching(1) => f.write_str("1 record is left to fetch"),
             Self::Fetching(records) => write!(f, "{records} records are left to fetch"),
             Self::Postponed => {
@@ -201,10 +203,11 @@ impl Node {
     /// Compares the records of this node with those of the other holders now, and starts to repair
     /// what is missing.
     ///
-    /// The node is healthy if its records have their wanted replicas on nodes that answer, two at
+    /// The node is healthy if its records have their replicas on nodes that answer, two at
     /// least, and nothing is left to fetch. A full node is replaced by the next one, and an
     /// unreachable one counts until it is [forgotten](Self::forget). In an open network the verdict
-    /// covers what is left to fetch, and the node's pinned records in up to 16 regions of the key space.
+    /// covers what is left to fetch, and the node's leased records in up to 16 regions of the key
+    /// space.
     ///
     /// With the applications, it covers each chunk of each pinned file, also the chunks that this
     /// node does not hold. No chunk is read, so damage counts only once a read, the scrub or
@@ -243,7 +246,7 @@ impl Node {
         let postponed = self.inner.policy.postponed();
         // A comparison takes these records for present.
         let lost = self.inner.storage.stats().lost;
-        let (copies, is_complete) = self.compare().await?;
+        let (census, is_complete) = self.compare().await?;
         let (stats, unreachable, absent, is_leaving) = self
             .inner
             .engine
@@ -261,7 +264,7 @@ impl Node {
         };
         let storage = self.inner.storage.stats();
         // The next nodes replace a full one. None replaces a node that refuses records because of a
-        // peer's share.
+        // peer's quota.
         let is_full = is_complete && storage.free_bytes < MAX_RECORD as u64;
         let left_to_fetch = lost + if is_full { 0 } else { stats.left_to_fetch };
 
@@ -277,9 +280,9 @@ impl Node {
         problems.extend(is_leaving.then_some(Problem::Leaving));
         let unless_zero =
             |count: u64, problem: fn(u64) -> Problem| (count > 0).then(|| problem(count));
-        problems.extend(unless_zero(copies.only_here, Problem::OneCopy));
+        problems.extend(unless_zero(census.only_here, Problem::OneReplica));
         problems.extend(unless_zero(
-            copies.under_replicated - copies.only_here,
+            census.under_replicated - census.only_here,
             Problem::UnderReplicated,
         ));
         let is_alone = stats.contacts == 0 && !self.is_standalone();
@@ -313,7 +316,7 @@ impl Node {
         }
         Ok(Health {
             problems,
-            copies,
+            census,
             left_to_fetch,
         })
     }
@@ -323,35 +326,35 @@ impl Node {
     /// # Errors
     /// [`NodeError::Query`] with [`QueryError::Incomplete`] if the store fails;
     /// [`NodeError::Stopped`].
-    pub async fn copies(&self) -> Result<Copies, NodeError> {
+    pub async fn replicas(&self) -> Result<ReplicaCensus, NodeError> {
         self.count(false).await
     }
 
-    pub(crate) async fn count(&self, pins_only: bool) -> Result<Copies, NodeError> {
+    pub(crate) async fn count(&self, leased_only: bool) -> Result<ReplicaCensus, NodeError> {
         Ok(self
             .inner
             .engine
-            .ask(Command::CountCopies { pins_only })
+            .ask(Command::CountReplicas { leased_only })
             .await?
             .0)
     }
 
     /// Runs a repair. Returns what is missing, and whether the repair has ended without a failure.
     /// The counts of a repair are exact, because it knows which peers refuse a record.
-    async fn compare(&self) -> Result<(Copies, bool), NodeError> {
-        // Without peers, every record has one copy, in any kind of network.
+    async fn compare(&self) -> Result<(ReplicaCensus, bool), NodeError> {
+        // Without peers, every record has one replica, in any kind of network.
         let is_open =
             self.network_kind() == NetworkKind::Open && self.stats().await?.core.contacts > 0;
         let mut repair = pin!(self.repair());
         let mut repaired = timeout(QUICK_REPAIR, &mut repair).await.ok().transpose()?;
         let counted = match repaired
-            .and_then(|repaired| repaired.copies)
+            .and_then(|repaired| repaired.census)
             .filter(|_| !is_open)
         {
-            Some(copies) => copies,
+            Some(census) => census,
             None => match self.count(is_open).await {
                 Err(NodeError::Query(QueryError::Incomplete)) => {
-                    return Ok((Copies::default(), false));
+                    return Ok((ReplicaCensus::default(), false));
                 }
                 counted => counted?,
             },
@@ -366,11 +369,11 @@ impl Node {
             };
             repaired = timeout(patience, repair).await.ok().transpose()?;
         }
-        let copies = repaired
-            .and_then(|repaired| repaired.copies)
+        let census = repaired
+            .and_then(|repaired| repaired.census)
             .filter(|_| !is_open);
         Ok((
-            copies.unwrap_or(counted),
+            census.unwrap_or(counted),
             repaired.is_some_and(|repaired| repaired.is_complete),
         ))
     }

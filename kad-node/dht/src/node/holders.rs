@@ -1,6 +1,6 @@
 //! Counts the holders of given immutable values, with one request to a peer for many keys.
 //!
-//! The census of a repair counts the copies of what this node holds. This module also covers the
+//! The census of a repair counts the replicas of what this node holds. This module also covers the
 //! values that it does not hold, and so finds those that have no holder.
 
 use futures::future::{BoxFuture, join_all};
@@ -22,11 +22,11 @@ const PARALLEL_REGIONS: usize = 4;
 pub struct HolderCount {
     /// Nodes that hold the value. With [`Check::Index`], counting may stop at the wanted number.
     pub holders: usize,
-    /// Nodes that have removed a damaged copy.
+    /// Nodes that have removed a damaged replica.
     pub damaged: usize,
-    /// Nodes that lack a good copy, and would accept one.
+    /// Nodes that lack a good replica, and would accept one.
     pub lacking: usize,
-    /// Nodes that lack a good copy, and have no space for one.
+    /// Nodes that lack a good replica, and have no space for one.
     pub full: usize,
     /// Nodes that the lookup has found, but that have failed to answer.
     pub failed: usize,
@@ -87,7 +87,7 @@ impl<'a> HolderCounter<'a> {
         }
     }
 
-    /// The counts for ascending keys, in their order. A node without peers counts its own copies.
+    /// The counts for ascending keys, in their order. A node without peers counts its own replicas.
     pub fn count<'b>(
         &'b self,
         keys: &'b [Key],
@@ -136,7 +136,8 @@ impl<'a> HolderCounter<'a> {
         Ok(peers)
     }
 
-    /// Asks the nodes that should hold each key, and then the remaining nodes if copies are missing.
+    /// Asks the nodes that should hold each key, and then the remaining nodes if replicas are
+    /// missing.
     async fn count_at(
         &self,
         mut nodes: Vec<Contact<NodeAddress>>,
@@ -176,7 +177,7 @@ impl<'a> HolderCounter<'a> {
         Ok(tallies.into_iter().map(|tally| tally.count).collect())
     }
 
-    /// Asks all nodes at once, each for the keys that `is_for` selects by the node's position.
+    /// Asks all nodes concurrently, each for the keys that `is_for` selects by the node's position.
     async fn ask_all(
         &self,
         nodes: &[Contact<NodeAddress>],
@@ -230,7 +231,7 @@ impl<'a> HolderCounter<'a> {
         Ok(all)
     }
 
-    /// Counts with FIND_VALUE, which each implementation answers after reading its copy.
+    /// Counts with FIND_VALUE, which each implementation answers after reading its replica.
     async fn look_up(&self, tally: &mut Tally) -> Result<(), NodeError> {
         let found = match Box::pin(self.node.holders(tally.key, Kind::Immutable)).await {
             Err(NodeError::Query(_) | NodeError::Denied(_)) => return Ok(()),

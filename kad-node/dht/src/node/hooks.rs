@@ -23,7 +23,7 @@ pub trait Application: StoreHooks + Any {
     /// panics or ends earlier. `node` does not keep the node running.
     fn run(&self, node: Node) -> BoxFuture<'static, ()>;
 
-    /// Refuses or delays a write that has to get the wanted number of copies.
+    /// Refuses or delays a write that has to get all its replicas.
     fn before_write<'a>(&'a self, node: &'a Node) -> HookFuture<'a, ()> {
         Box::pin(ready(Ok(())))
     }
@@ -43,7 +43,7 @@ pub trait Application: StoreHooks + Any {
     }
 
     /// Adds problems to a health check. Unless `is_degraded`, the check has found that all records of
-    /// this node have their copies.
+    /// this node have their replicas.
     fn check_health<'a>(
         &'a self,
         node: &'a Node,

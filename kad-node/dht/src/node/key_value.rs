@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::record::{MAX_CLOCK_SKEW, Slot, next_key_value, next_seq, precedence};
+use kad_core::record::{MAX_CLOCK_SKEW, Slot, next_key_value, next_version_number, precedence};
 use kad_core::{Kind, NodeId, PublicKey, Record, RecordError, UnixTime};
 use tokio::time::sleep;
 
@@ -61,18 +61,18 @@ impl Copy for KeyValueStore<'_> {}
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KvOptions {
-    /// The time after which the value ends; at most the longest lifetime of the network, 7 days by
-    /// default. Default `None`: this node renews the value until it sees a newer version, and the
-    /// value outlasts the node by at most the longest lifetime.
+    /// The time after which the value ends; at most the maximum TTL of the network, 7 days by
+    /// default. Default `None`: this node republishes the value until it sees a newer version, and
+    /// the value outlasts the node by at most the maximum TTL.
     ///
-    /// A writer that was off for longer than that lifetime may not see a newer version any more, and
+    /// A writer that was off for longer than that TTL may not see a newer version any more, and
     /// then revives its value.
     pub ttl: Option<Duration>,
-    /// Whether this node renews the value despite `ttl`, which then is the longest time for which
-    /// the value outlasts the node: at least 10 s. Default false.
-    pub renew: bool,
-    /// As [`PutOptions::min_copies`].
-    pub min_copies: Option<usize>,
+    /// Whether this node republishes the value despite `ttl`, which then is the longest time for
+    /// which the value outlasts the node: at least 10 s. Default false.
+    pub republish: bool,
+    /// As [`PutOptions::min_replicas`].
+    pub min_replicas: Option<usize>,
     /// As [`PutOptions::wait_for_all`].
     pub wait_for_all: bool,
 }
@@ -85,17 +85,20 @@ impl KvOptions {
         Self { ttl, ..self }
     }
 
-    /// Sets `renew`.
+    /// Sets `republish`.
     #[must_use]
-    pub fn renew(self, renew: bool) -> Self {
-        Self { renew, ..self }
+    pub fn republish(self, republish: bool) -> Self {
+        Self { republish, ..self }
     }
 
-    /// Sets `min_copies`.
+    /// Sets `min_replicas`.
     #[must_use]
-    pub fn min_copies(self, min_copies: impl Into<Option<usize>>) -> Self {
-        let min_copies = min_copies.into();
-        Self { min_copies, ..self }
+    pub fn min_replicas(self, min_replicas: impl Into<Option<usize>>) -> Self {
+        let min_replicas = min_replicas.into();
+        Self {
+            min_replicas,
+            ..self
+        }
     }
 
     /// Sets `wait_for_all`.
@@ -120,7 +123,7 @@ pub struct Pair {
     pub writer: NodeId,
     /// The public key of that node.
     pub public_key: PublicKey,
-    /// When the value ends, unless its writer renews it.
+    /// When the value ends, unless its writer republishes it.
     pub expires: UnixTime,
 }
 
@@ -128,7 +131,7 @@ impl Pair {
     fn new(signed: MutableValue) -> Self {
         Self {
             value: signed.value,
-            version: signed.seq,
+            version: signed.version,
             writer: NodeId::from_public_key(&signed.owner),
             public_key: signed.owner,
             expires: signed.expires,
@@ -142,7 +145,7 @@ impl Change<Pair> {
     pub const fn version(&self) -> u64 {
         match self {
             Self::Written(pair) => pair.version,
-            Self::Deleted { seq } | Self::Expired { seq } => *seq,
+            Self::Deleted { version } | Self::Expired { version } => *version,
         }
     }
 }
@@ -166,7 +169,7 @@ impl KeyValueStore<'_> {
     /// Stores a value under a key, in place of any earlier value.
     ///
     /// If a concurrent write has won, this write succeeds as the earlier of the two, with
-    /// [`Stored::is_superseded`]. Holders keep each version for the longest lifetime of the network,
+    /// [`Stored::is_superseded`]. Holders keep each version for the maximum TTL of the network,
     /// also after its `ttl`, so that no earlier value returns.
     ///
     /// # Errors
@@ -239,9 +242,9 @@ impl KeyValueStore<'_> {
         let node = self.node;
         let slot = self.slot(key)?;
         let put = PutOptions::default()
-            .ttl(options.ttl.unwrap_or(node.inner.rules.max_lifetime))
-            .pin(options.renew || options.ttl.is_none())
-            .min_copies(options.min_copies)
+            .ttl(options.ttl.unwrap_or(node.inner.rules.max_ttl))
+            .republish(options.republish || options.ttl.is_none())
+            .min_replicas(options.min_replicas)
             .wait_for_all(options.wait_for_all);
         put.check()?;
         let _guard = node.begin_write(slot).await?;
@@ -265,14 +268,15 @@ impl KeyValueStore<'_> {
             }
         };
         let mut stored = pending.finish(attempts.await).await?;
-        if !put.pin && node.is_pinned(slot).await? {
-            // Only a holder has seen the new version in its store, which ends the previous renewal.
-            let unpinned = node.inner.storage.unpin(vec![slot]).await;
-            unpinned.map_err(NodeError::unconfirmed)?;
+        if !put.republish && node.is_leased(slot).await? {
+            // Only a holder has seen the new version in its store, which ends the previous
+            // republication.
+            let unleased = node.inner.storage.stop_republishing(vec![slot]).await;
+            unleased.map_err(NodeError::unconfirmed)?;
         }
         stored.previous = before
             .filter(|before| before.is_live(node.now()))
-            .map(|before| before.seq());
+            .map(|before| before.version());
         Ok(stored)
     }
 
@@ -287,33 +291,33 @@ impl KeyValueStore<'_> {
     ) -> Result<Record, RecordError> {
         let node = &self.node.inner;
         let now = self.node.now();
-        if ttl > node.rules.max_lifetime {
-            return Err(RecordError::BadLifetime);
+        if ttl > node.rules.max_ttl {
+            return Err(RecordError::BadTtl);
         }
-        let mut version = next_key_value(before, key, value, ttl, &node.rules, now);
-        let newest = before.map_or(0, |before| before.seq()).max(outbid);
-        version.seq = next_seq(newest, node.environment.wall_clock());
+        let mut draft = next_key_value(before, key, value, ttl, &node.rules, now);
+        let newest = before.map_or(0, |before| before.version()).max(outbid);
+        draft.version = next_version_number(newest, node.environment.wall_clock());
         // A hostile writer may have used the greatest version that the holders accept, and their
         // clocks may be ahead of this one.
-        let holders_clock =
-            (UnixTime::from_micros(version.seq) - MAX_CLOCK_SKEW).clamp(now, now + MAX_CLOCK_SKEW);
-        Record::key_value(&node.keypair, &version, &node.rules, holders_clock)
+        let holders_clock = (UnixTime::from_micros(draft.version) - MAX_CLOCK_SKEW)
+            .clamp(now, now + MAX_CLOCK_SKEW);
+        Record::key_value(&node.keypair, &draft, &node.rules, holders_clock)
     }
 
     /// Sends one version.
     async fn attempt(self, record: &Record, put: PutOptions) -> Result<Next, NodeError> {
         let node = self.node;
         let written = node.send_write(record, None, put).await?;
-        let clock = || next_seq(0, node.inner.environment.wall_clock());
+        let clock = || next_version_number(0, node.inner.environment.wall_clock());
         if written.has_newer_version() {
-            // Reported versions are not verified. This read also ends a pin that has lost.
+            // Reported versions are not verified. This read also ends a lease that has lost.
             let newest = node.newest_or_cached(record.slot(), usize::MAX).await?;
             match newest.filter(|newest| precedence(record, newest).is_lt()) {
                 // Only a write that began after this one has a greater version that is not ahead.
-                Some(newest) if newest.seq() <= clock().max(record.seq()) => {
+                Some(newest) if newest.version() <= clock().max(record.version()) => {
                     return Ok(Next::Done(written.superseded()));
                 }
-                Some(newest) => return Ok(Self::outbid(newest.seq())),
+                Some(newest) => return Ok(Self::outbid(newest.version())),
                 // The version is too far ahead of this node's clock to be read.
                 None if let Some(current) = written.votes.outvoted_by() => {
                     return Ok(Self::outbid(current));
@@ -328,17 +332,17 @@ impl KeyValueStore<'_> {
         Next::Retry(current, NodeError::Conflict { current })
     }
 
-    /// Checks the copies of a version that has not lost against another version.
+    /// Checks the replicas of a version that has not lost against another version.
     async fn check(self, record: &Record, written: WriteOutcome) -> Result<Next, NodeError> {
         let node = self.node;
-        let is_ahead = UnixTime::from_micros(record.seq()) > node.now();
+        let is_ahead = UnixTime::from_micros(record.version()) > node.now();
         let is_premature = is_ahead && written.from_the_future >= written.votes.acknowledged.max(1);
         if is_premature || written.votes.is_rate_limited() {
             // Another writer has used up the versions or the rate of this second.
             sleep(Duration::from_secs(1)).await;
-            return Ok(Next::Retry(record.seq(), NodeError::RateLimited));
+            return Ok(Next::Retry(record.version(), NodeError::RateLimited));
         }
-        let stored = written.check_copies(0)?;
+        let stored = written.check_replicas(0)?;
         node.remember(record.slot(), Some(record.clone()));
         Ok(Next::Done(stored))
     }

@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use kad_core::outcome::Copies;
+use kad_core::outcome::ReplicaCensus;
 use kad_core::protocol::Space;
 use kad_core::record::ReplicaClass;
 use kad_core::replication::StoringNode;
-use kad_core::replication::summary::EXPIRING_LIFETIME;
+use kad_core::replication::summary::EXPIRING_TTL;
 use kad_core::{Command, Contact, Input, Key, Kind, NodeId, QueryError, UnixTime};
 use kad_net::quic::NodeAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
@@ -29,20 +29,20 @@ const IDLE_ATTEMPTS: u32 = 3;
 /// The delay after such a repair.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Requests to read copies that each other holder gets at a time.
+/// Requests to read replicas that each other holder gets at a time.
 const PARALLEL_READS: usize = 8;
 
-/// Keys that are in memory while their lifetimes are handed over: 8 MiB.
-const MAX_RENEWED_KEYS: usize = 1 << 18;
+/// Keys that are in memory while their TTLs are handed over: 8 MiB.
+const MAX_EXTENDED_KEYS: usize = 1 << 18;
 
-/// Expiries are rounded up to 10 min, so that the chunks of a file are renewed together.
+/// Expiries are rounded up to 10 min, so that the chunks of a file are extended together.
 const EXPIRY_STEP_SECS: u64 = 600;
 
 /// The progress of [`Node::leave`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaveProgress {
-    /// Values of this node whose copies the other holders have read so far.
+    /// Values of this node whose replicas the other holders have read so far.
     pub verified: u64,
     /// Replicas that were sent so far. A record may need more than one.
     pub sent: u64,
@@ -55,7 +55,7 @@ pub struct LeaveProgress {
 #[non_exhaustive]
 pub enum LeaveError {
     /// Records are only here, and no other storing node answers.
-    #[error("no other storing node answers, so no other copy of {records} record{} was found", if *.records == 1 { "" } else { "s" })]
+    #[error("no other storing node answers, so no other replica of {records} record{} was found", if *.records == 1 { "" } else { "s" })]
     NoOtherNode {
         /// The number of records that no other node holds.
         records: u64,
@@ -72,8 +72,8 @@ pub enum LeaveError {
         free: u64,
     },
     /// The other nodes refused records, or failed.
-    #[error("the other nodes did not take all records: copies of {} are still missing", .0.under_replicated)]
-    NotTaken(Copies),
+    #[error("the other nodes did not take all records: replicas of {} are still missing", .0.under_replicated)]
+    NotTaken(ReplicaCensus),
     /// The node has stopped, or its store fails.
     #[error(transparent)]
     Node(#[from] NodeError),
@@ -86,7 +86,7 @@ pub enum ForgetError {
     /// The id is not one of the [`storing_nodes`](Node::storing_nodes).
     #[error("{0} is not one of the storing nodes that this node counts")]
     Unknown(NodeId),
-    /// The node answers, and would count again at once.
+    /// The node answers, and would count again immediately.
     #[error("node {0} still answers")]
     Answers(NodeId),
     /// This node has stopped.
@@ -112,11 +112,11 @@ impl Node {
     /// [`shutdown`](Self::shutdown) next; until then the node serves reads, takes no records, and
     /// counts as no holder.
     ///
-    /// Among trusted nodes, the other holders first read their copies of this node's values, and
-    /// remove the damaged copies. It succeeds once each record is at all nodes that should hold it and have space, and at one
-    /// at least, with the lifetime that it has here. Pins are handed over as ordinary records,
-    /// which expire unless another node pins them; the pins of a network of members stay.
-    /// `progress` must not block.
+    /// Among trusted nodes, the other holders first read their replicas of this node's values, and
+    /// remove the damaged replicas. It succeeds once each record is at all nodes that should hold
+    /// it and have space, and at one at least, with the TTL that it has here. Leases are handed
+    /// over as ordinary records, which expire unless another node leases them; the pins of a
+    /// network of members stay. `progress` must not block.
     ///
     /// # Errors
     /// [`LeaveError::NoOtherNode`] and [`LeaveError::NoSpace`] before anything is sent;
@@ -127,7 +127,7 @@ impl Node {
     pub async fn leave(
         &self,
         mut progress: impl FnMut(LeaveProgress) + Send,
-    ) -> Result<Copies, LeaveError> {
+    ) -> Result<ReplicaCensus, LeaveError> {
         // A node that is still joining does not know its peers yet. Without peers, the count below
         // decides.
         let _ = self.joined().await;
@@ -139,14 +139,14 @@ impl Node {
             .await?;
         let mut verified = 0;
         if self.network_kind().is_trusted() {
-            verified = self.verify_other_copies(&mut progress).await?;
+            verified = self.verify_other_replicas(&mut progress).await?;
         }
-        let before = self.copies().await?;
+        let before = self.replicas().await?;
         self.check_space_for(before.only_here).await?;
 
         let total = before.under_replicated;
         let mut idle_attempts = 0;
-        let mut copies = loop {
+        let mut census = loop {
             let mut repair = pin!(self.repair());
             let repaired = loop {
                 let sent = self.stats().await?.core.records_pushed - pushed_before;
@@ -159,27 +159,27 @@ impl Node {
                     break repaired?;
                 }
             };
-            match repaired.copies {
-                Some(copies) if repaired.is_complete && copies.under_replicated == 0 => {
-                    break copies;
+            match repaired.census {
+                Some(census) if repaired.is_complete && census.under_replicated == 0 => {
+                    break census;
                 }
-                Some(copies) if copies.sent > 0 => idle_attempts = 0,
+                Some(census) if census.sent > 0 => idle_attempts = 0,
                 _ if idle_attempts < IDLE_ATTEMPTS => {
                     idle_attempts += 1;
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                Some(copies) => return Err(LeaveError::NotTaken(copies)),
+                Some(census) => return Err(LeaveError::NotTaken(census)),
                 None => return Err(NodeError::from(QueryError::Incomplete).into()),
             }
         };
-        self.hand_over_lifetimes(copies).await?;
+        self.hand_over_ttls(census).await?;
         for application in &self.inner.applications {
             application.before_leave(self).await?;
         }
-        copies.sent = self.stats().await?.core.records_pushed - pushed_before;
+        census.sent = self.stats().await?.core.records_pushed - pushed_before;
         self.notify_gone(self.id()).await?;
         resume.0 = None;
-        Ok(copies)
+        Ok(census)
     }
 
     /// Like [`leave`](Self::leave), but checks nothing and hands nothing over. Records that only this
@@ -193,9 +193,9 @@ impl Node {
         self.notify_gone(self.id()).await
     }
 
-    /// Lets the other holders read their copies of this node's values, so that the census counts no
-    /// damaged copy. Returns the number of values.
-    async fn verify_other_copies(
+    /// Lets the other holders read their replicas of this node's values, so that the census counts
+    /// no damaged replica. Returns the number of values.
+    async fn verify_other_replicas(
         &self,
         progress: &mut (impl FnMut(LeaveProgress) + Send),
     ) -> Result<u64, NodeError> {
@@ -212,7 +212,7 @@ impl Node {
             }
             let batches = keys.chunks(MAX_PAGE_RECORDS / PARALLEL_READS);
             let counts = try_join_all(batches.map(|keys| counter.count(keys))).await?;
-            // The census would rely on a copy that its holder has failed to read.
+            // The census would rely on a replica that its holder has failed to read.
             let is_unverified = |count: &HolderCount| count.holders == 0 && count.failed > 0;
             if counts.iter().flatten().any(is_unverified) {
                 return Err(QueryError::Unanswered.into());
@@ -228,12 +228,12 @@ impl Node {
         Ok(verified)
     }
 
-    /// Renews each value at its holders until its expiry here. A holder that has missed a renewal
-    /// lists the same mark until shortly before its replica expires, so the census has not found
-    /// it.
-    async fn hand_over_lifetimes(&self, mut copies: Copies) -> Result<(), LeaveError> {
+    /// Extends each value at its holders until its expiry here. A holder that has missed a TTL
+    /// extension lists the same mark until shortly before its replica expires, so the census has
+    /// not found it.
+    async fn hand_over_ttls(&self, mut census: ReplicaCensus) -> Result<(), LeaveError> {
         let options = PutOptions {
-            min_copies: Some(1),
+            min_replicas: Some(1),
             ..PutOptions::default()
         };
         let mut scan = Some(Scan::all(MAX_PAGE_RECORDS));
@@ -243,17 +243,20 @@ impl Node {
                 .read_store(move |reader| values_by_expiry(reader, from, now))
                 .await?;
             for ((replicas, expiry), keys) in groups {
-                let outcomes = self.renew(keys, replicas, expiry, options).await?.outcomes;
-                copies.under_replicated += outcomes
+                let outcomes = self
+                    .extend_ttl(keys, replicas, expiry, options)
+                    .await?
+                    .outcomes;
+                census.under_replicated += outcomes
                     .iter()
                     .filter(|(_, outcome)| outcome.is_err())
                     .count() as u64;
             }
             scan = next;
         }
-        match copies.under_replicated {
+        match census.under_replicated {
             0 => Ok(()),
-            _ => Err(LeaveError::NotTaken(copies)),
+            _ => Err(LeaveError::NotTaken(census)),
         }
     }
 
@@ -334,7 +337,7 @@ impl Node {
     }
 
     /// Asks a node how much it would accept from this one, and how many storing nodes it counts. A
-    /// client uses that number for the wanted replicas of its later writes.
+    /// client uses that number for the replication factor of its later writes.
     ///
     /// # Errors
     /// [`NodeError::Query`]: with [`QueryError::Refused`] if the node stores nothing for others or its store fails,
@@ -352,7 +355,7 @@ impl Node {
 /// Keys of values by their replica class and their expiry.
 type ExpiryGroups = BTreeMap<(ReplicaClass, UnixTime), Vec<Key>>;
 
-/// Reads about [`MAX_RENEWED_KEYS`] values that are not about to expire, and returns the scan of
+/// Reads about [`MAX_EXTENDED_KEYS`] values that are not about to expire, and returns the scan of
 /// the rest.
 fn values_by_expiry(
     reader: &Reader,
@@ -361,8 +364,8 @@ fn values_by_expiry(
 ) -> Result<(ExpiryGroups, Option<Scan>), StoreError> {
     let mut groups = ExpiryGroups::new();
     let mut keys = 0;
-    let soon = now + EXPIRING_LIFETIME;
-    while keys < MAX_RENEWED_KEYS {
+    let soon = now + EXPIRING_TTL;
+    while keys < MAX_EXTENDED_KEYS {
         let (entries, next) = reader.entries(&scan)?;
         for (slot, entry) in entries {
             if slot.kind == Kind::Immutable && entry.expiry > soon && !entry.is_unlisted {

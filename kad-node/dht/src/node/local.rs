@@ -16,8 +16,8 @@ const PAGE_SIZE: usize = 64;
 pub struct LocalRecord {
     /// The record.
     pub entry: Entry,
-    /// Whether this node has pinned the record, or keeps it for a pin of its network.
-    pub is_pinned: bool,
+    /// Whether this node has leased the record, or keeps it for a pin of its network.
+    pub is_leased: bool,
 }
 
 /// The result of [`Node::revalidate`].
@@ -28,13 +28,13 @@ pub struct Revalidated {
     pub accepted: u64,
     /// Records that it has refused, and that were deleted.
     pub deleted: u64,
-    /// Records that it has refused, and that stay because they are pinned.
-    pub pinned: u64,
+    /// Records that it has refused, and that stay because they are leased.
+    pub leased: u64,
     /// Records about which it has not decided. They stay.
     pub undecided: u64,
 }
 
-/// A verified record, and whether it is pinned.
+/// A verified record, and whether it is leased.
 type StoredRecord = (Record, bool);
 
 impl Node {
@@ -50,9 +50,9 @@ impl Node {
     ) -> BoxStream<'static, Result<LocalRecord, NodeError>> {
         let policy = self.inner.policy.clone();
         let to_items = move |page: Vec<StoredRecord>| {
-            let items = page.into_iter().map(|(record, is_pinned)| {
+            let items = page.into_iter().map(|(record, is_leased)| {
                 let entry = policy.entry(&record);
-                Ok(LocalRecord { entry, is_pinned })
+                Ok(LocalRecord { entry, is_leased })
             });
             stream::iter(Vec::from_iter(items))
         };
@@ -63,7 +63,7 @@ impl Node {
     }
 
     /// Passes the records in this node's store to the [`Validator`](crate::Validator) again, and
-    /// deletes the records that it refuses, except for pinned records. Call it when the state that
+    /// deletes the records that it refuses, except for leased records. Call it when the state that
     /// the validator depends on has changed.
     ///
     /// It also lets watches drop refused records, and starts a repair, which fetches the records
@@ -83,16 +83,16 @@ impl Node {
             let records = Vec::from_iter(page.iter().map(|(record, _)| record));
             let decisions = policy.decide_all(records, RecordOrigin::Local).await;
             let mut refused = Vec::new();
-            for ((record, is_pinned), decision) in page.iter().zip(decisions) {
+            for ((record, is_leased), decision) in page.iter().zip(decisions) {
                 match decision {
                     Decision::Accept => report.accepted += 1,
-                    Decision::Refuse(_) if *is_pinned => report.pinned += 1,
+                    Decision::Refuse(_) if *is_leased => report.leased += 1,
                     Decision::Refuse(_) => refused.push((record.slot(), record.mark())),
                     Decision::Later => report.undecided += 1,
                 }
             }
             if !refused.is_empty() {
-                report.deleted += self.inner.storage.remove_unpinned(refused).await?;
+                report.deleted += self.inner.storage.remove_unleased(refused).await?;
             }
         }
         self.inner.engine.feed(Input::Repair).await?;
@@ -141,9 +141,9 @@ fn read_page(
             Err(error) => return Err(error),
         };
         let time = stored.valid_at(now);
-        let raw = stored.with_valid_expiry(rules.max_lifetime, now);
+        let raw = stored.with_valid_expiry(rules.max_ttl, now);
         if let Ok(record) = Record::verify(raw, rules, time) {
-            records.push((record, entry.own.is_some() || entry.is_retained));
+            records.push((record, entry.lease_ttl.is_some() || entry.is_retained));
         }
     }
     Ok((records, next.map(|next| scan.after(next))))

@@ -24,8 +24,8 @@ use super::write::{MAX_BUFFERED, PendingWrite};
 use super::{Node, PutOptions, Stored, Value};
 use crate::NodeError;
 
-/// Bytes of records that a call holds in memory at once: 500 of the largest values. Exceeded by at
-/// most 32 records.
+/// Bytes of records that a call holds in memory at a time: 500 of the largest values. Exceeded by
+/// at most 32 records.
 const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
 /// Regions that are stored in parallel. Each has up to 2 k STOREs in flight.
@@ -128,18 +128,18 @@ impl Node {
     /// must not block. A failure does not stop the others.
     ///
     /// A node that has just started first waits until it has [`joined`](Self::joined). At most
-    /// 16,384 values or 32 MiB are taken from the iterator at once. [`PutOptions::wait_for_all`]
+    /// 16,384 values or 32 MiB are taken from the iterator at a time. [`PutOptions::wait_for_all`]
     /// has no effect: all holders are always awaited. The effort of each value is that of the whole
     /// query that stored it.
     ///
     /// # Errors
-    /// [`NodeError::LifetimeTooShort`] if the values are to be pinned and expire too soon for that;
+    /// [`NodeError::TtlTooShort`] if the values are to be leased and expire too soon for that;
     /// nothing is stored then. [`NodeError::Stopped`]; values without an outcome may have been
     /// stored or not.
     ///
     /// # Cancel safety
     /// Dropping the future cancels the requests in flight. Values without an outcome may be stored
-    /// by some nodes, and pinned.
+    /// by some nodes, and leased.
     pub async fn put_many<V: AsRef<[u8]>>(
         &self,
         values: impl IntoIterator<Item = V, IntoIter: Send> + Send,
@@ -189,15 +189,19 @@ impl Node {
         done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
         let announcer = Announcer::withdrawing(self, provider);
-        // Pin the withdrawals, so that they replace pinned announcements.
+        // Lease the withdrawals, so that they replace leased announcements.
         announcer
-            .announce_many(keys.into_iter(), PutOptions::default().pin(true), done)
+            .announce_many(
+                keys.into_iter(),
+                PutOptions::default().republish(true),
+                done,
+            )
             .await
     }
 
     /// Reads many values by their hashes, as [`get`](Self::get) does for one, sixteen in parallel.
     /// `done` is called for each as it arrives; it must not block. At most sixteen values are in
-    /// memory at once.
+    /// memory at a time.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
@@ -300,12 +304,12 @@ impl Node {
         let mut queries = stream::iter(batches(records, self.region_bits().await?))
             .map(|batch| async move {
                 let records = batch.iter().map(|(_, record)| record.clone()).collect();
-                let pin = options.pin;
+                let republish = options.republish;
                 (
                     batch,
                     self.inner
                         .engine
-                        .query(Command::StoreMany { records, pin })
+                        .query(Command::StoreMany { records, republish })
                         .await,
                 )
             })

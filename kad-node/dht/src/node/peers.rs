@@ -26,7 +26,7 @@ impl Node {
     ///
     /// The connections of a banned peer are closed, and it gets no answer, also through a relay. It
     /// has left the routing table when this method returns. If it held records with this node, a
-    /// repair replaces its copies after 10 to 60 s. The records that it has written stay; see
+    /// repair replaces its replicas after 10 to 60 s. The records that it has written stay; see
     /// [`DenyList`](crate::DenyList). Other nodes are not notified.
     ///
     /// A node with a data directory or its own store saves its bans, and logs a failure to do so.
@@ -75,7 +75,7 @@ impl Node {
 
     /// Has the [rule](crate::Builder::admit_peers) judge all admitted peers again, 256 at a time.
     /// Call it when the state on which the rule depends has changed. A peer that loses its full
-    /// access leaves the routing table, and repair replaces its copies, as after a
+    /// access leaves the routing table, and repair replaces its replicas, as after a
     /// [ban](Self::ban). A refused peer is judged again at its next contact.
     ///
     /// # Errors

@@ -22,9 +22,9 @@ impl Node {
     /// Stores a value of at most 256 KiB at the nodes closest to its hash.
     ///
     /// # Errors
-    /// [`NodeError::Record`] if the value is too large or the lifetime too long,
+    /// [`NodeError::Record`] if the value is too large or the TTL too long,
     /// [`NodeError::Denied`] if the deny list or the validator of this node refuses it,
-    /// [`NodeError::TooFewCopies`], [`NodeError::Query`].
+    /// [`NodeError::TooFewReplicas`], [`NodeError::Query`].
     pub async fn put(
         &self,
         value: impl AsRef<[u8]>,
@@ -57,7 +57,7 @@ impl Node {
     ///
     /// If `provider` is this node, in server mode, the announcement includes its address, as seen
     /// by a few contacts. It has no address if none is known, or if it does not fit beside the
-    /// payload. The node updates the address of a pinned announcement whenever it changes.
+    /// payload. The node updates the address of a leased announcement whenever it changes.
     ///
     /// # Errors
     /// As for [`put_mutable`](Self::put_mutable).
@@ -78,10 +78,10 @@ impl Node {
     /// As for [`put_mutable`](Self::put_mutable).
     pub async fn stop_providing(&self, provider: &Keypair, key: Key) -> Result<Stored, NodeError> {
         let announcer = Announcer::withdrawing(self, provider);
-        // Pin the withdrawal, so that it replaces a pinned announcement, which would be renewed
-        // otherwise.
+        // Lease the withdrawal, so that it replaces a leased announcement, which would be
+        // republished otherwise.
         announcer
-            .announce(key, PutOptions::default().pin(true))
+            .announce(key, PutOptions::default().republish(true))
             .await
     }
 

@@ -1,4 +1,4 @@
-//! The copies that a write has made, and why others are missing.
+//! The replicas that a write has made, and why others are missing.
 
 use std::fmt;
 
@@ -7,22 +7,22 @@ use kad_net::quic::NodeAddress;
 
 use crate::NodeError;
 
-/// The copies that a write has made of one record, and the nodes that took none.
+/// The replicas that a write has made of one record, and the nodes that took none.
 ///
 /// Without [`PutOptions::wait_for_all`](super::PutOptions::wait_for_all), a write may succeed
 /// before all nodes have answered. These nodes then count as `unreachable`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct CopyCount {
+pub struct ReplicaCount {
     /// Nodes that acknowledged the record.
-    pub copies: usize,
-    /// The subnets of these nodes. `None` among one's own machines, where addresses do not matter.
+    pub replicas: usize,
+    /// The subnets of these nodes. `None` in a cluster, where addresses do not matter.
     pub subnets: Option<usize>,
-    /// The copies that the record has in a large network.
+    /// The replicas that the record has in a large network.
     pub configured: usize,
-    /// `configured`, or the number of storing nodes if that is smaller. Among one's own machines,
+    /// `configured`, or the number of storing nodes if that is smaller. In a cluster,
     /// full and unreachable nodes count too. In an open network this is a number of subnets.
-    pub wanted: usize,
+    pub replication_factor: usize,
     /// Nodes that have no space for the record.
     pub full: u16,
     /// Nodes that have as many subkeys of the key as they keep.
@@ -32,93 +32,103 @@ pub struct CopyCount {
     pub failing: u16,
     /// Nodes that refused the record for another reason, such as their deny list.
     pub refusing: u16,
-    /// Further nodes that should have a copy, and did not answer.
+    /// Further nodes that should have a replica, and did not answer.
     pub unreachable: u16,
 }
 
-impl CopyCount {
+impl ReplicaCount {
     pub(super) fn new(
         outcome: &outcome::Stored<NodeAddress>,
         kind: NetworkKind,
         configured: usize,
     ) -> Self {
         let verdicts = || outcome.refusals();
-        let count = |wanted| verdicts().filter(|verdict| *verdict == wanted).count();
+        let count = |replication_factor| {
+            verdicts()
+                .filter(|verdict| *verdict == replication_factor)
+                .count()
+        };
         let refusals = verdicts().filter(|verdict| !verdict.declines_key()).count();
         let full = count(Verdict::Full);
         let key_full = count(Verdict::KeyFull);
         let postponed = count(Verdict::Refused(RecordError::Postponed));
         let failing = count(Verdict::Failed) + count(Verdict::Wanted) + postponed;
         Self {
-            copies: outcome.holders.len() + usize::from(outcome.local),
+            replicas: outcome.holders.len() + usize::from(outcome.local),
             subnets: (kind == NetworkKind::Open).then_some(outcome.counted),
             configured,
-            wanted: outcome.wanted.min(configured),
+            replication_factor: outcome.replication_factor.min(configured),
             full: full as u16,
             key_full: key_full as u16,
             failing: failing as u16,
             refusing: (refusals - full - key_full - failing) as u16,
-            unreachable: outcome.wanted.saturating_sub(outcome.counted + refusals) as u16,
+            unreachable: outcome
+                .replication_factor
+                .saturating_sub(outcome.counted + refusals) as u16,
         }
     }
 
     /// Counts the nodes that have refused a key-value pair because they hold its successor.
     pub(super) fn add_superseded(&mut self, nodes: usize) {
-        self.copies += nodes;
+        self.replicas += nodes;
         self.subnets = self
             .subnets
-            .map(|subnets| (subnets + nodes).min(self.wanted));
+            .map(|subnets| (subnets + nodes).min(self.replication_factor));
         self.refusing = self.refusing.saturating_sub(nodes as u16);
     }
 
-    /// The number that is compared with [`wanted`](Self::wanted): `subnets` in an open network,
-    /// else `copies`.
+    /// The number that is compared with [`replication_factor`](Self::replication_factor): `subnets`
+    /// in an open network, else `replicas`.
     #[must_use]
     pub fn counted(&self) -> usize {
-        self.subnets.unwrap_or(self.copies)
+        self.subnets.unwrap_or(self.replicas)
     }
 
-    /// Whether the record has all wanted copies, and no refusal has left it with fewer than the
-    /// configured copies.
+    /// Whether the record has all its replicas, and no refusal has left it with fewer than the
+    /// configured replicas.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         let has_refusals = self.full + self.key_full + self.failing + self.refusing > 0;
-        self.counted() >= self.wanted && (self.copies >= self.configured || !has_refusals)
+        self.counted() >= self.replication_factor
+            && (self.replicas >= self.configured || !has_refusals)
     }
 
     /// Fails unless the write has succeeded; see
-    /// [`PutOptions::min_copies`](super::PutOptions::min_copies).
-    pub(super) fn check(self, min_copies: Option<usize>) -> Result<Self, NodeError> {
-        let is_enough = match min_copies {
-            Some(min) => self.copies >= min,
-            None => outcome::is_majority(self.counted(), self.wanted),
+    /// [`PutOptions::min_replicas`](super::PutOptions::min_replicas).
+    pub(super) fn check(self, min_replicas: Option<usize>) -> Result<Self, NodeError> {
+        let is_enough = match min_replicas {
+            Some(min) => self.replicas >= min,
+            None => outcome::is_majority(self.counted(), self.replication_factor),
         };
         is_enough
             .then_some(self)
-            .ok_or_else(|| NodeError::TooFewCopies {
-                copies: self,
-                needed: min_copies.unwrap_or(self.wanted / 2 + 1),
+            .ok_or_else(|| NodeError::TooFewReplicas {
+                replicas: self,
+                needed: min_replicas.unwrap_or(self.replication_factor / 2 + 1),
             })
     }
 }
 
-/// For example `2 of 3 copies (1 node is full)`.
-impl fmt::Display for CopyCount {
+/// For example `2 of 3 replicas (1 node is full)`.
+impl fmt::Display for ReplicaCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let copies = self.copies;
-        let wanted = self.wanted;
+        let replicas = self.replicas;
+        let replication_factor = self.replication_factor;
         match self.subnets {
-            None if copies < wanted => {
+            None if replicas < replication_factor => {
                 write!(
                     f,
-                    "{copies} of {wanted} {}",
-                    plural(wanted, "copy", "copies")
+                    "{replicas} of {replication_factor} {}",
+                    plural(replication_factor, "replica", "replicas")
                 )?;
             }
-            _ => write!(f, "{copies} {}", plural(copies, "copy", "copies"))?,
+            _ => write!(f, "{replicas} {}", plural(replicas, "replica", "replicas"))?,
         }
-        if let Some(subnets) = self.subnets.filter(|subnets| (1..wanted).contains(subnets)) {
-            write!(f, " in {subnets} of {wanted} subnets")?;
+        if let Some(subnets) = self
+            .subnets
+            .filter(|subnets| (1..replication_factor).contains(subnets))
+        {
+            write!(f, " in {subnets} of {replication_factor} subnets")?;
         }
         f.write_str(&self.reasons())
     }
@@ -128,16 +138,16 @@ const fn plural(count: usize, one: &'static str, many: &'static str) -> &'static
     if count == 1 { one } else { many }
 }
 
-impl CopyCount {
-    /// The text of the error for a write that needed more copies.
+impl ReplicaCount {
+    /// The text of the error for a write that needed more replicas.
     pub(crate) fn shortfall(&self, needed: usize) -> String {
-        match self.copies {
-            0 => format!("no node took a copy{}", self.reasons()),
-            _ => format!("too few copies: {self}, but the minimum is {needed}"),
+        match self.replicas {
+            0 => format!("no node took a replica{}", self.reasons()),
+            _ => format!("too few replicas: {self}, but the minimum is {needed}"),
         }
     }
 
-    /// Why copies are missing, in parentheses after a space. Empty if no reason is known.
+    /// Why replicas are missing, in parentheses after a space. Empty if no reason is known.
     fn reasons(&self) -> String {
         let reasons = [
             (self.full, "node is full", "nodes are full"),
@@ -178,49 +188,49 @@ mod tests {
 
     fn count(
         kind: NetworkKind,
-        copies: usize,
+        replicas: usize,
         refusals: &[Verdict],
-        (counted, wanted): (usize, usize),
-    ) -> CopyCount {
+        (counted, replication_factor): (usize, usize),
+    ) -> ReplicaCount {
         let node = Contact::new(NodeId::default(), "192.0.2.7:4001".parse().unwrap());
         let outcome = outcome::Stored {
-            holders: vec![node.clone(); copies],
+            holders: vec![node.clone(); replicas],
             local: false,
             local_refusal: None,
-            pinned: None,
+            leased: None,
             refused: refusals
                 .iter()
                 .map(|verdict| (node.clone(), *verdict))
                 .collect(),
             counted,
-            wanted,
+            replication_factor,
         };
-        CopyCount::new(&outcome, kind, 5)
+        ReplicaCount::new(&outcome, kind, 5)
     }
 
     #[test]
-    fn a_write_needs_a_majority_of_the_wanted_copies_and_reports_missing_copies() {
+    fn a_write_needs_a_majority_of_the_replication_factor_and_reports_missing_replicas() {
         let two = count(
-            NetworkKind::Own,
+            NetworkKind::Cluster,
             2,
             &[Verdict::Full, Verdict::StoresNothing],
             (2, 3),
         );
         assert!(two.check(None).is_ok() && two.check(Some(3)).is_err() && !two.is_complete());
-        assert_eq!(two.to_string(), "2 of 3 copies (1 node is full)");
+        assert_eq!(two.to_string(), "2 of 3 replicas (1 node is full)");
 
-        let half = count(NetworkKind::Own, 2, &[Verdict::Failed], (2, 4));
+        let half = count(NetworkKind::Cluster, 2, &[Verdict::Failed], (2, 4));
         assert!(half.check(None).is_err() && half.check(Some(2)).is_ok());
         assert_eq!(
             half.to_string(),
-            "2 of 4 copies (1 node fails or is overloaded, 1 node is unreachable)"
+            "2 of 4 replicas (1 node fails or is overloaded, 1 node is unreachable)"
         );
     }
 
     #[test]
-    fn no_more_than_the_configured_copies_are_wanted() {
-        let six = count(NetworkKind::Own, 6, &[Verdict::Full; 6], (6, 12));
-        assert!(six.wanted == 5 && six.check(None).is_ok() && six.is_complete());
+    fn the_replication_factor_is_at_most_the_configured_one() {
+        let six = count(NetworkKind::Cluster, 6, &[Verdict::Full; 6], (6, 12));
+        assert!(six.replication_factor == 5 && six.check(None).is_ok() && six.is_complete());
     }
 
     #[test]
@@ -229,7 +239,7 @@ mod tests {
         assert!(one_subnet.check(None).is_err() && one_subnet.check(Some(3)).is_ok());
         assert_eq!(
             one_subnet.to_string(),
-            "3 copies in 1 of 3 subnets (2 nodes are unreachable)"
+            "3 replicas in 1 of 3 subnets (2 nodes are unreachable)"
         );
 
         let refused = count(NetworkKind::Open, 2, &[Verdict::Full; 3], (2, 2));

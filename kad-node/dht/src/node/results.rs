@@ -10,7 +10,7 @@ use kad_core::record::Content;
 use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, Record, UnixTime};
 use kad_net::quic::NodeAddress;
 
-use super::CopyCount;
+use super::ReplicaCount;
 
 /// The nodes closest to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub struct Value {
     pub bytes: Bytes,
     /// A value, or an index of a file.
     pub content: Content,
-    /// When the copy that was read expires.
+    /// When the replica that was read expires.
     pub expires: UnixTime,
     /// Requests and time that the query took.
     pub stats: QueryStats,
@@ -91,8 +91,8 @@ impl Value {
 pub struct Stored {
     /// The key.
     pub key: Key,
-    /// The copies that were made and wanted, and why some are missing.
-    pub copies: CopyCount,
+    /// The replicas that were made, the replication factor, and why some are missing.
+    pub replicas: ReplicaCount,
     /// The nodes that have written the record to disk.
     pub holders: Vec<Contact<NodeAddress>>,
     /// Whether this node is one of the closest and holds a replica too.
@@ -100,8 +100,8 @@ pub struct Stored {
     /// Number of nodes that refused the record.
     pub refused: usize,
     /// The version; 0 for an immutable value.
-    pub seq: u64,
-    /// The version of the value that the write of a mutable record or a key-value pair has replaced
+    pub version: u64,
+    /// The version of the value that the write of a signed record or a key-value pair has replaced
     /// or deleted; `None` if the writer has found no value, and for the other kinds.
     pub previous: Option<u64>,
     /// Whether a concurrent write has replaced this key-value pair already.
@@ -124,14 +124,14 @@ impl Stored {
     }
 }
 
-/// The newest version of a mutable record that a quorum or this node has.
+/// The newest version of a signed record that a quorum or this node has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MutableValue {
     /// The bytes.
     pub value: Bytes,
     /// The version.
-    pub seq: u64,
+    pub version: u64,
     /// Its owner.
     pub owner: PublicKey,
     /// When it expires.

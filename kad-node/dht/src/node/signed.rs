@@ -1,9 +1,9 @@
-//! Writing, deleting and reading mutable records.
+//! Writing, deleting and reading signed records.
 
 use std::time::Duration;
 
 use kad_core::outcome::{self, QueryStats};
-use kad_core::record::{Slot, mutable_key, next_seq, next_version, precedence};
+use kad_core::record::{Slot, next_version, next_version_number, precedence, signed_key};
 use kad_core::{Keypair, Kind, NodeId, PublicKey, QueryError, Read, Record, UnixTime};
 use kad_net::quic::NodeAddress;
 use parking_lot::MutexGuard;
@@ -12,17 +12,17 @@ use tokio::time::Instant;
 use super::{MutableValue, Node, PutOptions, Stored, VersionCache};
 use crate::{Decision, NodeError, RecordOrigin, Refusal};
 
-/// How to write a mutable record.
+/// How to write a signed record.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MutableOptions {
     /// Options as for any record. A version expires no earlier than the one that it replaces, or
     /// holders that missed it would bring the old version back. [`Node::delete_mutable`] ends both
-    /// at once.
+    /// immediately.
     pub put: PutOptions,
     /// The version number to write. Default: the clock in microseconds since 1970, or one more than
     /// the newest version that a quorum or this node has if that is greater.
-    pub seq: Option<u64>,
+    pub version: Option<u64>,
     /// Write only if this is the newest version, 0 if there is none or it has expired. A deletion
     /// is a version too. Detects a concurrent writer, but elects no winner.
     pub expected: Option<u64>,
@@ -35,11 +35,11 @@ impl MutableOptions {
         Self { put, ..self }
     }
 
-    /// Sets `seq`.
+    /// Sets `version`.
     #[must_use]
-    pub fn seq(self, seq: impl Into<Option<u64>>) -> Self {
+    pub fn version(self, version: impl Into<Option<u64>>) -> Self {
         Self {
-            seq: seq.into(),
+            version: version.into(),
             ..self
         }
     }
@@ -59,10 +59,10 @@ impl MutableOptions {
         self.put(self.put.ttl(ttl))
     }
 
-    /// Sets [`PutOptions::pin`].
+    /// Sets [`PutOptions::republish`].
     #[must_use]
-    pub fn pin(self, pin: bool) -> Self {
-        self.put(self.put.pin(pin))
+    pub fn republish(self, republish: bool) -> Self {
+        self.put(self.put.republish(republish))
     }
 }
 
@@ -86,12 +86,12 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError::Unconfirmed`] if the write has failed after the record was sent: it has too few
-    /// copies, or has met a concurrent version. Its value may still spread.
+    /// replicas, or has met a concurrent version. Its value may still spread.
     ///
     /// After any other error nothing was written: [`NodeError::Conflict`] if there is a newer version,
     /// another version than expected, or another value with the same version;
-    /// [`NodeError::RateLimited`]; [`NodeError::NotRenewable`]; [`NodeError::Record`] for a value, a
-    /// salt or a lifetime that is too long; [`NodeError::Denied`], [`NodeError::Undecided`] or
+    /// [`NodeError::RateLimited`]; [`NodeError::NotRepublishable`]; [`NodeError::Record`] for a
+    /// value, a salt or a TTL that is too long; [`NodeError::Denied`], [`NodeError::Undecided`] or
     /// [`NodeError::Query`].
     pub async fn put_mutable(
         &self,
@@ -125,42 +125,47 @@ impl Node {
         value: Option<&[u8]>,
         options: MutableOptions,
     ) -> Result<Stored, NodeError> {
-        let slot = Slot::new(mutable_key(owner.node_id(), salt), Kind::Mutable);
+        let slot = Slot::new(signed_key(owner.node_id(), salt), Kind::Signed);
         // Two concurrent writes of the same value could sign the same record, and both would succeed.
         let _guard = self.begin_write(slot).await?;
-        let seq_of = |record: &Option<Record>| record.as_ref().map_or(0, |record| record.seq());
+        let version_of =
+            |record: &Option<Record>| record.as_ref().map_or(0, |record| record.version());
         let mut before = self
             .newest_or_cached(slot, self.inner.config.read_quorum())
             .await?;
-        if options.expected > Some(seq_of(&before)) {
+        if options.expected > Some(version_of(&before)) {
             // The expected version may have reached only a few holders.
             before = self.newest(slot, usize::MAX).await?.record;
         }
-        let current = seq_of(&before);
+        let current = version_of(&before);
         if options.expected.is_some_and(|expected| expected != current) {
             return Err(NodeError::Conflict { current });
         }
         let rules = &self.inner.rules;
         let now = self.now();
-        let mut version = next_version(before.as_ref(), salt, value, options.put.ttl, rules, now);
+        let mut draft = next_version(before.as_ref(), salt, value, options.put.ttl, rules, now);
         let clock = self.inner.environment.wall_clock();
-        version.seq = options.seq.unwrap_or_else(|| next_seq(current, clock));
-        let record = Record::mutable(owner, &version, rules, now)?;
+        draft.version = options
+            .version
+            .unwrap_or_else(|| next_version_number(current, clock));
+        let record = Record::signed(owner, &draft, rules, now)?;
         if before
             .as_ref()
             .is_some_and(|before| is_older(&record, before))
         {
             return Err(NodeError::Conflict { current });
         }
-        // Pin a tombstone. Otherwise this node would renew an older pinned version, which would
-        // outlive the tombstone.
-        let put = options.put.pin(options.put.pin || value.is_none());
+        // Lease a tombstone. Otherwise this node would republish an older leased version, which
+        // would outlive the tombstone.
+        let put = options
+            .put
+            .republish(options.put.republish || value.is_none());
         let pending = self.prepare_write(&record, put).await?;
         let written = self.send_version(&record, options.expected, put).await;
         let mut stored = pending.finish(written).await?;
         stored.previous = before
             .filter(|before| before.is_live(now))
-            .map(|before| before.seq());
+            .map(|before| before.version());
         self.remember(slot, Some(record));
         Ok(stored)
     }
@@ -180,15 +185,17 @@ impl Node {
             let after = self.newest_or_cached(record.slot(), usize::MAX).await?;
             if let Some(after) = after.filter(|after| is_older(record, after)) {
                 return Err(NodeError::Conflict {
-                    current: after.seq(),
+                    current: after.version(),
                 });
             }
         }
         let quorum = expected.map_or(0, |_| written.votes.swap_quorum());
         written
-            .check_copies(quorum)
+            .check_replicas(quorum)
             .map_err(|error| match (error, reported) {
-                (NodeError::TooFewCopies { .. }, Some(current)) => NodeError::Conflict { current },
+                (NodeError::TooFewReplicas { .. }, Some(current)) => {
+                    NodeError::Conflict { current }
+                }
                 (error, _) => error,
             })
     }
@@ -230,8 +237,8 @@ impl Node {
         {
             return Err(Refusal::new("the publisher is on the deny list").into());
         }
-        let key = mutable_key(NodeId::from_public_key(owner), salt);
-        let slot = Slot::new(key, Kind::Mutable);
+        let key = signed_key(NodeId::from_public_key(owner), salt);
+        let slot = Slot::new(key, Kind::Signed);
         let newest = self.newest(slot, self.inner.config.read_quorum()).await?;
         Ok(newest.version(self.now()))
     }
@@ -323,7 +330,7 @@ impl NewestVersion {
             .filter(|_| record.is_live(now))
             .map(|owner| MutableValue {
                 value: record.value(),
-                seq: record.seq(),
+                version: record.version(),
                 owner,
                 expires: record.end(),
                 holders: self.holders,

@@ -8,15 +8,15 @@ use super::Node;
 use crate::NodeError;
 
 impl Node {
-    /// Asks the k closest contacts how many storing nodes they count. Among one's own machines, a
+    /// Asks the k closest contacts how many storing nodes they count. In a cluster, a
     /// client that has just started should call this before it writes: it knows only the nodes that
-    /// answer, and would want too few copies while machines are down. The put of a file calls it by
-    /// itself. Contacts that fail are ignored. Does nothing in the other kinds of network.
+    /// answer, and would want too few replicas while machines are down. The put of a file calls it
+    /// by itself. Contacts that fail are ignored. Does nothing in the other kinds of network.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
     pub async fn count_storing_nodes(&self) -> Result<(), NodeError> {
-        if self.network_kind() == NetworkKind::Own {
+        if self.network_kind() == NetworkKind::Cluster {
             self.survey().await?;
         }
         Ok(())

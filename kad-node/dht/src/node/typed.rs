@@ -75,8 +75,9 @@ impl Records<'_> {
     /// Stores a record with a key of 1 to 1,024 bytes, and a value of at most 128 KiB.
     ///
     /// The [check](RecordType::check) of the type sets the expiry, so [`PutOptions::ttl`] has no
-    /// effect. With [`PutOptions::pin`], this node keeps the record alive with the values that
-    /// [`RecordType::renew`] returns, until [`unpin`](Self::unpin) is called.
+    /// effect. With [`PutOptions::republish`], this node keeps the record alive with the values
+    /// that [`RecordType::republish`] returns, until [`stop_republishing`](Self::stop_republishing)
+    /// is called.
     ///
     /// # Errors
     /// [`NodeError::Record`] with [`RecordError::Invalid`] if the check fails or panics. Otherwise as
@@ -155,17 +156,28 @@ impl Records<'_> {
         Ok(self.node.watch_list(key, self.kind(), to_entries, identity))
     }
 
-    /// Ends this node's pin of one record, which stays until it expires. Returns whether it was pinned.
+    /// Ends this node's lease of one record, which stays until it expires. Returns whether it was
+    /// leased.
     ///
     /// # Errors
     /// [`NodeError::Record`] for an invalid key, or [`NodeError::Store`].
-    pub async fn unpin(self, key: impl AsRef<[u8]>, subkey: Subkey) -> Result<bool, NodeError> {
+    pub async fn stop_republishing(
+        self,
+        key: impl AsRef<[u8]>,
+        subkey: Subkey,
+    ) -> Result<bool, NodeError> {
         let slot = Slot {
             key: self.key(key.as_ref())?,
             kind: self.kind(),
             subkey,
         };
-        Ok(self.node.inner.storage.unpin(vec![slot]).await? > 0)
+        Ok(self
+            .node
+            .inner
+            .storage
+            .stop_republishing(vec![slot])
+            .await?
+            > 0)
     }
 
     const fn kind(self) -> Kind {
@@ -206,7 +218,7 @@ impl<T: RecordType> RecordType for CatchPanics<T> {
             .unwrap_or(Err("the check of its type has panicked"))
     }
 
-    fn renew(&self, key: &[u8], value: &[u8], now: UnixTime) -> Option<Vec<u8>> {
-        catch_unwind(AssertUnwindSafe(|| self.0.renew(key, value, now))).ok()?
+    fn republish(&self, key: &[u8], value: &[u8], now: UnixTime) -> Option<Vec<u8>> {
+        catch_unwind(AssertUnwindSafe(|| self.0.republish(key, value, now))).ok()?
     }
 }

@@ -1,4 +1,4 @@
-//! The newest versions of mutable records and key-value pairs that this node has read or written, so
+//! The newest versions of signed records and key-value pairs that this node has read or written, so
 //! that reads through it never go back to older ones.
 //!
 //! Holders change, so a quorum may have an older version than the one before. The node therefore
@@ -106,57 +106,66 @@ impl VersionCache {
 
 #[cfg(test)]
 mod tests {
-    use kad_core::{Keypair, MutableVersion, NetworkId, Parameters, Rules};
+    use kad_core::{Keypair, NetworkId, Parameters, Rules, SignedVersion};
 
     use super::*;
 
     const NOW: UnixTime = UnixTime::from_secs(1_000_000);
     const HOUR: Duration = Duration::from_secs(3600);
 
-    fn version(salt: &[u8], seq: u64, bytes: usize) -> Record {
+    fn record_at(salt: &[u8], version: u64, bytes: usize) -> Record {
         let parameters = Parameters::default();
         let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-        let version = MutableVersion {
+        let draft = SignedVersion {
             salt,
-            seq,
+            version,
             issued: NOW,
             expiry: NOW + HOUR,
             value: Some(&vec![0; bytes]),
         };
-        Record::mutable(&Keypair::from_secret(&[1; 32]), &version, &rules, NOW).unwrap()
+        Record::signed(&Keypair::from_secret(&[1; 32]), &draft, &rules, NOW).unwrap()
     }
 
-    fn seq(record: Option<Record>) -> Option<u64> {
-        record.map(|record| record.seq())
+    fn version_of(record: Option<Record>) -> Option<u64> {
+        record.map(|record| record.version())
     }
 
     #[test]
     fn an_older_version_is_ignored_until_the_newer_version_has_expired() {
         let mut cache = VersionCache::default();
-        let old = version(b"a", 1, 10);
-        let new = version(b"a", 2, 10);
+        let old = record_at(b"a", 1, 10);
+        let new = record_at(b"a", 2, 10);
         let key = old.slot();
-        assert_eq!(seq(cache.newest(key, None, NOW)), None);
-        assert_eq!(seq(cache.newest(key, Some(old.clone()), NOW)), Some(1));
-        assert_eq!(seq(cache.newest(key, Some(new), NOW)), Some(2));
+        assert_eq!(version_of(cache.newest(key, None, NOW)), None);
+        assert_eq!(
+            version_of(cache.newest(key, Some(old.clone()), NOW)),
+            Some(1)
+        );
+        assert_eq!(version_of(cache.newest(key, Some(new), NOW)), Some(2));
         let last = NOW + HOUR - Duration::from_secs(1);
         for now in [NOW, last] {
-            assert_eq!(seq(cache.newest(key, Some(old.clone()), now)), Some(2));
-            assert_eq!(seq(cache.newest(key, None, now)), Some(2));
+            assert_eq!(
+                version_of(cache.newest(key, Some(old.clone()), now)),
+                Some(2)
+            );
+            assert_eq!(version_of(cache.newest(key, None, now)), Some(2));
         }
-        assert_eq!(seq(cache.newest(key, Some(old), NOW + HOUR)), Some(1));
+        assert_eq!(
+            version_of(cache.newest(key, Some(old), NOW + HOUR)),
+            Some(1)
+        );
     }
 
     #[test]
     fn a_record_is_repaired_at_most_once_a_minute() {
         let mut cache = VersionCache::default();
-        let record = version(b"a", 2, 10);
+        let record = record_at(b"a", 2, 10);
         let key = record.slot();
         let begin = Instant::now();
         assert!(!cache.try_start_repair(key, begin), "the record is unknown");
         cache.newest(key, Some(record), NOW);
         assert!(cache.try_start_repair(key, begin));
-        cache.newest(key, Some(version(b"a", 1, 10)), NOW);
+        cache.newest(key, Some(record_at(b"a", 1, 10)), NOW);
         let after = |secs| begin + std::time::Duration::from_secs(secs);
         assert!(!cache.try_start_repair(key, after(59)) && cache.try_start_repair(key, after(60)));
         assert!(!cache.try_start_repair(key, after(61)));
@@ -165,28 +174,28 @@ mod tests {
     #[test]
     fn the_least_recently_used_record_is_dropped_first() {
         let mut cache = VersionCache::default();
-        let first = version(b"first", 1, 10).slot();
+        let first = record_at(b"first", 1, 10).slot();
         for number in 0..=MAX_CACHED_VERSIONS {
             let salt = if number == 0 {
                 "first".to_owned()
             } else {
                 number.to_string()
             };
-            let record = version(salt.as_bytes(), 1, 10);
+            let record = record_at(salt.as_bytes(), 1, 10);
             cache.newest(record.slot(), Some(record.clone()), NOW);
             cache.newest(first, None, NOW);
         }
         assert_eq!(cache.records.len(), MAX_CACHED_VERSIONS);
-        assert_eq!(seq(cache.newest(first, None, NOW)), Some(1));
-        let second = version(b"1", 1, 10).slot();
-        assert_eq!(seq(cache.newest(second, None, NOW)), None);
+        assert_eq!(version_of(cache.newest(first, None, NOW)), Some(1));
+        let second = record_at(b"1", 1, 10).slot();
+        assert_eq!(version_of(cache.newest(second, None, NOW)), None);
     }
 
     #[test]
     fn large_versions_stay_within_the_memory_limit() {
         let mut cache = VersionCache::default();
         for number in 0..200_u32 {
-            let record = version(&number.to_be_bytes(), 1, 60_000);
+            let record = record_at(&number.to_be_bytes(), 1, 60_000);
             cache.newest(record.slot(), Some(record), NOW);
             assert!(cache.bytes <= MAX_CACHED_BYTES);
         }
@@ -198,7 +207,7 @@ mod tests {
         assert_eq!(cache.bytes, stored);
         assert_eq!(
             cache.records.len(),
-            MAX_CACHED_BYTES / version(b"0000", 1, 60_000).as_bytes().len()
+            MAX_CACHED_BYTES / record_at(b"0000", 1, 60_000).as_bytes().len()
         );
     }
 }

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, watch};
 use self::refresh::Refresher;
 pub(crate) use self::subscriptions::Subscriptions;
 use self::view::View;
-use super::mutable::NewestVersion;
+use super::signed::NewestVersion;
 use super::{MutableValue, Node, Provider};
 use crate::NodeError;
 use crate::tasks::TaskGuard;
@@ -52,21 +52,21 @@ impl WatchOptions {
     }
 }
 
-/// A change of a watched record: of a mutable record, or of a key-value [`Pair`](crate::Pair).
+/// A change of a watched record: of a signed record, or of a key-value [`Pair`](crate::Pair).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change<T = MutableValue> {
-    /// The record has a newer version, or was renewed after it had expired.
+    /// The record has a newer version, or was republished after it had expired.
     Written(T),
     /// The record was deleted. A later version may follow.
     Deleted {
         /// The version of the deletion.
-        seq: u64,
+        version: u64,
     },
-    /// The value has expired without a renewal, or this node no longer accepts it. A later version
-    /// may follow.
+    /// The value has expired without a republication, or this node no longer accepts it. A later
+    /// version may follow.
     Expired {
         /// The version that has expired.
-        seq: u64,
+        version: u64,
     },
 }
 
@@ -74,7 +74,9 @@ impl Change {
     /// The change to a record that was found; `None` if there is no record, or if it has ended.
     fn of(newest: &NewestVersion, now: UnixTime) -> Option<Self> {
         match newest.record.as_ref()? {
-            record if record.is_tombstone() => Some(Self::Deleted { seq: record.seq() }),
+            record if record.is_tombstone() => Some(Self::Deleted {
+                version: record.version(),
+            }),
             _ => newest.version(now).map(Self::Written),
         }
     }
@@ -82,17 +84,17 @@ impl Change {
     fn map<T>(self, convert: fn(MutableValue) -> T) -> Change<T> {
         match self {
             Self::Written(value) => Change::Written(convert(value)),
-            Self::Deleted { seq } => Change::Deleted { seq },
-            Self::Expired { seq } => Change::Expired { seq },
+            Self::Deleted { version } => Change::Deleted { version },
+            Self::Expired { version } => Change::Expired { version },
         }
     }
 
     /// The version.
     #[must_use]
-    pub const fn seq(&self) -> u64 {
+    pub const fn version(&self) -> u64 {
         match self {
-            Self::Written(version) => version.seq,
-            Self::Deleted { seq } | Self::Expired { seq } => *seq,
+            Self::Written(value) => value.version,
+            Self::Deleted { version } | Self::Expired { version } => *version,
         }
     }
 }
@@ -128,7 +130,7 @@ impl<T> std::fmt::Debug for Watch<T> {
 }
 
 impl Node {
-    /// Like [`get_mutable`](Self::get_mutable), by the [key](crate::mutable_key) of the record. It
+    /// Like [`get_mutable`](Self::get_mutable), by the [key](crate::signed_key) of the record. It
     /// also reports a deletion.
     ///
     /// # Errors
@@ -137,7 +139,7 @@ impl Node {
         Ok(Change::of(
             &self
                 .newest(
-                    Slot::new(key, Kind::Mutable),
+                    Slot::new(key, Kind::Signed),
                     self.inner.config.read_quorum(),
                 )
                 .await?,
@@ -202,7 +204,7 @@ impl Node {
         })
     }
 
-    /// Watches the mutable record with this key ([`mutable_key`](crate::mutable_key) of an owner
+    /// Watches the signed record with this key ([`signed_key`](crate::signed_key) of an owner
     /// and a salt): reports the current version, then each newer one, deletions and expiries. A version
     /// that is only signed again with another expiry is no change.
     ///
@@ -217,12 +219,12 @@ impl Node {
     /// ```
     /// # use kad_dht as kad_node;
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// use kad_node::{Change, MutableOptions, Node, WatchOptions, mutable_key};
+    /// use kad_node::{Change, MutableOptions, Node, WatchOptions, signed_key};
     ///
     /// let node = Node::builder().listen("127.0.0.1:0".parse()?).spawn().await?;
     /// node.put_mutable(node.keypair(), b"status", "idle", MutableOptions::default().expected(0)).await?;
     ///
-    /// let mut changes = node.watch(mutable_key(node.id(), b"status"), WatchOptions::default());
+    /// let mut changes = node.watch(signed_key(node.id(), b"status"), WatchOptions::default());
     /// assert!(matches!(changes.next().await, Some(Ok(Change::Written(version))) if version.value == "idle"));
     /// # node.shutdown().await?;
     /// # Ok(())
@@ -230,7 +232,7 @@ impl Node {
     /// ```
     #[must_use]
     pub fn watch(&self, key: Key, options: WatchOptions) -> Watch {
-        self.watch_slot(Slot::new(key, Kind::Mutable), options, |value| value)
+        self.watch_slot(Slot::new(key, Kind::Signed), options, |value| value)
     }
 
     /// Watches a record without subkeys.
@@ -293,16 +295,16 @@ impl Reported {
     fn update(&mut self, newest: NewestVersion, now: UnixTime) -> Option<Change> {
         let Some(change) = Change::of(&newest, now) else {
             let known = match std::mem::replace(self, Self::Expired) {
-                Self::Before(seq) if seq > 0 => seq,
-                Self::Version(record) if !record.is_tombstone() => record.seq(),
+                Self::Before(version) if version > 0 => version,
+                Self::Version(record) if !record.is_tombstone() => record.version(),
                 _ => return None,
             };
-            let seq = newest.record.map_or(known, |ended| ended.seq());
-            return Some(Change::Expired { seq });
+            let version = newest.record.map_or(known, |ended| ended.version());
+            return Some(Change::Expired { version });
         };
         let record = newest.record?;
         let is_new = match self {
-            Self::Before(seq) => record.seq() > *seq || *seq == 0,
+            Self::Before(version) => record.version() > *version || *version == 0,
             Self::Version(known) => version_order(&record, known).is_ne(),
             Self::Expired => true,
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kad_core::limits::Source;
 use kad_core::outcome::{self, QueryStats, Votes};
-use kad_core::record::{MAX_RECORD, MIN_PINNED_LIFETIME, ReplicaClass, Slot, is_renewable};
+use kad_core::record::{MAX_RECORD, MIN_REPUBLISH_TTL, ReplicaClass, Slot, is_republishable};
 use kad_core::{
     Command, ErrorChain, Key, Kind, QueryError, QueryId, Record, RecordError, UnixTime, Verdict,
 };
@@ -14,11 +14,11 @@ use kad_net::quic::NodeAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, oneshot};
 
-use super::{CopyCount, DEFAULT_LIFETIME, Node, Stored};
+use super::{DEFAULT_TTL, Node, ReplicaCount, Stored};
 use crate::NodeError;
 use crate::engine::driver::DriverCommand;
 
-/// Records that a call holds in memory at once. Small ones take about 8 MiB with their keys and
+/// Records that a call holds in memory at a time. Small ones take about 8 MiB with their keys and
 /// signatures.
 pub(super) const MAX_BUFFERED: usize = 16_384;
 
@@ -26,53 +26,55 @@ pub(super) const MAX_BUFFERED: usize = 16_384;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PutOptions {
-    /// Lifetime of the record. Default 24 h; the maximum is set by the network, 7 days by default.
+    /// TTL of the record. Default 24 h; the maximum is set by the network, 7 days by default.
     ///
-    /// With [`pin`](Self::pin), records are renewed with the same lifetime, immutable values with
-    /// at least 24 h, so other nodes have them for half of it or more after this node has gone.
+    /// With [`republish`](Self::republish), records are republished with the same TTL, immutable
+    /// values with at least 24 h, so other nodes have them for half of it or more after this node
+    /// has gone.
     pub ttl: Duration,
-    /// Whether to pin the record: this node keeps a copy and republishes it before it expires.
-    /// Default false. If it cannot, the put fails with [`NodeError::StoreFull`] or
-    /// [`NodeError::NotPinned`] as its [reason](NodeError::reason), even if other nodes have stored the
-    /// record. With a `ttl` below
-    /// 10 s the put fails with [`NodeError::LifetimeTooShort`], and nothing is stored.
+    /// Whether to republish the record: this node takes a *lease* on it, keeps a replica, and
+    /// stores it again before it expires. Default false. If it cannot, the put fails with
+    /// [`NodeError::StoreFull`] or [`NodeError::NotLeased`] as its [reason](NodeError::reason),
+    /// even if other nodes have stored the record. With a `ttl` below 10 s the put fails with
+    /// [`NodeError::TtlTooShort`], and nothing is stored.
     ///
-    /// The node renews immutable values, records of its own key and of its
+    /// The node republishes immutable values, records of its own key and of its
     /// [signers](crate::Builder::signer), and typed records whose type returns
-    /// [fresh values](crate::RecordType::renew). A put that should pin another record fails with
-    /// [`NodeError::NotRenewable`]. A put that fails adds no pin, and ends none.
-    pub pin: bool,
-    /// The nodes that must acknowledge the record. Default `None`: the put needs more than half of
-    /// the [wanted copies](CopyCount::wanted), and a deletion or a withdrawal needs one copy.
-    pub min_copies: Option<usize>,
-    /// Limit on the wanted copies. The record still gets all copies of its own class, but needs
-    /// only these to count as complete. Default [`ReplicaClass::All`]; a put of a file sets it to
-    /// the class of its chunks.
-    pub wanted: ReplicaClass,
+    /// [fresh values](crate::RecordType::republish). A put that should lease another record fails
+    /// with [`NodeError::NotRepublishable`]. A put that fails adds no lease, and ends none.
+    pub republish: bool,
+    /// The nodes that must acknowledge the record. Default `None`: the put needs a majority of
+    /// the [replication factor](ReplicaCount::replication_factor), and a deletion or a withdrawal
+    /// needs one replica.
+    pub min_replicas: Option<usize>,
+    /// Limit on the replication factor. The record still gets all replicas of its own class, but
+    /// needs only these to count as complete. Default [`ReplicaClass::All`]; a put of a file sets
+    /// it to the class of its chunks.
+    pub replication_factor: ReplicaClass,
     /// Whether to wait for the answers of all k closest nodes. Default false: the put succeeds once
     /// three quarters of them ([`Config::write_quorum`](kad_core::Config::write_quorum)), or
-    /// `min_copies` if that is more, have acknowledged it, and continues in the background.
+    /// `min_replicas` if that is more, have acknowledged it, and continues in the background.
     pub wait_for_all: bool,
 }
 
 impl Default for PutOptions {
     fn default() -> Self {
         Self {
-            ttl: DEFAULT_LIFETIME,
-            pin: false,
-            min_copies: None,
-            wanted: ReplicaClass::All,
+            ttl: DEFAULT_TTL,
+            republish: false,
+            min_replicas: None,
+            replication_factor: ReplicaClass::All,
             wait_for_all: false,
         }
     }
 }
 
 impl PutOptions {
-    /// Checks that a pinned record lives long enough to be renewed in time.
+    /// Checks that a leased record lives long enough to be republished in time.
     pub(super) fn check(self) -> Result<(), NodeError> {
-        let min = MIN_PINNED_LIFETIME;
-        if self.pin && self.ttl < min {
-            return Err(NodeError::LifetimeTooShort { min });
+        let min = MIN_REPUBLISH_TTL;
+        if self.republish && self.ttl < min {
+            return Err(NodeError::TtlTooShort { min });
         }
         Ok(())
     }
@@ -83,17 +85,23 @@ impl PutOptions {
         Self { ttl, ..self }
     }
 
-    /// Sets `min_copies`.
+    /// Sets `min_replicas`.
     #[must_use]
-    pub fn min_copies(self, min_copies: impl Into<Option<usize>>) -> Self {
-        let min_copies = min_copies.into();
-        Self { min_copies, ..self }
+    pub fn min_replicas(self, min_replicas: impl Into<Option<usize>>) -> Self {
+        let min_replicas = min_replicas.into();
+        Self {
+            min_replicas,
+            ..self
+        }
     }
 
-    /// Sets `wanted`.
+    /// Sets `replication_factor`.
     #[must_use]
-    pub fn wanted(self, wanted: ReplicaClass) -> Self {
-        Self { wanted, ..self }
+    pub fn replication_factor(self, replication_factor: ReplicaClass) -> Self {
+        Self {
+            replication_factor,
+            ..self
+        }
     }
 
     /// Sets `wait_for_all`.
@@ -105,10 +113,10 @@ impl PutOptions {
         }
     }
 
-    /// Sets `pin`.
+    /// Sets `republish`.
     #[must_use]
-    pub fn pin(self, pin: bool) -> Self {
-        Self { pin, ..self }
+    pub fn republish(self, republish: bool) -> Self {
+        Self { republish, ..self }
     }
 }
 
@@ -132,30 +140,37 @@ impl RecordLocks {
 pub(super) struct PendingWrite<'a> {
     node: &'a Node,
     slot: Slot,
-    /// Whether the write counts among the node's [`PinningWrites`](super::PinningWrites).
-    is_pinning: bool,
+    /// Whether the write counts among the node's [`LeasingWrites`](super::LeasingWrites).
+    is_leasing: bool,
 }
 
 impl Drop for PendingWrite<'_> {
-    /// A write that has succeeded, or was cancelled, keeps its pin.
+    /// A write that has succeeded, or was cancelled, keeps its lease.
     fn drop(&mut self) {
-        if self.is_pinning {
-            self.node.inner.pinning_writes.end(self.slot, false);
+        if self.is_leasing {
+            self.node.inner.leasing_writes.end(self.slot, false);
         }
     }
 }
 
 impl PendingWrite<'_> {
-    /// Takes the result of the write. After a failure, it ends the pin that the write has added, and
-    /// marks the error of a record with versions as unconfirmed.
+    /// Takes the result of the write. After a failure, it ends the lease that the write has added,
+    /// and marks the error of a record with versions as unconfirmed.
     pub(super) async fn finish<T>(mut self, result: Result<T, NodeError>) -> Result<T, NodeError> {
         let Err(error) = result else {
             return result;
         };
-        let was_pinning = std::mem::take(&mut self.is_pinning);
-        let ends_pin = was_pinning && self.node.inner.pinning_writes.end(self.slot, true);
-        if ends_pin && let Err(error) = self.node.inner.storage.unpin(vec![self.slot]).await {
-            tracing::debug!(key = %self.slot.key, error = %ErrorChain(&error), "the pin of a failed write could not be ended");
+        let was_leasing = std::mem::take(&mut self.is_leasing);
+        let ends_lease = was_leasing && self.node.inner.leasing_writes.end(self.slot, true);
+        if ends_lease
+            && let Err(error) = self
+                .node
+                .inner
+                .storage
+                .stop_republishing(vec![self.slot])
+                .await
+        {
+            tracing::debug!(key = %self.slot.key, error = %ErrorChain(&error), "the lease of a failed write could not be ended");
         }
         match self.slot.kind {
             Kind::Immutable => Err(error),
@@ -209,7 +224,7 @@ impl Node {
         options: PutOptions,
     ) -> Result<PendingWrite<'_>, NodeError> {
         let pending = self.check_record(record, options).await?;
-        if options.min_copies.is_none() {
+        if options.min_replicas.is_none() {
             for application in &self.inner.applications {
                 application.before_write(self).await?;
             }
@@ -225,8 +240,8 @@ impl Node {
     ) -> Result<PendingWrite<'_>, NodeError> {
         options.check()?;
         let slot = record.slot();
-        let renews = options.pin && !record.is_tombstone();
-        if renews {
+        let republishes = options.republish && !record.is_tombstone();
+        if republishes {
             let now = self.now();
             let start = record.issued().map_or(now, |issued| issued.min(now));
             if record.kind() != Kind::Immutable {
@@ -234,31 +249,31 @@ impl Node {
                     .ttl(Duration::from_secs(record.end().secs_since(start)))
                     .check()?;
             }
-            if !is_renewable(record, &self.inner.signers, &self.inner.rules, now) {
-                return Err(NodeError::NotRenewable);
+            if !is_republishable(record, &self.inner.signers, &self.inner.rules, now) {
+                return Err(NodeError::NotRepublishable);
             }
         }
         self.inner.policy.check_write(record).await?;
-        let is_first = renews && self.inner.pinning_writes.begin(slot);
+        let is_first = republishes && self.inner.leasing_writes.begin(slot);
         let pending = PendingWrite {
             node: self,
             slot,
-            is_pinning: renews,
+            is_leasing: republishes,
         };
-        // If the store fails, the put of the pinned copy reports that.
-        if is_first && self.is_pinned(slot).await.unwrap_or(true) {
-            self.inner.pinning_writes.keep_pin(slot);
+        // If the store fails, the put of the leased replica reports that.
+        if is_first && self.is_leased(slot).await.unwrap_or(true) {
+            self.inner.leasing_writes.keep_lease(slot);
         }
         Ok(pending)
     }
 
-    /// Whether this node renews the record in a slot.
-    pub(super) async fn is_pinned(&self, slot: Slot) -> Result<bool, NodeError> {
+    /// Whether this node republishes the record in a slot.
+    pub(super) async fn is_leased(&self, slot: Slot) -> Result<bool, NodeError> {
         if !self.inner.reader.may_hold(slot.key) {
             return Ok(false);
         }
         let entry = self.read_store(move |reader| reader.entry(&slot)).await?;
-        Ok(entry.is_some_and(|entry| entry.is_pinned()))
+        Ok(entry.is_some_and(|entry| entry.is_leased()))
     }
 
     /// Sends a record to the closest nodes, and returns their verdicts unchecked.
@@ -272,7 +287,7 @@ impl Node {
         let command = Command::Store {
             record: record.clone(),
             expected,
-            pin: options.pin,
+            republish: options.republish,
             // Any of the holders may have a concurrent version, so a conditional write needs all
             // answers.
             quorum: if options.wait_for_all || expected.is_some() {
@@ -280,7 +295,7 @@ impl Node {
             } else {
                 config
                     .scale_to(record.replicas(), config.write_quorum())
-                    .max(options.min_copies.unwrap_or(1))
+                    .max(options.min_replicas.unwrap_or(1))
             },
         };
         let written = self.inner.engine.query(command).await;
@@ -315,11 +330,11 @@ impl Node {
             from_the_future: outcome.refused.iter().filter(is_from_the_future).count(),
             stored: Stored {
                 key: record.key(),
-                copies: self.count_copies(&outcome, record.replicas(), options),
+                replicas: self.count_replicas(&outcome, record.replicas(), options),
                 holders: outcome.holders,
                 local: outcome.local,
                 refused: outcome.refused.len(),
-                seq: record.seq(),
+                version: record.version(),
                 previous: None,
                 is_superseded: false,
                 expires: record.end(),
@@ -327,58 +342,62 @@ impl Node {
                 query,
             },
             // A removal must work when the network is in trouble, and repair spreads it.
-            min_copies: options
-                .min_copies
+            min_replicas: options
+                .min_replicas
                 .or_else(|| record.is_tombstone().then_some(1)),
-            pinned: outcome.pinned,
+            leased: outcome.leased,
         }
     }
 
-    pub(super) fn count_copies(
+    pub(super) fn count_replicas(
         &self,
         outcome: &outcome::Stored<NodeAddress>,
         replicas: ReplicaClass,
         options: PutOptions,
-    ) -> CopyCount {
+    ) -> ReplicaCount {
         let config = &self.inner.config;
         let configured = config
             .replicas(replicas)
-            .min(config.replicas(options.wanted));
-        CopyCount::new(outcome, self.network_kind(), configured)
+            .min(config.replicas(options.replication_factor));
+        ReplicaCount::new(outcome, self.network_kind(), configured)
     }
 
-    /// Ends this node's pins of all kinds of record under a key. The records are no longer renewed,
-    /// and stay until they expire. Returns their number. A record that a pinned file or a name needs
-    /// stays pinned, and does not count.
+    /// Ends this node's leases of all kinds of record under a key. The records are no longer
+    /// republished, and stay until they expire. Returns their number. A record that a pinned file
+    /// or a name needs stays leased, and does not count.
     ///
     /// The key of a key-value pair or a typed record is the [`topic_key`](crate::topic_key) of its
     /// chosen key.
     ///
     /// # Errors
     /// [`NodeError::Store`]; it works on a full disk.
-    pub async fn unpin(&self, key: Key) -> Result<usize, NodeError> {
+    pub async fn stop_republishing(&self, key: Key) -> Result<usize, NodeError> {
         let slots = self
-            .read_store(move |reader| pinned_slots(reader, key))
+            .read_store(move |reader| leased_slots(reader, key))
             .await?;
-        self.inner.storage.unpin(slots).await
+        self.inner.storage.stop_republishing(slots).await
     }
 
-    /// Pins a record without publishing it before `due`.
-    pub(crate) async fn pin_record(&self, record: Record, due: UnixTime) -> Result<(), NodeError> {
+    /// Leases a record without publishing it before `due`.
+    pub(crate) async fn lease_record(
+        &self,
+        record: Record,
+        due: UnixTime,
+    ) -> Result<(), NodeError> {
         let (answer, verdict) = oneshot::channel();
-        let command = DriverCommand::Pin {
+        let command = DriverCommand::Lease {
             record,
             due,
             answer,
         };
         self.inner.engine.send(command).await?;
-        check_pinned(verdict.await.unwrap_or(Verdict::Failed))
+        check_leased(verdict.await.unwrap_or(Verdict::Failed))
     }
 }
 
-fn pinned_slots(reader: &Reader, key: Key) -> Result<Vec<Slot>, StoreError> {
+fn leased_slots(reader: &Reader, key: Key) -> Result<Vec<Slot>, StoreError> {
     let mut slots = Vec::new();
-    let mut scan = Scan::keys(key, key, MAX_PAGE_RECORDS).own();
+    let mut scan = Scan::keys(key, key, MAX_PAGE_RECORDS).leased();
     loop {
         let (entries, next) = reader.entries(&scan)?;
         slots.extend(entries.into_iter().map(|(slot, _)| slot));
@@ -395,52 +414,52 @@ pub(super) struct WriteOutcome {
     pub(super) votes: Votes,
     /// The nodes for whose clocks the record is too far ahead.
     pub(super) from_the_future: usize,
-    /// The acknowledgements that the write needs, if not more than half of the wanted copies.
-    min_copies: Option<usize>,
-    /// The verdict of this node's store, if the record was to be pinned.
-    pinned: Option<Verdict>,
+    /// The acknowledgements that the write needs, if not a majority of the replica set.
+    min_replicas: Option<usize>,
+    /// The verdict of this node's store, if the record was to be leased.
+    leased: Option<Verdict>,
 }
 
 impl WriteOutcome {
     /// Fails if more holders report a newer version than have stored this one, or as
-    /// [`Self::check_copies`] does.
+    /// [`Self::check_replicas`] does.
     pub(super) fn check(self) -> Result<Stored, NodeError> {
         match self.votes.outvoted_by() {
             Some(current) => Err(NodeError::Conflict { current }),
-            None => self.check_copies(0),
+            None => self.check_replicas(0),
         }
     }
 
     /// Whether a holder, or the store of this node, has reported a newer version.
     pub(super) fn has_newer_version(&self) -> bool {
-        self.votes.reported_version.is_some() || matches!(self.pinned, Some(Verdict::Stale { .. }))
+        self.votes.reported_version.is_some() || matches!(self.leased, Some(Verdict::Stale { .. }))
     }
 
     /// The result of a write that a concurrent write has replaced. The holders of that write count as
-    /// copies.
+    /// replicas.
     pub(super) fn superseded(mut self) -> Stored {
-        self.stored.copies.add_superseded(self.votes.reports);
+        self.stored.replicas.add_superseded(self.votes.reports);
         self.stored.is_superseded = true;
         self.stored
     }
 
-    /// Fails if the record has too few copies or fewer than `quorum`, or if this node could not pin
-    /// it.
-    pub(super) fn check_copies(self, quorum: usize) -> Result<Stored, NodeError> {
+    /// Fails if the record has too few replicas or fewer than `quorum`, or if this node could not
+    /// lease it.
+    pub(super) fn check_replicas(self, quorum: usize) -> Result<Stored, NodeError> {
         if self.votes.is_rate_limited() {
             return Err(NodeError::RateLimited);
         }
-        self.pinned.map_or(Ok(()), check_pinned)?;
+        self.leased.map_or(Ok(()), check_leased)?;
         self.stored
-            .copies
-            .check(self.min_copies)?
+            .replicas
+            .check(self.min_replicas)?
             .check(Some(quorum))?;
         Ok(self.stored)
     }
 }
 
 /// Checks the verdict of this node's own store.
-fn check_pinned(verdict: Verdict) -> Result<(), NodeError> {
+fn check_leased(verdict: Verdict) -> Result<(), NodeError> {
     match verdict {
         Verdict::Stored | Verdict::Unchanged => Ok(()),
         Verdict::Full | Verdict::KeyFull => Err(NodeError::StoreFull),
@@ -449,6 +468,6 @@ fn check_pinned(verdict: Verdict) -> Result<(), NodeError> {
         }
         Verdict::Refused(reason) => Err(NodeError::Record(reason)),
         // The other verdicts occur only for records of other nodes, or if the disk fails.
-        _ => Err(NodeError::NotPinned),
+        _ => Err(NodeError::NotLeased),
     }
 }

@@ -57,7 +57,7 @@ mod tests {
     fn a_cursor_is_valid_only_while_the_log_has_all_later_slots() {
         let mut log = ChangeLog::new(&Environment::default());
         let first = log.end();
-        (0..=MAX_SLOTS).for_each(|_| log.push(Slot::new(Key::default(), Kind::Mutable)));
+        (0..=MAX_SLOTS).for_each(|_| log.push(Slot::new(Key::default(), Kind::Signed)));
         let counts = [
             first,
             first + 1,

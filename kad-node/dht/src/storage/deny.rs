@@ -4,9 +4,9 @@
 //! # A key: records under it are not stored, served, fetched or published, and stored ones are removed.
 //! 2a967aac4878bd1f68843161fd821774d1a9c78b0468b418a15751418ff14cf9
 //! key 33769bd3b048f6610c18247e3f44991a04f5e64206903987511eb58931ed5474
-//! # Everything signed with this key: mutable records and announcements.
+//! # Everything signed with this key: signed records and announcements.
 //! publisher 8a88e3dd7409f195fd52db2d3cba5d72ca6709bf1d94121bf3748801b40f6f5c
-//! # A peer, or all peers of a subnet: they get no answer, and hold no copies.
+//! # A peer, or all peers of a subnet: they get no answer, and hold no replicas.
 //! ban 203.0.113.0/24
 //! # A node: its records are denied, and it is banned.
 //! node bc09b68598ce387dd670e96f78d4fd5e9830e6d020a75fa5ab348d46d00c230f

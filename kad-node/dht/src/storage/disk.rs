@@ -1,4 +1,4 @@
-//! Keeps the store from filling its disk, so that removals and renewals can still be written.
+//! Keeps the store from filling its disk, so that removals and republications can still be written.
 
 use std::path::Path;
 

@@ -28,8 +28,8 @@ pub struct StorageStats {
     pub expired_bytes: u64,
     /// The limit, [`Limits::max_bytes`](kad_store::Limits::max_bytes).
     pub max_bytes: u64,
-    /// The part of `counted_bytes` that this node has pinned.
-    pub pinned_bytes: u64,
+    /// The part of `counted_bytes` that this node has leased.
+    pub leased_bytes: u64,
     /// Bytes of new data that still fit, given the limit, its reserve and the disk.
     pub free_bytes: u64,
     /// Bytes that the store takes on this machine's disk; 0 for a store in memory.
@@ -61,7 +61,7 @@ pub struct StorageStats {
     pub full_store: u64,
     /// Records refused because the disk was nearly full.
     pub full_disk: u64,
-    /// Records refused because their address group had used its share.
+    /// Records refused because their subnet had used its quota.
     pub full_source: u64,
     /// Provider records refused because their key was full.
     pub full_key: u64,

@@ -50,8 +50,9 @@ pub trait StoreHooks: Send + Sync + 'static {
         Ok(())
     }
 
-    /// [`Node::unpin`](crate::Node::unpin) is about to end a pin. Returns false if the application needs the record.
-    fn on_unpin(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
+    /// [`Node::stop_republishing`](crate::Node::stop_republishing) is about to end a lease. Returns
+    /// false if the application needs the record.
+    fn on_lease_end(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
         Ok(true)
     }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kad_core::driver::Pinned;
+use kad_core::driver::Leased;
 use kad_core::protocol::{Found, MAX_PEER_RECORD_BYTES, Request, Response};
 use kad_core::record::Content;
 use kad_core::replication::summary::listed_mark;
@@ -175,7 +175,7 @@ impl Policy {
                 }
             }
             // No version is this high, so the store returns no record.
-            Request::FindValue(ask) if self.denies_key(ask.key) => ask.min_seq = u64::MAX,
+            Request::FindValue(ask) if self.denies_key(ask.key) => ask.min_version = u64::MAX,
             _ => {}
         }
         request
@@ -259,8 +259,8 @@ impl Policy {
                 records.retain(|record| !denied.has_record(record));
             }
             StoreReply::Due(due) => due.retain(|due| match &due.record {
-                Pinned::Record(record) => !denied.has_record(record),
-                Pinned::Unread(value) => !denied.contains_key(value.key),
+                Leased::Record(record) => !denied.has_record(record),
+                Leased::Unread(value) => !denied.contains_key(value.key),
             }),
             // Refused and postponed records would take the place of other records in each response.
             StoreReply::Missing(marks) => {
@@ -290,7 +290,7 @@ fn to_entry(record: &Record) -> Entry {
         key: record.key(),
         name,
         subkey: record.subkey(),
-        version: record.seq(),
+        version: record.version(),
         value,
         content: record.content(),
         author: record.author(),
@@ -302,7 +302,7 @@ fn to_entry(record: &Record) -> Entry {
 /// Whether a record is a peer record. Other records under a node's id
 /// do not count, or they would carry any data past the validator.
 fn is_peer_record(record: &Record) -> bool {
-    let may_be_peer_record = record.kind() == Kind::Mutable
+    let may_be_peer_record = record.kind() == Kind::Signed
         && record.salt().is_empty()
         && record.as_bytes().len() <= MAX_PEER_RECORD_BYTES;
     may_be_peer_record && PeerRecord::<NodeAddress>::of(record, Scope::Any).is_some()

@@ -6,7 +6,7 @@ use std::sync::mpsc::sync_channel;
 
 use kad_core::record::Content;
 use kad_core::{
-    Duration, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime,
+    Duration, Keypair, NetworkId, Parameters, Record, RecordError, Rules, SignedVersion, UnixTime,
     Verdict,
 };
 use kad_store::{Limits, MemoryBackend, Reader};
@@ -21,16 +21,16 @@ fn rules() -> Rules {
     Rules::new(NetworkId::new("storage", &parameters), &parameters)
 }
 
-fn version(owner: u8, seq: u64, value: &[u8]) -> Record {
+fn record_at(owner: u8, version: u64, value: &[u8]) -> Record {
     let now = UnixTime::system();
-    let version = MutableVersion {
+    let draft = SignedVersion {
         salt: b"salt",
-        seq,
+        version,
         issued: now,
         expiry: now + Duration::from_secs(3600),
         value: Some(value),
     };
-    Record::mutable(&Keypair::from_secret(&[owner; 32]), &version, &rules(), now).unwrap()
+    Record::signed(&Keypair::from_secret(&[owner; 32]), &draft, &rules(), now).unwrap()
 }
 
 fn policy() -> Arc<Policy> {
@@ -66,7 +66,11 @@ fn put(storage: &Storage, records: &[Record], own: bool) -> Vec<Verdict> {
     let (done, replies) = sync_channel(1);
     let entries = records.iter().cloned().map(StoreEntry::from).collect();
     let due = UnixTime::system();
-    let origin = if own { Origin::Pin { due } } else { UNPINNED };
+    let origin = if own {
+        Origin::Lease { due }
+    } else {
+        NOT_LEASED
+    };
     assert!(storage.put(entries, origin, move |reply| {
         done.send(reply).unwrap();
     }));
@@ -76,23 +80,25 @@ fn put(storage: &Storage, records: &[Record], own: bool) -> Vec<Verdict> {
     }
 }
 
-const UNPINNED: Origin = Origin::Peer(Source::UNKNOWN);
+const NOT_LEASED: Origin = Origin::Peer(Source::UNKNOWN);
 const DENIED: Verdict = Verdict::Refused(RecordError::Denied);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn versions_in_the_same_write_share_one_flush() {
     let (storage, ..) = storage();
-    let versions: Vec<Record> = (1..=60).map(|seq| version(1, seq, b"draft")).collect();
+    let versions: Vec<Record> = (1..=60)
+        .map(|version| record_at(1, version, b"draft"))
+        .collect();
     assert_eq!(put(&storage, &versions, false), [Verdict::Stored; 60]);
     assert_eq!(storage.stats().flushes, 1);
     storage.close().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_due_time_of_a_pin_shares_the_flush_of_the_next_write() {
+async fn the_next_due_time_of_a_lease_shares_the_flush_of_the_next_write() {
     let (storage, ..) = storage();
     let due = UnixTime::system();
-    let republished = vec![version(1, 1, b"pinned").into()];
+    let republished = vec![record_at(1, 1, b"pinned").into()];
     assert!(storage.put(republished, Origin::Republished { due }, drop));
     tokio::time::sleep(Duration::from_millis(1)).await;
     storage.update_meta(|_| Ok(())).await.unwrap();
@@ -103,8 +109,8 @@ async fn the_next_due_time_of_a_pin_shares_the_flush_of_the_next_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_removed_before_the_flush_does_not_prevent_an_older_version() {
     let (storage, ..) = storage();
-    let held = version(1, 2, b"final");
-    let older = version(1, 1, b"draft");
+    let held = record_at(1, 2, b"final");
+    let older = record_at(1, 1, b"draft");
     assert_eq!(
         put(&storage, std::slice::from_ref(&held), false),
         [Verdict::Stored]
@@ -116,8 +122,8 @@ async fn a_record_removed_before_the_flush_does_not_prevent_an_older_version() {
         answering.send(()).unwrap();
         opened.recv().unwrap();
     };
-    let entries = vec![version(2, 1, b"other").into()];
-    assert!(storage.put(entries, UNPINNED, wait));
+    let entries = vec![record_at(2, 1, b"other").into()];
+    assert!(storage.put(entries, NOT_LEASED, wait));
     is_answering.recv().unwrap();
     let slots = vec![held.slot()];
     let remove = move |writer: &mut Writer| {
@@ -126,7 +132,7 @@ async fn a_record_removed_before_the_flush_does_not_prevent_an_older_version() {
     };
     assert!(storage.send(Write::removal(remove, drop)));
     let (done, replies) = sync_channel(1);
-    let sent = storage.put(vec![older.into()], UNPINNED, move |reply| {
+    let sent = storage.put(vec![older.into()], NOT_LEASED, move |reply| {
         done.send(reply).unwrap();
     });
     assert!(sent);
@@ -143,7 +149,7 @@ async fn a_record_removed_before_the_flush_does_not_prevent_an_older_version() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_highest_sequence_number_wins() {
     let (storage, ..) = storage();
-    let versions = [version(1, 2, b"final"), version(1, 3, b"more")];
+    let versions = [record_at(1, 2, b"final"), record_at(1, 3, b"more")];
     assert_eq!(put(&storage, &versions, false), [Verdict::Stored; 2]);
     storage.close().await;
 }
@@ -184,7 +190,7 @@ async fn purge_removes_exactly_the_records_on_the_new_deny_list_and_they_are_ref
                 .all(Verdict::is_acknowledgement)
         );
     }
-    let signed = [version(1, 1, b"one"), version(2, 1, b"two")];
+    let signed = [record_at(1, 1, b"one"), record_at(2, 1, b"two")];
     assert_eq!(put(&storage, &signed, false), [Verdict::Stored; 2]);
     assert_eq!(purge().await.unwrap(), 0);
 
@@ -227,7 +233,7 @@ fn space(storage: &Storage) -> u64 {
 async fn the_space_accounts_for_writes_that_are_still_queued() {
     let (storage, ..) = storage();
     assert_eq!(space(&storage), 990_000_000);
-    assert!(storage.put(vec![version(1, 1, b"x").into()], UNPINNED, drop));
+    assert!(storage.put(vec![record_at(1, 1, b"x").into()], NOT_LEASED, drop));
     assert_eq!(space(&storage), 990_000_000 - 2048);
     storage.close().await;
 }
@@ -252,8 +258,8 @@ async fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_t
     let storage = start(store, policy(), Arc::default());
     let takes = |number: u8| {
         let (done, replies) = sync_channel(1);
-        let entries = vec![version(number, 1, b"value").into()];
-        assert!(storage.put(entries, UNPINNED, move |reply| {
+        let entries = vec![record_at(number, 1, b"value").into()];
+        assert!(storage.put(entries, NOT_LEASED, move |reply| {
             done.send(reply).unwrap();
         }));
         matches!(replies.recv().unwrap(), StoreReply::Put(verdicts) if verdicts == [Verdict::Stored])
@@ -269,7 +275,7 @@ async fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_t
             .is_some_and(|error| error.to_string().contains("cannot access the disk"))
     );
     storage
-        .remove(vec![version(1, 1, b"value").slot()])
+        .remove(vec![record_at(1, 1, b"value").slot()])
         .await
         .unwrap();
     assert_eq!(storage.stats().records, 0);
@@ -322,9 +328,9 @@ async fn the_queue_is_bounded_in_bytes() {
     let (storage, ..) = storage();
     let (open, opened) = sync_channel::<()>(0);
     assert!(storage.space(Source::UNKNOWN, move |_| opened.recv().unwrap()));
-    let record = version(1, 1, &[0; 60_000]);
+    let record = record_at(1, 1, &[0; 60_000]);
     let write = || vec![StoreEntry::from(record.clone()); 10];
-    let queued = (0..MAX_WAITING).take_while(|_| storage.put(write(), UNPINNED, drop));
+    let queued = (0..MAX_WAITING).take_while(|_| storage.put(write(), NOT_LEASED, drop));
     assert_eq!(
         queued.count(),
         MAX_WAITING_BYTES / (10 * record.as_bytes().len())
@@ -332,7 +338,7 @@ async fn the_queue_is_bounded_in_bytes() {
     open.send(()).unwrap();
     storage.remove(Vec::new()).await.unwrap();
     assert!(
-        storage.put(write(), UNPINNED, drop),
+        storage.put(write(), NOT_LEASED, drop),
         "flushed records leave the queue"
     );
     storage.close().await;

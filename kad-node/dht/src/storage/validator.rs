@@ -22,8 +22,8 @@ pub const VALIDATION_DEADLINE: Duration = Duration::from_secs(2);
 ///
 /// The validator gets each verified record that the application writes or reads, from peers and from
 /// the local store, and each record that the node is to store for others. It gets neither peer
-/// records nor the entries of members. It is called from several tasks at once, and again for each
-/// copy of a record, so keep a cache for slow lookups. It must not block its thread.
+/// records nor the entries of members. It is called from several tasks concurrently, and again for
+/// each replica of a record, so keep a cache for slow lookups. It must not block its thread.
 ///
 /// | decision | a write of the application | a record to store | a read or a watch |
 /// |---|---|---|---|
@@ -110,7 +110,7 @@ pub struct Entry {
     /// The key in the DHT.
     pub key: Key,
     /// The key that the writer has chosen for a key-value pair or a typed record, or the salt of a
-    /// mutable record. Empty for the other kinds.
+    /// signed record. Empty for the other kinds.
     pub name: Bytes,
     /// The subkey of a typed record, or the id of a provider.
     pub subkey: Subkey,
@@ -120,11 +120,11 @@ pub struct Entry {
     pub value: Bytes,
     /// Whether an immutable value is a part of a file; [`Content::PLAIN`] for all other records.
     pub content: Content,
-    /// The key that has signed a mutable record, an announcement or a key-value pair.
+    /// The key that has signed a signed record, an announcement or a key-value pair.
     pub author: Option<PublicKey>,
     /// Whether the record is a deletion or a withdrawal, whose value is empty.
     pub is_deletion: bool,
-    /// The time from which readers no longer get the value, unless it is renewed.
+    /// The time from which readers no longer get the value, unless it is republished.
     pub expires: UnixTime,
 }
 

@@ -31,7 +31,7 @@ pub(super) const TASK: &str = "store";
 /// The most writes that share one flush, which limits how long the first one waits.
 const MAX_BATCH: usize = 256;
 
-/// How long a [`Write::Schedule`] waits for another write. It follows each pinned put, and a flush
+/// How long a [`Write::Schedule`] waits for another write. It follows each leased put, and a flush
 /// of its own would delay the caller's next write.
 const SCHEDULE_DELAY: Duration = Duration::from_millis(10);
 
@@ -44,13 +44,13 @@ pub(super) enum Write {
     /// A change, with a callback that gets its result after the next flush, and the slots that it
     /// reads.
     Change(Change, Callback, Prefetch),
-    /// A change of the time at which pinned records are republished. It waits for
+    /// A change of the time at which leased records are republished. It waits for
     /// [`SCHEDULE_DELAY`], to share the flush of another write.
     Schedule(Change, Callback, Prefetch),
     /// A change that removes records, or that leads to their removal. It has a flush of its own, and
     /// is tried even while the store fails, because it makes space on a full disk.
     Removal(Change, Callback),
-    /// Ask for the space that an address group has. The callback gets it without a flush.
+    /// Ask for the space that a subnet has. The callback gets it without a flush.
     Space(Source, Callback),
     /// Remove a damaged record.
     Discard(Slot),
@@ -313,7 +313,7 @@ impl Writer {
                 expected: entry.expected,
                 origin,
             };
-            // The deny list may have changed since the record was accepted, and own records are
+            // The deny list may have changed since the record was accepted, and leased records are
             // republished unchecked.
             if self.policy.denied().has_record(record) {
                 verdicts.push(Verdict::Refused(RecordError::Denied));
@@ -330,14 +330,14 @@ impl Writer {
         StoreReply::Put(verdicts)
     }
 
-    /// Stores a record of this node that no peer has sent, and that is not pinned.
+    /// Stores a record of this node that no peer has sent, and that is not leased.
     pub(super) fn insert(&mut self, record: &Record) -> Result<Verdict, StoreError> {
         put_with_hooks(&mut self.store, &self.hooks, Put::new(record))
     }
 
-    pub(super) fn renew(&mut self, values: &[(Key, UnixTime)], source: Source) -> StoreReply {
+    pub(super) fn extend_ttl(&mut self, values: &[(Key, UnixTime)], source: Source) -> StoreReply {
         self.extend(values, |store, key, expiry| {
-            store.renew(key, expiry, source)
+            store.extend_ttl(key, expiry, source)
         })
     }
 
@@ -347,7 +347,7 @@ impl Writer {
         })
     }
 
-    /// Extends the lifetimes of immutable values that are not denied.
+    /// Extends the TTLs of immutable values that are not denied.
     fn extend(
         &mut self,
         values: &[(Key, UnixTime)],
@@ -431,13 +431,13 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes the records that still have these marks and no pin, and returns their number.
-    pub(super) fn remove_unpinned(&mut self, records: &[(Slot, u128)]) -> Result<u64, StoreError> {
+    /// Removes the records that still have these marks and no lease, and returns their number.
+    pub(super) fn remove_unleased(&mut self, records: &[(Slot, u128)]) -> Result<u64, StoreError> {
         let mut slots = Vec::new();
         for (slot, mark) in records {
             let entry = self.reader.entry(slot)?;
             if entry.is_some_and(|entry| {
-                entry.mark == *mark && entry.own.is_none() && !entry.is_retained
+                entry.mark == *mark && entry.lease_ttl.is_none() && !entry.is_retained
             }) {
                 slots.push(*slot);
             }
@@ -446,22 +446,24 @@ impl Writer {
         Ok(slots.len() as u64)
     }
 
-    /// Ends a pin unless an application needs the record. Returns whether the pin has ended.
-    pub(super) fn unpin(&mut self, slot: &Slot) -> Result<bool, StoreError> {
-        let is_pinned = self
+    /// Ends a lease unless an application needs the record. Returns whether the lease has ended.
+    pub(super) fn stop_republishing(&mut self, slot: &Slot) -> Result<bool, StoreError> {
+        let is_leased = self
             .reader
             .entry(slot)?
-            .is_some_and(|entry| entry.own.is_some());
-        if !is_pinned {
+            .is_some_and(|entry| entry.lease_ttl.is_some());
+        if !is_leased {
             return Ok(false);
         }
         for hook in self.hooks.iter() {
-            let is_unneeded = self.store.update_meta(|meta| hook.on_unpin(meta, slot))?;
+            let is_unneeded = self
+                .store
+                .update_meta(|meta| hook.on_lease_end(meta, slot))?;
             if !is_unneeded {
                 return Ok(false);
             }
         }
-        self.store.unpin(slot, true)?;
+        self.store.stop_republishing(slot, true)?;
         Ok(true)
     }
 
@@ -590,7 +592,7 @@ impl Writer {
             stats.counted_bytes = counted_bytes;
             stats.expired_bytes =
                 counted_bytes.saturating_sub(usage.counted_bytes) + usage.unlisted_bytes;
-            stats.pinned_bytes = usage.pinned_bytes;
+            stats.leased_bytes = usage.leased_bytes;
             stats.max_bytes = max_bytes;
             stats.free_bytes = free_bytes;
             stats.full_store = refusals.full_store;
@@ -615,13 +617,13 @@ fn put_with_hooks(
     // This fails if the batch has no space for rows, which belong in the commit of their record.
     store.update_meta(|_| Ok(()))?;
     let slot = put.record.slot();
-    let was_pinned_pair = slot.kind == Kind::KeyValue && store.is_pinned(&slot)?;
+    let was_leased_pair = slot.kind == Kind::KeyValue && store.is_leased(&slot)?;
     let verdict = store.put(put)?;
-    // A newer version ends the pin of a key-value pair.
-    let has_lost_pin = was_pinned_pair && !store.is_pinned(&slot)?;
+    // A newer version ends the lease of a key-value pair.
+    let has_lost_lease = was_leased_pair && !store.is_leased(&slot)?;
     for hook in hooks.iter() {
-        if has_lost_pin {
-            store.update_meta(|meta| hook.on_unpin(meta, &slot))?;
+        if has_lost_lease {
+            store.update_meta(|meta| hook.on_lease_end(meta, &slot))?;
         }
         hook.after_put(store, put, verdict)?;
     }

@@ -1,4 +1,4 @@
-//! The routes for browsers: opening the page, signing in, and downloads without headers.
+//! The routes for browsers: opening the dashboard, signing in, and downloads without headers.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -14,23 +14,23 @@ use tokio::task::AbortHandle;
 
 use super::{Reply, files};
 use crate::api::access::bearer;
+use crate::api::dashboard::Download;
 use crate::api::extract::{Path, Query};
-use crate::api::page::Download;
 use crate::api::server::Connection;
 use crate::api::types::{
-    Code, Link, ListingQuery, PageAddress, PageQuery, Problem, SECRET_HEADER, Session,
+    Code, DashboardAddress, DashboardQuery, Link, ListingQuery, Problem, SECRET_HEADER, Session,
 };
 use crate::api::{Access, Api, Hosts, serve};
 
-pub(super) async fn open_page(
+pub(super) async fn open_dashboard(
     State(api): State<Api>,
-    Query(query): Query<PageQuery>,
+    Query(query): Query<DashboardQuery>,
     connection: Connection,
-) -> Reply<PageAddress> {
+) -> Reply<DashboardAddress> {
     if connection.is_tcp {
         return Err(Problem::new(
             Code::Forbidden,
-            "only clients of the Unix socket can open the page",
+            "only clients of the Unix socket can open the dashboard",
         )
         .with_hint("run 'kad-node ui' on the node's machine"));
     }
@@ -55,13 +55,13 @@ pub(super) async fn open_page(
             address
         }
     };
-    Ok(Json(PageAddress {
+    Ok(Json(DashboardAddress {
         url: format!("http://{address}/#code={}", page.codes.issue(())?),
         port: address.port(),
     }))
 }
 
-/// Serves the page and the API until the node stops.
+/// Serves the dashboard and the API until the node stops.
 fn spawn_listener(api: &Api, socket: TcpListener) -> io::Result<(SocketAddr, AbortHandle)> {
     let address = socket.local_addr()?;
     let node = api.node.clone();

@@ -16,7 +16,7 @@ use percent_encoding::percent_decode_str;
 use tokio_util::io::StreamReader;
 
 use super::ATTACHMENT;
-use crate::DEFAULT_LIFETIME;
+use crate::DEFAULT_TTL;
 use crate::api::Api;
 use crate::api::content::{Location, encode, find};
 use crate::api::extract::{self, Query, header, parse};
@@ -60,10 +60,10 @@ pub(super) async fn put(
     extract::count("keep", query.keep, MAX_KEEP.into())?;
     let write = WriteQuery {
         ttl: query.ttl,
-        renew: query.local || name.is_some() || query.label.is_some(),
-        min_copies: query.min_copies,
+        republish: query.local || name.is_some() || query.label.is_some(),
+        min_replicas: query.min_replicas,
     };
-    let put = api.put_options(&write, DEFAULT_LIFETIME)?;
+    let put = api.put_options(&write, DEFAULT_TTL)?;
     // A node that is still joining would count too few storing nodes. If joining fails, the put
     // decides.
     let _ = api.node.joined().await;
@@ -106,7 +106,7 @@ pub(super) async fn put(
                 .await?;
             (stored, Some(version))
         }
-        None if put.pin => (
+        None if put.republish => (
             node.pins()
                 .local(query.local)
                 .put(label, reader, options, |_| ())
@@ -118,7 +118,8 @@ pub(super) async fn put(
 
     let reference = stored.reference().reveal();
     let mut dropped = Vec::new();
-    if let (Some(version), Some(keep), true) = (&version, query.keep, stored.copies.is_complete()) {
+    if let (Some(version), Some(keep), true) = (&version, query.keep, stored.replicas.is_complete())
+    {
         let pruned = node.names().prune(&version.name, version.key, keep).await;
         dropped = pruned.map_err(|error| Problem {
             reference: Some(reference.as_str().into()),
@@ -135,12 +136,12 @@ pub(super) async fn put(
         chunks: stored.chunks,
         parity: stored.parity,
         stored_bytes: stored.stored_bytes,
-        copies: stored.copies.into(),
-        pinned: put.pin,
+        replicas: stored.replicas.into(),
+        pinned: put.republish,
         label: query.label,
-        expires: (!put.pin).then_some(Timestamp(stored.expires)),
+        expires: (!put.republish).then_some(Timestamp(stored.expires)),
         name: version.as_ref().map(|version| version.name.to_string()),
-        version: version.map(|version| version.seq),
+        version: version.map(|named| named.version),
         dropped: dropped.into_iter().map(Into::into).collect(),
     };
     Ok((

@@ -8,7 +8,7 @@ use axum::http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use futures::{StreamExt as _, TryStreamExt as _};
-use kad_core::record::{MAX_MUTABLE_VALUE, chosen_key};
+use kad_core::record::{MAX_SIGNED_VALUE, chosen_key};
 use percent_encoding::percent_decode_str;
 
 use super::records::{describe, etag, last_event_id, respond_with_events, respond_with_value};
@@ -81,15 +81,15 @@ pub(super) async fn put(
 ) -> Result<Response, Problem> {
     check_unconditional(&headers)?;
     let rules = api.node.rules();
-    let value = small_body(body, MAX_MUTABLE_VALUE.min(rules.max_value)).await?;
-    let put = api.write_options(&query, rules.max_lifetime).await?;
+    let value = small_body(body, MAX_SIGNED_VALUE.min(rules.max_value)).await?;
+    let put = api.write_options(&query, rules.max_ttl).await?;
     let options = KvOptions::default()
         .ttl(put.ttl)
-        .renew(put.pin)
-        .min_copies(put.min_copies)
+        .republish(put.republish)
+        .min_replicas(put.min_replicas)
         .wait_for_all(put.wait_for_all);
     let stored = api.node.kv().put(&key, value, options).await?;
-    Ok(respond(&api, &key, &stored, put.pin))
+    Ok(respond(&api, &key, &stored, put.republish))
 }
 
 pub(super) async fn delete(
@@ -113,10 +113,10 @@ fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
     Ok(())
 }
 
-fn respond(api: &Api, key: &[u8], stored: &Stored, is_pinned: bool) -> Response {
+fn respond(api: &Api, key: &[u8], stored: &Stored, is_leased: bool) -> Response {
     let written = Written {
         name: Some(String::from_utf8_lossy(key).into_owned()),
-        ..api.written(stored, api.node.id(), is_pinned)
+        ..api.written(stored, api.node.id(), is_leased)
     };
-    ([(ETAG, etag(stored.seq))], Json(written)).into_response()
+    ([(ETAG, etag(stored.version))], Json(written)).into_response()
 }

@@ -39,7 +39,7 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<String>) -
         tokio::try_join!(
             node.find_node(NodeId::from_bytes(key.to_bytes())),
             try_join_all(kinds.map(|kind| node.holders(key, kind))),
-            node.holders(key, Kind::Mutable),
+            node.holders(key, Kind::Signed),
         )?
     };
     // A lookup does not return its own node, and a member has no peer record.

@@ -351,8 +351,8 @@ impl From<MemberError> for Problem {
                 Code::Conflict,
                 "add --inherit for a machine that replaces it, or choose another name",
             ),
-            MemberError::LastCopy { .. } => (
-                Code::TooFewCopies,
+            MemberError::LastReplica { .. } => (
+                Code::TooFewReplicas,
                 "nothing was revoked; run 'kad-node admin leave' on that member, or start the members \
                  that do not answer; if it is stolen or gone for good, add --force",
             ),

@@ -164,7 +164,7 @@ pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -
             NetworkKind::Open | NetworkKind::Private => {
                 "this kind of network counts only nodes that answer, so there is nothing to forget"
             }
-            NetworkKind::Own => "'kad-node status' lists the nodes that do not answer",
+            NetworkKind::Cluster => "'kad-node status' lists the nodes that do not answer",
         }),
         ForgetError::Answers(_) => {
             Problem::new(Code::Conflict, format!("node {peer} still answers"))
@@ -212,14 +212,14 @@ pub(super) async fn leave(
                 total: done.total,
             });
         });
-        let copies = leaving.await?;
-        sent = copies.sent;
-        warnings.extend(short_of_space_warning(copies.short_of_space));
+        let census = leaving.await?;
+        sent = census.sent;
+        warnings.extend(short_of_space_warning(census.short_of_space));
         warnings.extend(last_holder_warning(&node).await?);
     }
     shared.has_left.send_replace(true);
 
-    let unpinned = "this node no longer renews its pins; run 'kad-node file pin add KEY' on another \
+    let unpinned = "this node no longer republishes its pins; run 'kad-node file pin add KEY' on another \
         node within 12 hours";
     let warnings = warnings
         .into_iter()
@@ -245,7 +245,7 @@ async fn last_holder_warning(node: &AppNode) -> Result<Option<String>, NodeError
         let mut answering = peers.iter().filter(|peer| peer.failures == 0);
         answering.any(|peer| peer.contact.id == other.contact.id)
     });
-    let warning = "only one storing node answers, so its copies are the last; start or add another \
+    let warning = "only one storing node answers, so its replicas are the last; start or add another \
         node before you delete the data directory";
     Ok((storing.len() == 1).then(|| warning.to_owned()))
 }
@@ -260,7 +260,7 @@ impl From<LeaveError> for Problem {
         let problem = |code| Self::new(code, format!("the node stays, because {reason}"));
         match error {
             LeaveError::NoOtherNode { .. } => problem(Code::NoPeers).with_hint(
-                "if other nodes do not answer, start them, as they may hold copies; otherwise \
+                "if other nodes do not answer, start them, as they may hold replicas; otherwise \
                  start another server with --bootstrap and an address of this one",
             ),
             LeaveError::NoSpace { needed, free, .. } => problem(Code::NoSpace).with_hint(format!(
@@ -269,7 +269,7 @@ impl From<LeaveError> for Problem {
                 ByteSize(needed).display().si(),
                 ByteSize(free).display().si(),
             )),
-            LeaveError::NotTaken(_) => problem(Code::TooFewCopies)
+            LeaveError::NotTaken(_) => problem(Code::TooFewReplicas)
                 .with_hint("'kad-node status' on each node says what to do"),
             LeaveError::Node(error) => error.into(),
             _ => problem(Code::Internal),

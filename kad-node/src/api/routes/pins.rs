@@ -15,8 +15,8 @@ use crate::api::Api;
 use crate::api::extract::{self, Path, Query, parse};
 use crate::api::server::Connection;
 use crate::api::types::{
-    AddPinQuery, Code, CollectQuery, Collected, FileCopies, FollowQuery, NameVersion, Pin,
-    PinCopies, PinKind, PinState, Pins, PinsQuery, Problem, PruneQuery, Pruned, PublishQuery,
+    AddPinQuery, Code, CollectQuery, Collected, FileReplicas, FollowQuery, NameVersion, Pin,
+    PinKind, PinReplicas, PinState, Pins, PinsQuery, Problem, PruneQuery, Pruned, PublishQuery,
     RemovePinQuery, SelectionQuery, Timestamp, Unpinned, Verified,
 };
 use crate::files::Name;
@@ -63,12 +63,12 @@ pub(super) async fn get(State(api): State<Api>, Path(key): Path<Key>) -> Reply<P
     Ok(Json(page.pins.pop().ok_or(PinError::NotPinned)?.into()))
 }
 
-pub(super) async fn copies(
+pub(super) async fn replicas(
     State(api): State<Api>,
     Query(query): Query<SelectionQuery>,
-) -> Reply<PinCopies> {
-    let files = api.node.pins().copies(filter_of(query)?).await?;
-    Ok(Json(PinCopies {
+) -> Reply<PinReplicas> {
+    let files = api.node.pins().replicas(filter_of(query)?).await?;
+    Ok(Json(PinReplicas {
         files: files.into_iter().map(Into::into).collect(),
     }))
 }
@@ -241,7 +241,7 @@ impl From<pins::Pin> for Pin {
             label: pin.label,
             owner: pin.owner.map(|owner| owner.to_string()),
             own: pin.is_own,
-            version: pin.seq,
+            version: pin.version,
             since: Timestamp(pin.since),
             state,
             bytes: pin.bytes,
@@ -262,12 +262,12 @@ impl From<pins::Unpinned> for Unpinned {
     }
 }
 
-impl From<pins::FileCopies> for FileCopies {
-    fn from(file: pins::FileCopies) -> Self {
+impl From<pins::FileReplicas> for FileReplicas {
+    fn from(file: pins::FileReplicas) -> Self {
         Self {
             key: file.key.to_string(),
-            copies: file.copies,
-            wanted: file.wanted,
+            replicas: file.replicas,
+            replication_factor: file.replication_factor,
             missing_chunks: file.missing_chunks,
             under_replicated: file.is_under_replicated,
         }
@@ -289,7 +289,7 @@ impl From<pins::Version> for NameVersion {
     fn from(version: pins::Version) -> Self {
         Self {
             name: version.name.to_string(),
-            version: version.seq,
+            version: version.version,
             key: version.key.to_string(),
         }
     }

@@ -19,17 +19,16 @@ use crate::api::status::addresses;
 use crate::api::types::{
     Problem, Provider, Providers, ProvidersQuery, Timestamp, Value, WriteQuery, Written,
 };
-use crate::{AppNode, DEFAULT_LIFETIME, NodeError, topic_key};
+use crate::{AppNode, DEFAULT_TTL, NodeError, topic_key};
 
 /// A topic names a service, whose provider should leave the list soon after its node has died.
-const TOPIC_LIFETIME: Duration = Duration::from_secs(600);
+const TOPIC_TTL: Duration = Duration::from_secs(600);
 
-/// The key and the default lifetime for 64 hexadecimal digits, or for any other text as a topic.
+/// The key and the default TTL for 64 hexadecimal digits, or for any other text as a topic.
 fn parse(topic: &str) -> (Key, Duration) {
-    topic.parse().map_or_else(
-        |_| (topic_key(topic), TOPIC_LIFETIME),
-        |key| (key, DEFAULT_LIFETIME),
-    )
+    topic
+        .parse()
+        .map_or_else(|_| (topic_key(topic), TOPIC_TTL), |key| (key, DEFAULT_TTL))
 }
 
 pub(super) async fn list(
@@ -72,19 +71,23 @@ pub(super) async fn add(
     Query(query): Query<WriteQuery>,
     body: Body,
 ) -> Reply<Written> {
-    let (key, lifetime) = parse(&topic);
+    let (key, ttl) = parse(&topic);
     let signer = api.signer();
     let payload = small_body(body, MAX_PROVIDER_PAYLOAD).await?;
-    let options = api.write_options(&query, lifetime).await?;
+    let options = api.write_options(&query, ttl).await?;
     let stored = api.node.provide(signer, key, &payload, options).await?;
-    if !options.pin {
+    if !options.republish {
         api.node
             .pins()
-            .stop_renewing_announcement(signer.node_id(), key)
+            .stop_republishing_announcement(signer.node_id(), key)
             .await
             .map_err(NodeError::unconfirmed)?;
     }
-    Ok(Json(api.written(&stored, signer.node_id(), options.pin)))
+    Ok(Json(api.written(
+        &stored,
+        signer.node_id(),
+        options.republish,
+    )))
 }
 
 pub(super) async fn remove(State(api): State<Api>, Path(topic): Path<String>) -> Reply<Written> {

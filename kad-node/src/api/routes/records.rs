@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::ready;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use kad_core::record::{MAX_MUTABLE_VALUE, MAX_RECORD, RawRecord};
+use kad_core::record::{MAX_RECORD, MAX_SIGNED_VALUE, RawRecord};
 use kad_core::{Key, NodeId, RecordError, UnixTime};
 
 use super::events::{self, event};
@@ -25,7 +25,7 @@ use crate::api::types::{
 use crate::files::Name;
 use crate::files::pins::{PinError, Version};
 use crate::members::NameOrId;
-use crate::{Change, DEFAULT_LIFETIME, MutableOptions, NodeError, WatchOptions};
+use crate::{Change, DEFAULT_TTL, MutableOptions, NodeError, WatchOptions};
 
 pub(super) async fn get(
     State(api): State<Api>,
@@ -35,12 +35,12 @@ pub(super) async fn get(
     let key = key_of(&api, &target);
     let record = match api.node.read_mutable(key).await? {
         Some(Change::Written(record)) => record,
-        Some(Change::Deleted { seq }) => {
+        Some(Change::Deleted { version }) => {
             let problem = Problem::new(
                 Code::Deleted,
-                format!("the record was deleted in version {seq}"),
+                format!("the record was deleted in version {version}"),
             );
-            return Ok(([(ETAG, etag(seq))], problem).into_response());
+            return Ok(([(ETAG, etag(version))], problem).into_response());
         }
         Some(Change::Expired { .. }) | None => {
             return Err(Problem::new(
@@ -52,7 +52,7 @@ pub(super) async fn get(
     Ok(respond_with_value(
         &headers,
         key,
-        record.seq,
+        record.version,
         record.expires,
         record.value,
     ))
@@ -62,19 +62,22 @@ pub(super) async fn get(
 pub(super) fn respond_with_value(
     headers: &HeaderMap,
     key: Key,
-    seq: u64,
+    version: u64,
     expires: UnixTime,
     value: Bytes,
 ) -> Response {
-    let version = [(ETAG, etag(seq)), (CACHE_CONTROL, "no-cache".to_owned())];
-    if is_unmodified(headers, &etag(seq)) {
-        return (StatusCode::NOT_MODIFIED, version).into_response();
+    let caching = [
+        (ETAG, etag(version)),
+        (CACHE_CONTROL, "no-cache".to_owned()),
+    ];
+    if is_unmodified(headers, &etag(version)) {
+        return (StatusCode::NOT_MODIFIED, caching).into_response();
     }
     let details = [
         (KEY_HEADER, key.to_string()),
         (EXPIRES_HEADER, Timestamp(expires).to_string()),
     ];
-    (version, details, ATTACHMENT, value).into_response()
+    (caching, details, ATTACHMENT, value).into_response()
 }
 
 pub(super) async fn watch(
@@ -88,7 +91,7 @@ pub(super) async fn watch(
     let changes = api.node.watch(key, WatchOptions::default().after(after));
     let changes = changes.map_ok(move |change| {
         describe(key, change, |record| {
-            Record::written(key, record.seq, &record.value, Some(record.expires))
+            Record::written(key, record.version, &record.value, Some(record.expires))
         })
     });
     let records = match &target {
@@ -126,13 +129,13 @@ pub(super) fn describe<T>(
 ) -> Record {
     match change {
         Change::Written(value) => written(value),
-        Change::Deleted { seq } => Record {
+        Change::Deleted { version } => Record {
             deleted: true,
-            ..Record::written(key, seq, &[], None)
+            ..Record::written(key, version, &[], None)
         },
-        Change::Expired { seq } => Record {
+        Change::Expired { version } => Record {
             expired: true,
-            ..Record::written(key, seq, &[], None)
+            ..Record::written(key, version, &[], None)
         },
     }
 }
@@ -159,15 +162,15 @@ fn versions(
     key: Key,
     after: u64,
 ) -> Result<BoxStream<'static, Result<Record, NodeError>>, PinError> {
-    let mut seq = 0_u64;
-    let records = api.node.names().watch(name)?.map_ok(move |version| {
-        seq = version
+    let mut version = 0_u64;
+    let records = api.node.names().watch(name)?.map_ok(move |named| {
+        version = named
             .as_ref()
-            .map_or_else(|| seq.saturating_add(1), |version| version.seq);
-        let value = version.as_ref().map(Version::value).unwrap_or_default();
+            .map_or_else(|| version.saturating_add(1), |named| named.version);
+        let value = named.as_ref().map(Version::value).unwrap_or_default();
         Record {
-            deleted: version.is_none(),
-            ..Record::written(key, seq, value.as_bytes(), None)
+            deleted: named.is_none(),
+            ..Record::written(key, version, value.as_bytes(), None)
         }
     });
     let mut known = Some(after);
@@ -182,7 +185,7 @@ pub(super) async fn put(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let value = small_body(body, MAX_MUTABLE_VALUE.min(api.node.rules().max_value)).await?;
+    let value = small_body(body, MAX_SIGNED_VALUE.min(api.node.rules().max_value)).await?;
     write(&api, &name, Some(&value), &query, &headers).await
 }
 
@@ -217,7 +220,7 @@ async fn write(
             "'kad-node file put --name' changes it, and 'kad-node file pin rm' removes it",
         ));
     }
-    let put = api.write_options(query, node.rules().max_lifetime).await?;
+    let put = api.write_options(query, node.rules().max_ttl).await?;
     let salt = name.salt().as_bytes();
     let options = MutableOptions::default().put(put).expected(expected);
     let stored = match value {
@@ -230,8 +233,8 @@ async fn write(
         }
         _ => error.into(),
     })?;
-    if !put.pin {
-        let stopped = node.pins().stop_renewing_record(&name).await;
+    if !put.republish {
+        let stopped = node.pins().stop_republishing_record(&name).await;
         stopped.map_err(NodeError::unconfirmed)?;
     }
     let written = Written {
@@ -240,9 +243,9 @@ async fn write(
             name.salt(),
             node.members().name_or_id(signer.node_id())
         )),
-        ..api.written(&stored, signer.node_id(), put.pin && value.is_some())
+        ..api.written(&stored, signer.node_id(), put.republish && value.is_some())
     };
-    Ok(([(ETAG, etag(stored.seq))], Json(written)).into_response())
+    Ok(([(ETAG, etag(stored.version))], Json(written)).into_response())
 }
 
 pub(super) async fn put_signed(State(api): State<Api>, body: Body) -> Reply<Written> {
@@ -255,9 +258,9 @@ pub(super) async fn put_signed(State(api): State<Api>, body: Body) -> Reply<Writ
         .author()
         .ok_or(NodeError::Record(RecordError::BadSignature))?;
     let options = api
-        .write_options(&WriteQuery::default(), DEFAULT_LIFETIME)
+        .write_options(&WriteQuery::default(), DEFAULT_TTL)
         .await?;
-    let stored = api.node.store(record, options.pin(false)).await?;
+    let stored = api.node.store(record, options.republish(false)).await?;
     Ok(Json(api.written(
         &stored,
         NodeId::from_public_key(&signer),
@@ -280,8 +283,8 @@ fn owner_of(api: &Api, name: &Name) -> NodeId {
     }
 }
 
-pub(super) fn etag(seq: u64) -> String {
-    format!("\"{seq}\"")
+pub(super) fn etag(version: u64) -> String {
+    format!("\"{version}\"")
 }
 
 /// The version that a compare-and-swap expects; 0 for none.
@@ -295,10 +298,10 @@ fn expected_version(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
             "If-Match lists no version",
         )),
         (Some(tag), None) => {
-            let seq = tag
+            let version = tag
                 .strip_prefix('"')
                 .and_then(|tag| tag.strip_suffix('"')?.parse().ok());
-            seq.map(Some).ok_or_else(|| {
+            version.map(Some).ok_or_else(|| {
                 Problem::invalid("If-Match takes one version in quotes, such as \"7\"")
             })
         }

@@ -29,7 +29,7 @@ use crate::services::{
 use crate::{ConnectError, DialError};
 
 /// Clients of a forwarded port that wait to be accepted. A pool of a database opens hundreds of
-/// connections at once.
+/// concurrent connections.
 const BACKLOG: u32 = 4096;
 
 pub(super) async fn list(State(api): State<Api>) -> Reply<Services> {
@@ -236,7 +236,7 @@ fn check_local(connection: &Connection, is_local: bool) -> Result<(), Problem> {
             Code::Forbidden,
             "over TCP, the API accepts only loopback addresses",
         )
-        .with_hint("use the command, or the socket in the data directory"))
+        .with_hint("use the CLI, or the socket in the data directory"))
     }
 }
 

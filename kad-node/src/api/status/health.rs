@@ -13,7 +13,7 @@ use crate::files::pins::PinProblem;
 use crate::members::MemberProblem;
 use crate::{NetworkKind, NodeError, Problem};
 
-/// How long metrics and events reuse a health check among one's own machines.
+/// How long metrics and events reuse a health check in a cluster.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
 /// The limit in an open network, where a comparison takes many lookups.
@@ -44,7 +44,7 @@ impl Api {
             _ if health.problems.is_empty() => {
                 (began.elapsed() * REUSE_FACTOR).clamp(MAX_AGE, MAX_AGE_IN_OPEN_NETWORK)
             }
-            NetworkKind::Own | NetworkKind::Private => MAX_AGE,
+            NetworkKind::Cluster | NetworkKind::Private => MAX_AGE,
         };
         // A node changes quickly after its start.
         let max_age = max_age.min(self.shared.started.elapsed());
@@ -93,9 +93,9 @@ impl Api {
                 crate::HealthState::Unhealthy => HealthState::Unhealthy,
             },
             problems: health.problems.iter().map(describe).collect(),
-            under_replicated: health.copies.under_replicated,
-            only_here: health.copies.only_here,
-            short_of_space: health.copies.short_of_space,
+            under_replicated: health.census.under_replicated,
+            only_here: health.census.only_here,
+            short_of_space: health.census.short_of_space,
             left_to_fetch: health.left_to_fetch,
             unreadable_pins,
             incomplete_pins,
@@ -147,20 +147,20 @@ impl Api {
             Problem::Alone => self.second_node_hint(),
             Problem::Fetching(_) if self.node.network_kind() == NetworkKind::Open => {
                 "wait with 'kad-node status --wait'; if the number stays, the peers have used up \
-                 their shares of this node's space, so raise --max-storage, or use --network-kind \
+                 their quotas of this node's space, so raise --max-storage, or use --network-kind \
                  private if you trust all machines"
             }
-            Problem::OneCopy(_) if is_alone => self.second_node_hint(),
-            Problem::OneCopy(_) | Problem::UnderReplicated(_)
+            Problem::OneReplica(_) if is_alone => self.second_node_hint(),
+            Problem::OneReplica(_) | Problem::UnderReplicated(_)
                 if has_unreachable && self.node.is_member() =>
             {
                 "start the members that do not answer"
             }
-            Problem::OneCopy(_) | Problem::UnderReplicated(_) if has_unreachable => {
+            Problem::OneReplica(_) | Problem::UnderReplicated(_) if has_unreachable => {
                 "start the nodes that do not answer, or run 'kad-node admin forget ID' for one that is \
                  gone for good"
             }
-            Problem::OneCopy(_) | Problem::UnderReplicated(_) => {
+            Problem::OneReplica(_) | Problem::UnderReplicated(_) => {
                 "repair copies them to nodes that answer and have space; if this lasts, add a \
                  node, raise --max-storage on the others, or make space on their disks"
             }
@@ -197,8 +197,8 @@ impl Api {
                  again, or remove their pins with 'kad-node file pin rm KEY|NAME'"
             }
             PinProblem::UnderReplicated(_) => {
-                "start or add nodes that hold copies, or raise their --max-storage; 'kad-node file pin \
-                 ls' shows the copies of each file"
+                "start or add nodes that hold replicas, or raise their --max-storage; 'kad-node file pin \
+                 ls' shows the replicas of each file"
             }
             _ => "'kad-node file pin ls' shows the state of each pin",
         }

@@ -1,22 +1,22 @@
-//! The web page, its sessions, and download links.
+//! The dashboard, its sessions, and download links.
 
 use serde::{Deserialize, Serialize};
 
-/// The parameters for opening the web page.
+/// The parameters for opening the dashboard.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(default, deny_unknown_fields)]
-pub struct PageQuery {
-    /// The TCP port at 127.0.0.1, which replaces the page's current port. Default, or 0: that port,
-    /// or any free port.
+pub struct DashboardQuery {
+    /// The TCP port at 127.0.0.1, which replaces the dashboard's current port. Default, or 0: that
+    /// port, or any free port.
     #[cfg_attr(test, param(maximum = 65535))]
     pub port: Option<u16>,
 }
 
-/// Where a browser finds the web page.
+/// Where a browser finds the dashboard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct PageAddress {
+pub struct DashboardAddress {
     /// The address, with a code that signs one browser tab in within 10 minutes.
     pub url: String,
     /// The TCP port at 127.0.0.1. It stays open until the node stops.

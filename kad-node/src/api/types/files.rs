@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Copies, Lifetime, Timestamp};
+use super::{Replicas, Timestamp, Ttl};
 
 /// The parameters for storing a file.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -12,7 +12,7 @@ pub struct PutFileQuery {
     /// The label of the pin, at most 255 characters. Default: empty.
     #[cfg_attr(test, param(max_length = 255))]
     pub label: Option<String>,
-    /// A name of this node that points to the file once the file has its copies.
+    /// A name of this node that points to the file once the file has its replicas.
     #[cfg_attr(
         test,
         param(
@@ -21,7 +21,7 @@ pub struct PutFileQuery {
     )]
     pub name: Option<String>,
     /// Unpins all but this number of the name's last versions, 1 to 1000, if the file gets all its
-    /// copies. It applies only to this request. Default: all versions stay.
+    /// replicas. It applies only to this request. Default: all versions stay.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
     pub keep: Option<u16>,
     /// Whether an empty body may replace a version with content. Default false.
@@ -38,16 +38,16 @@ pub struct PutFileQuery {
     )]
     pub parity: Option<String>,
     /// Makes the file expire after this time. Default: the file is pinned until it is removed.
-    pub ttl: Option<Lifetime>,
-    /// The nodes that must acknowledge, 1 to 32. Default: more than half of the wanted copies.
+    pub ttl: Option<Ttl>,
+    /// The nodes that must acknowledge, 1 to 32. Default: a majority of the replica set.
     #[cfg_attr(test, param(minimum = 1, maximum = 32))]
-    pub min_copies: Option<u8>,
+    pub min_replicas: Option<u8>,
     /// Whether this member keeps a full copy. Default false. A node that is not a member always
     /// keeps one.
     pub local: bool,
 }
 
-/// A file that has its copies.
+/// A file that has its replicas.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct StoredFile {
@@ -63,11 +63,11 @@ pub struct StoredFile {
     pub chunks: u64,
     /// The number of parity chunks.
     pub parity: u64,
-    /// The bytes of all copies across the network.
+    /// The bytes of all replicas across the network.
     pub stored_bytes: u64,
-    /// Its copies.
+    /// Its replicas.
     #[serde(flatten)]
-    pub copies: Copies,
+    pub replicas: Replicas,
     /// Whether it stays until its pin is removed.
     pub pinned: bool,
     /// The label of its pin.
@@ -250,7 +250,7 @@ pub struct PublishQuery {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct PruneQuery {
-    /// The key of a version that the caller knows to be complete, with all its copies.
+    /// The key of a version that the caller knows to be complete, with all its replicas.
     #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
     pub key: String,
     /// The versions that stay, 1 to 1000, counted back from that version. Newer versions stay too.
@@ -346,27 +346,28 @@ pub enum PinState {
     Removed,
 }
 
-/// The copies of pinned files.
+/// The replicas of pinned files.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct PinCopies {
+pub struct PinReplicas {
     /// The files by key, except for files of which the node has not listed any chunk yet.
-    pub files: Vec<FileCopies>,
+    pub files: Vec<FileReplicas>,
 }
 
-/// The copies of all chunks of a pinned file, on the nodes that answer and on this node.
+/// The replicas of all chunks of a pinned file, on the nodes that answer and on this node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct FileCopies {
+pub struct FileReplicas {
     /// The key of the file.
     pub key: String,
-    /// The copies of the chunk with the fewest, up to `wanted`.
-    pub copies: usize,
-    /// The copies that this chunk should have.
-    pub wanted: usize,
-    /// The chunks without a copy. With any, the file is unreadable unless its parity restores them.
+    /// The replicas of the chunk with the fewest, up to `replication_factor`.
+    pub replicas: usize,
+    /// The replicas that this chunk should have.
+    pub replication_factor: usize,
+    /// The chunks without a replica. With any, the file is unreadable unless its parity restores
+    /// them.
     pub missing_chunks: u64,
-    /// Whether a chunk has fewer than two copies, or fewer than it should.
+    /// Whether a chunk has fewer than two replicas, or fewer than it should.
     pub under_replicated: bool,
 }
 
@@ -374,14 +375,14 @@ pub struct FileCopies {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Verified {
-    /// The chunks whose copies were read.
+    /// The chunks whose replicas were read.
     pub chunks: u64,
-    /// The copies that were damaged.
+    /// The replicas that were damaged.
     pub damaged: u64,
-    /// The copies that were made in place of damaged and missing copies.
+    /// The replicas that were made in place of damaged and missing replicas.
     pub restored: u64,
-    /// The good copies of each file after the repair. Empty in a report of progress.
-    pub files: Vec<FileCopies>,
+    /// The good replicas of each file after the repair. Empty in a report of progress.
+    pub files: Vec<FileReplicas>,
 }
 
 /// The result of removing pins.

@@ -26,7 +26,7 @@ pub struct Member {
     pub state: MemberState,
     /// Whether it is the node that was asked.
     pub this_node: bool,
-    /// Whether its certificate lets it hold copies.
+    /// Whether its certificate lets it hold replicas.
     pub stores: bool,
     /// How it is reached, as text for users.
     pub path: Option<String>,
@@ -94,7 +94,7 @@ pub struct NewNetworkQuery {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub struct AddMemberQuery {
-    /// The member holds no copies for others.
+    /// The member holds no replicas for others.
     pub no_store: bool,
     /// The member takes over the pins and names of the revoked member with its name.
     pub inherit: bool,
@@ -107,7 +107,7 @@ pub struct AddMemberQuery {
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub struct RevokeQuery {
-    /// Revokes at once, without checking that the other members have all pinned chunks.
+    /// Revokes immediately, without checking that the other members have all pinned chunks.
     pub force: bool,
 }
 

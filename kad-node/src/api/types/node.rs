@@ -56,7 +56,7 @@ pub struct Status {
     pub clock_offset: Option<i64>,
     /// Seconds since the start.
     pub uptime_s: u64,
-    /// The version of the program.
+    /// The version of the binary.
     pub version: String,
 }
 
@@ -68,11 +68,11 @@ pub struct Health {
     pub health: HealthState,
     /// Each problem with its remedy, the gravest first.
     pub problems: Vec<String>,
-    /// Records with too few copies.
+    /// Records with too few replicas.
     pub under_replicated: u64,
     /// Of these, the records that no other node holds.
     pub only_here: u64,
-    /// Records that lack copies only because nodes are full or refuse them.
+    /// Records that lack replicas only because nodes are full or refuse them.
     pub short_of_space: u64,
     /// Records that this node has yet to fetch.
     pub left_to_fetch: u64,
@@ -91,7 +91,7 @@ pub struct Health {
 pub enum HealthState {
     /// Any one machine may now be lost.
     Healthy,
-    /// The node works, but data lacks copies.
+    /// The node works, but data lacks replicas.
     Degraded,
     /// The node cannot store, or has not reached its network.
     Unhealthy,
@@ -125,11 +125,12 @@ pub enum Mode {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum NetworkKind {
-    /// One's own machines, which may use all the space, and count also while they are down.
-    Own,
+    /// A fixed set of trusted machines, which may use all the space, and count also while they are
+    /// down.
+    Cluster,
     /// Trusted machines that come and go, which may use all the space.
     Private,
-    /// Strangers, which get shares by subnet.
+    /// Strangers, which get quotas by subnet.
     Open,
 }
 
@@ -157,8 +158,8 @@ pub struct Storage {
     pub storage_limit_bytes: u64,
     /// Bytes that still fit, given the limit and the disk.
     pub storage_free_bytes: u64,
-    /// The used bytes that are pinned.
-    pub storage_pinned_bytes: u64,
+    /// The used bytes that are leased.
+    pub storage_leased_bytes: u64,
     /// The used bytes that wait for deletion: expired records, and the chunks of removed pins.
     pub storage_waiting_bytes: u64,
     /// The size of the store on its disk.
@@ -227,7 +228,7 @@ pub struct Peer {
 #[serde(deny_unknown_fields)]
 pub struct BanQuery {
     /// How long the ban lasts.
-    pub ttl: super::Lifetime,
+    pub ttl: super::Ttl,
 }
 
 /// The timed bans in force.
@@ -265,7 +266,7 @@ pub struct Forgotten {
 pub struct LeaveQuery {
     /// The id of this node, so that a request to a wrong address retires no machine.
     pub confirm: String,
-    /// Leaves at once, and hands nothing over. Default false.
+    /// Leaves immediately, and hands nothing over. Default false.
     pub force: bool,
 }
 
@@ -273,11 +274,11 @@ pub struct LeaveQuery {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Leaving {
-    /// Records whose copies the other holders have read.
+    /// Records whose replicas the other holders have read.
     pub verified: u64,
-    /// Copies that were sent.
+    /// Replicas that were sent.
     pub sent: u64,
-    /// Records that lacked a copy at the start.
+    /// Records that lacked a replica at the start.
     pub total: u64,
 }
 
@@ -285,7 +286,7 @@ pub struct Leaving {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Left {
-    /// Copies that were sent.
+    /// Replicas that were sent.
     pub sent: u64,
     /// Whether the pins of files stay, because they belong to a network of members.
     pub keeps_pins: bool,

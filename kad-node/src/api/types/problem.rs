@@ -1,4 +1,4 @@
-//! Errors, and the copies of a write.
+//! Errors, and the replicas of a write.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,8 +16,8 @@ pub struct Problem {
     pub detail: String,
     /// What to do.
     pub hint: Option<String>,
-    /// The copies that a failed write has made.
-    pub copies: Option<Box<Copies>>,
+    /// The replicas that a failed write has made.
+    pub replicas: Option<Box<Replicas>>,
     /// `KEY` or `KEY#SECRET` of a stored file, if only the write of its name has failed.
     pub reference: Option<Box<str>>,
     /// Whether a key-value pair, a signed record or an announcement was sent before the write failed,
@@ -69,7 +69,7 @@ pub enum Code {
     IsADirectory,
     /// 409: the state of the node does not allow this request.
     Conflict,
-    /// 409: the network does not allow this lifetime or number of copies.
+    /// 409: the network does not allow this TTL or number of replicas.
     NetworkLimit,
     /// 409: the network does not accept this signed record.
     InvalidRecord,
@@ -83,13 +83,13 @@ pub enum Code {
     UnsupportedEncoding,
     /// 416: the range begins after the end of the file.
     RangeNotSatisfiable,
-    /// 429: the record is rewritten too often. Nothing was written.
+    /// 429: rate limit exceeded: 1 write/s per key. Nothing was written.
     RateLimited,
     /// 451: the deny list or the validator of this node refuses it.
     Denied,
     /// 500: the operating system has failed.
     Internal,
-    /// 500, only from the command: a local file cannot be read or written.
+    /// 500, only from the CLI: a local file cannot be read or written.
     LocalFile,
     /// 502: a connection to a peer has failed.
     ConnectionFailed,
@@ -97,13 +97,13 @@ pub enum Code {
     Incomplete,
     /// 502: the stored file or archive is invalid.
     Malformed,
-    /// 502: too few nodes have acknowledged a write. Their copies stay until they expire.
-    TooFewCopies,
+    /// 502: too few nodes have acknowledged a write. Their replicas stay until they expire.
+    TooFewReplicas,
     /// 503: this node has no peers, so it cannot know what the network has.
     NoPeers,
     /// 503: this node is busy or stopping.
     Unavailable,
-    /// 503, only from the command: no node is running in the data directory.
+    /// 503, only from the CLI: no node is running in the data directory.
     NotRunning,
     /// 503: the store of this node fails.
     StoreFailed,
@@ -143,7 +143,9 @@ impl Code {
             Self::RateLimited => 429,
             Self::Denied => 451,
             Self::Internal | Self::LocalFile => 500,
-            Self::Incomplete | Self::Malformed | Self::TooFewCopies | Self::ConnectionFailed => 502,
+            Self::Incomplete | Self::Malformed | Self::TooFewReplicas | Self::ConnectionFailed => {
+                502
+            }
             Self::NoPeers | Self::Unavailable | Self::StoreFailed | Self::NotRunning => 503,
             Self::NoAnswer => 504,
             Self::NoSpace => 507,
@@ -151,26 +153,26 @@ impl Code {
     }
 }
 
-/// The copies that a write has made; for a file, of the chunk with the fewest.
+/// The replicas that a write has made; for a file, of the chunk with the fewest.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Copies {
+pub struct Replicas {
     /// Nodes that acknowledged it.
-    pub copies: usize,
-    /// The copies that it should have in this network; in an open network, the subnets.
-    pub wanted: usize,
-    /// The subnets with a copy, in an open network.
+    pub replicas: usize,
+    /// The replicas that it should have in this network; in an open network, the subnets.
+    pub replication_factor: usize,
+    /// The subnets with a replica, in an open network.
     pub subnets: Option<usize>,
-    /// Why copies are missing, if any are.
-    pub missing: Option<MissingCopies>,
-    /// The missing copies and their remedy, as a sentence.
+    /// Why replicas are missing, if any are.
+    pub missing: Option<MissingReplicas>,
+    /// The missing replicas and their remedy, as a sentence.
     pub warning: Option<String>,
 }
 
-/// The nodes that took no copy, by reason.
+/// The nodes that took no replica, by reason.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct MissingCopies {
+pub struct MissingReplicas {
     /// Nodes without space.
     pub full: u16,
     /// Nodes that have as many entries under this key as they keep.

@@ -3,24 +3,24 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
 
-use super::{Copies, Lifetime, Timestamp};
+use super::{Replicas, Timestamp, Ttl};
 
 /// The parameters for writing a key-value pair, a record or an announcement.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub struct WriteQuery {
-    /// Makes it expire after this time. Default: the node renews it until it is removed.
-    pub ttl: Option<Lifetime>,
-    /// Renews it despite `ttl`, which then is the time for which it outlasts the node. Default
+    /// Makes it expire after this time. Default: the node republishes it until it is removed.
+    pub ttl: Option<Ttl>,
+    /// Republishes it despite `ttl`, which then is the time for which it outlasts the node. Default
     /// false.
-    pub renew: bool,
-    /// The nodes that must acknowledge, 1 to 32. Default: more than half of the wanted copies.
+    pub republish: bool,
+    /// The nodes that must acknowledge, 1 to 32. Default: a majority of the replica set.
     #[cfg_attr(test, param(minimum = 1, maximum = 32))]
-    pub min_copies: Option<u8>,
+    pub min_replicas: Option<u8>,
 }
 
-/// A key-value pair, a record, an announcement or a deletion that has its copies.
+/// A key-value pair, a record, an announcement or a deletion that has its replicas.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Written {
@@ -36,12 +36,12 @@ pub struct Written {
     pub previous: Option<u64>,
     /// Whether a concurrent write of the pair has replaced this version already.
     pub superseded: bool,
-    /// Its copies.
+    /// Its replicas.
     #[serde(flatten)]
-    pub copies: Copies,
-    /// Whether the node renews it until it is removed.
-    pub renewed: bool,
-    /// When it expires without a renewal.
+    pub replicas: Replicas,
+    /// Whether the node republishes it until it is removed.
+    pub republished: bool,
+    /// When it expires without a republication.
     pub expires: Timestamp,
 }
 
@@ -63,8 +63,8 @@ pub struct Record {
     /// The value; empty for a deletion and an expiry.
     #[serde(flatten)]
     pub value: Value,
-    /// When it expires without a renewal; null for a deletion, an expiry, and a name in a network of
-    /// members.
+    /// When it expires without a republication; null for a deletion, an expiry, and a name in a
+    /// network of members.
     pub expires: Option<Timestamp>,
 }
 
@@ -132,6 +132,6 @@ pub struct Provider {
     /// The payload of its announcement.
     #[serde(flatten)]
     pub payload: Value,
-    /// When the announcement expires without a renewal.
+    /// When the announcement expires without a republication.
     pub expires: Timestamp,
 }

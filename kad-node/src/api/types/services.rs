@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Lifetime, Problem};
+use super::{Problem, Ttl};
 use crate::services;
 
 /// The value of the `Upgrade` header of a request that opens a tunnel.
@@ -31,7 +31,7 @@ pub struct AddServiceQuery {
     #[cfg_attr(test, param(minimum = 1, maximum = 10_000))]
     pub max_connections: Option<u16>,
     /// Ends a half-closed tunnel after this silence. Default 60 s.
-    pub half_close_timeout: Option<Lifetime>,
+    pub half_close_timeout: Option<Ttl>,
 }
 
 /// A service that was added or removed.

@@ -17,11 +17,11 @@ const LAST_SECOND: u64 = 253_402_300_799;
 #[serde(into = "String", try_from = "String")]
 pub struct Timestamp(pub UnixTime);
 
-/// A lifetime: a number of seconds, or a number with one of the units `s`, `m`, `h` and `d`.
+/// A TTL: a number of seconds, or a number with one of the units `s`, `m`, `h` and `d`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(value_type = String, pattern = "^[1-9][0-9]{0,8}[smhd]?$"))]
 #[serde(into = "String", try_from = "String")]
-pub struct Lifetime(pub Duration);
+pub struct Ttl(pub Duration);
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -48,13 +48,13 @@ impl TryFrom<String> for Timestamp {
     }
 }
 
-impl From<Lifetime> for String {
-    fn from(lifetime: Lifetime) -> Self {
-        lifetime.0.as_secs().to_string()
+impl From<Ttl> for String {
+    fn from(ttl: Ttl) -> Self {
+        ttl.0.as_secs().to_string()
     }
 }
 
-impl TryFrom<String> for Lifetime {
+impl TryFrom<String> for Ttl {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
@@ -66,7 +66,7 @@ impl TryFrom<String> for Lifetime {
             Ok(number) if digits.len() <= 9 && !digits.starts_with(['0', '+']) => {
                 Ok(Self(Duration::from_secs(number * unit)))
             }
-            _ => Err("expected a lifetime such as 90s, 10m, 24h or 7d"),
+            _ => Err("expected a TTL such as 90s, 10m, 24h or 7d"),
         }
     }
 }

@@ -14,11 +14,11 @@ use crate::cli::parse::parse_count;
 use crate::cli::progress::Progress;
 use crate::cli::session::join_settings;
 use crate::cli::signals::Signals;
-use crate::crawl::{CrawlProgress, DEFAULT_MAX_NODES, DEFAULT_PARALLEL, GroupSizes, MAX_PARALLEL};
+use crate::crawl::{CrawlProgress, DEFAULT_MAX_NODES, DEFAULT_PARALLEL, MAX_PARALLEL, SubnetSizes};
 use crate::{CrawlOptions, CrawlReport};
 
-/// Address groups in the table; the JSON has all that the crawl reports.
-const SHOWN_GROUPS: usize = 5;
+/// Subnets in the table; the JSON has all that the crawl reports.
+const SHOWN_SUBNETS: usize = 5;
 
 /// Width of the longest bar of the histogram, in characters.
 const BAR_WIDTH: usize = 40;
@@ -82,9 +82,10 @@ fn report_json(crawl: &CrawlReport) -> Value {
     let bar =
         |(bound, nodes): (Duration, usize)| json!({ "below_ms": millis(bound), "nodes": nodes });
     let histogram: Vec<Value> = crawl.latency.histogram().into_iter().map(bar).collect();
-    let groups = |sizes: &GroupSizes| {
-        let group = |(prefix, nodes): &(String, usize)| json!({ "prefix": prefix, "nodes": nodes });
-        let largest: Vec<Value> = sizes.largest.iter().map(group).collect();
+    let subnets = |sizes: &SubnetSizes| {
+        let subnet =
+            |(prefix, nodes): &(String, usize)| json!({ "prefix": prefix, "nodes": nodes });
+        let largest: Vec<Value> = sizes.largest.iter().map(subnet).collect();
         json!({ "distinct": sizes.distinct, "largest": largest })
     };
     let buckets = crawl.buckets.iter().map(|bucket| {
@@ -111,10 +112,10 @@ fn report_json(crawl: &CrawlReport) -> Value {
         "elapsed_ms": millis(crawl.elapsed),
         "latency_ms": latency,
         "latency_histogram": histogram,
-        "groups": {
-            "private": crawl.groups.private,
-            "wide": groups(&crawl.groups.wide),
-            "narrow": groups(&crawl.groups.narrow),
+        "subnets": {
+            "private": crawl.subnets.private,
+            "wide": subnets(&crawl.subnets.wide),
+            "narrow": subnets(&crawl.subnets.narrow),
         },
         "buckets": buckets.collect::<Vec<_>>(),
     })
@@ -128,7 +129,7 @@ fn report_text(crawl: &CrawlReport) -> String {
     if !crawl.buckets.is_empty() {
         parts.push(buckets(crawl));
     }
-    parts.extend(groups(crawl));
+    parts.extend(subnets(crawl));
     parts.extend(caveats(crawl));
     parts.join("\n\n")
 }
@@ -189,22 +190,22 @@ fn buckets(crawl: &CrawlReport) -> String {
     table.to_string()
 }
 
-/// The address groups with the most nodes; `None` if no node has a public address.
-fn groups(crawl: &CrawlReport) -> Option<String> {
-    let groups = &crawl.groups;
-    if groups.wide.distinct == 0 {
+/// The subnets with the most nodes; `None` if no node has a public address.
+fn subnets(crawl: &CrawlReport) -> Option<String> {
+    let subnets = &crawl.subnets;
+    if subnets.wide.distinct == 0 {
         return None;
     }
     let mut table = Columns::with_head(&["networks", "nodes"]);
-    if groups.private > 0 {
-        table.row(["private".to_owned(), groups.private.to_string()]);
+    if subnets.private > 0 {
+        table.row(["private".to_owned(), subnets.private.to_string()]);
     }
     for (width, sizes) in [
-        ("/16 and /32", &groups.wide),
-        ("/24 and /48", &groups.narrow),
+        ("/16 and /32", &subnets.wide),
+        ("/24 and /48", &subnets.narrow),
     ] {
         table.row([format!("{} {width}", sizes.distinct), String::new()]);
-        for (prefix, nodes) in sizes.largest.iter().take(SHOWN_GROUPS) {
+        for (prefix, nodes) in sizes.largest.iter().take(SHOWN_SUBNETS) {
             table.row([format!("  {prefix}"), nodes.to_string()]);
         }
     }

@@ -20,12 +20,12 @@ use crate::members::NameOrId;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node admin leave\n\n\
-    The other nodes first read their copies of this node's records, so that no damaged copy counts.\n\n\
+    The other nodes first read their replicas of this node's records, so that no damaged replica counts.\n\n\
     Exit status 0 without --force: other nodes hold all records, and the node has stopped; its data directory can be \
     deleted. After a failure or Ctrl-C, the node continues as before.\n\n\
     A network of members keeps its pins. Otherwise the command lists the pins, so that you can add them on another node.")]
 pub(crate) struct LeaveArgs {
-    /// Leave at once and hand nothing over, even if this node has the last copy of a record
+    /// Leave immediately and hand nothing over, even if this node has the last replica of a record
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub(crate) struct ForgetArgs {
 struct Retired {
     #[serde(flatten)]
     left: Left,
-    /// The pins that the node no longer renews.
+    /// The pins that the node no longer republishes.
     pins: Vec<Pin>,
 }
 
@@ -115,7 +115,7 @@ async fn show_progress(mut events: Events) {
         if total == 0 && Instant::now() >= next_verified {
             next_verified = Instant::now() + NOTICE_INTERVAL;
             notice(&format!(
-                "verifying the other copies: {} so far",
+                "verifying the other replicas: {} so far",
                 counted(verified, "record")
             ));
         }

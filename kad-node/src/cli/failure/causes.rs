@@ -204,7 +204,7 @@ impl From<DenyFileError> for Failure {
 
 #[cfg(test)]
 mod tests {
-    use crate::CopyCount;
+    use crate::ReplicaCount;
 
     use super::*;
     use crate::cli::failure::EXIT_FAILURE;
@@ -248,25 +248,28 @@ mod tests {
         let lost = Failure::from(JoinError::NoBootstrapNodes);
         assert_eq!(lost.status, EXIT_USAGE);
         assert!(lost.to_string().contains("--bootstrap"));
-        let mut copies = CopyCount::default();
-        copies.copies = 1;
-        copies.wanted = 3;
-        copies.full = 1;
-        copies.unreachable = 1;
-        let few = Failure::from(NodeError::TooFewCopies { copies, needed: 2 });
+        let mut replicas = ReplicaCount::default();
+        replicas.replicas = 1;
+        replicas.replication_factor = 3;
+        replicas.full = 1;
+        replicas.unreachable = 1;
+        let few = Failure::from(NodeError::TooFewReplicas {
+            replicas,
+            needed: 2,
+        });
         assert_eq!(few.status, EXIT_FAILURE);
         for remedy in [
             "--max-storage",
             "kad-node admin forget ID",
-            "--min-copies 1",
+            "--min-replicas 1",
         ] {
             assert!(few.to_string().contains(remedy), "{few:?}");
         }
         let lines: Vec<String> = few.lines();
-        assert!(lines[0].starts_with("error: too few copies"), "{lines:?}");
+        assert!(lines[0].starts_with("error: too few replicas"), "{lines:?}");
         assert_eq!(
             lines[3..],
-            ["hint: or accept fewer copies with --min-copies 1"]
+            ["hint: or accept fewer replicas with --min-replicas 1"]
         );
     }
 }

@@ -16,11 +16,11 @@ Examples:
   kad-node file gc
 
 The node deletes its expired records, and the chunks of all removed pins, which it can then no longer restore. Other \
-nodes keep their copies: run the command on each node that is short of space. Outside a network of members, a chunk \
-that was stored with peers stays until its lifetime ends, by default within 24 hours of its pin's removal.")]
+nodes keep their replicas: run the command on each node that is short of space. Outside a network of members, a chunk \
+that was stored with peers stays until its TTL ends, by default within 24 hours of its pin's removal.")]
 pub(crate) struct Args {
-    /// Delete although this member may not know all pins, which can destroy the last copy of a pinned
-    /// chunk
+    /// Delete although this member may not know all pins, which can destroy the last replica of a
+    /// pinned chunk
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         );
     }
     if collected.freed_bytes == 0 {
-        text += "\noutside a network of members, chunks stay until their lifetime ends, by default \
+        text += "\noutside a network of members, chunks stay until their TTL ends, by default \
                  within 24 hours of their pin's removal";
     }
     Ok(Output::new(collected, text))

@@ -15,7 +15,7 @@ pub(crate) enum Command {
     Ls(list::Args),
     /// Remove pins, so that their files expire
     Rm(remove::Args),
-    /// Let each holder read its copies of pinned files, and repair the damaged copies
+    /// Let each holder read its replicas of pinned files, and repair the damaged replicas
     Verify(verify::Args),
 }
 

@@ -15,10 +15,10 @@ use tokio_util::io::ReaderStream;
 
 use crate::api::EMPTY_REMEDY;
 use crate::api::types::{
-    Code, Lifetime, NameVersion, PruneQuery, Pruned, PutFileQuery, SECRET_HEADER, SIZE_HEADER,
-    StoredFile,
+    Code, NameVersion, PruneQuery, Pruned, PutFileQuery, SECRET_HEADER, SIZE_HEADER, StoredFile,
+    Ttl,
 };
-use crate::cli::arguments::{ChunkArgs, CopiesArgs, JoinArgs};
+use crate::cli::arguments::{ChunkArgs, JoinArgs, ReplicasArgs};
 use crate::cli::client::Client;
 use crate::cli::failure::{EXIT_FAILURE, Failure};
 use crate::cli::file::pin::list::{Filter, List, pins};
@@ -46,7 +46,7 @@ Examples:
 A running node pins the file until 'kad-node file pin rm' removes it. With --ttl, or without a running node, the \
 file expires.
 
-Exit status 0 needs more than half of the wanted copies of every chunk; fewer than all is a warning. A put that \
+Exit status 0 needs a majority of the replica set of every chunk; fewer than all is a warning. A put that \
 fails or is interrupted gives its space back after about an hour. Entries of a directory that are unreadable, or \
 that change while they are read, do not end the put: it names them, and exits with 1. A single file that changes is \
 stored as it was read, also with exit status 1.
@@ -68,7 +68,7 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with = "ttl")]
     name: Option<Name>,
     /// Unpin all but the last N versions of the name, if this put reads every entry and gets all its
-    /// copies [default: all versions stay]
+    /// replicas [default: all versions stay]
     #[arg(long, value_name = "N", requires = "name", conflicts_with_all = ["label", "ttl"], value_parser = parse_keep)]
     keep: Option<u16>,
     /// Let an empty input, or a directory without files, replace a version with content
@@ -92,7 +92,7 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with = "ttl")]
     local: bool,
     #[command(flatten)]
-    copies: CopiesArgs,
+    replicas: ReplicasArgs,
     #[command(flatten)]
     chunks: ChunkArgs,
     #[command(flatten)]
@@ -161,7 +161,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
                 stored.secret = None;
                 stored.reference = stored.key.clone();
             }
-            if let Some(warning) = &stored.copies.warning {
+            if let Some(warning) = &stored.replicas.warning {
                 warn(warning);
             }
             args.finish(client, &mut stored, &mut origin).await
@@ -212,9 +212,9 @@ impl Args {
         let (Some(name), Some(keep)) = (&stored.name, self.keep) else {
             return Ok(Vec::new());
         };
-        if !is_whole || stored.copies.missing.is_some() {
+        if !is_whole || stored.replicas.missing.is_some() {
             let lack = if is_whole {
-                "copies"
+                "replicas"
             } else {
                 "parts of the input"
             };
@@ -320,8 +320,8 @@ impl Args {
             local: self.local,
             encrypt: self.is_encrypted(),
             parity: self.chunks.parity.map(|parity| parity.to_string()),
-            ttl: self.ttl.map(Lifetime),
-            min_copies: self.copies.min_copies,
+            ttl: self.ttl.map(Ttl),
+            min_replicas: self.replicas.min_replicas,
         }
     }
 }
@@ -414,7 +414,7 @@ fn describe(stored: &StoredFile, totals: Option<Totals>, secret_file: Option<&Pa
             counted(stored.chunks, "chunk")
         ),
     );
-    text.field("copies", format::copies(&stored.copies));
+    text.field("replicas", format::replicas(&stored.replicas));
     text.field(
         "privacy",
         match (secret_file, &stored.secret) {

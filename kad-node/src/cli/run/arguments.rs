@@ -42,7 +42,7 @@ The data directory saves the settings in settings.toml, so a later 'kad-node run
 config file override the saved settings, and are saved in turn.
 
 SIGINT or SIGTERM stops the node, which saves its data and says how many chunks no other node holds; a second signal \
-ends it at once. To retire the node, run 'kad-node admin leave'. SIGHUP reloads the deny list. With --json, the \
+ends it immediately. To retire the node, run 'kad-node admin leave'. SIGHUP reloads the deny list. With --json, the \
 first line of standard output has the id, the addresses and the network, and the last line has what was saved, and \
 which records were refused.")]
 // Only this command explains the kinds of network, which keeps the help of the others short.
@@ -97,8 +97,8 @@ pub(crate) struct Args {
     /// is not saved
     #[arg(long, value_name = "PID")]
     pub(super) parent: Option<u32>,
-    /// The data directory will be deleted, so one's own machines do not count this node as a holder of
-    /// copies; it is not saved
+    /// The data directory will be deleted, so a cluster does not count this node as a holder of
+    /// replicas; it is not saved
     #[arg(long)]
     temporary: bool,
     /// Deny list: a file of keys and publishers that this node does not serve, and of peers that it bans; reloaded on SIGHUP
@@ -208,7 +208,7 @@ impl Args {
         }
         if settings.membership.is_some() && matches!(settings.mode, ModeSetting::Client) {
             return Err(Failure::usage("a member cannot run in client mode")
-                .with_hint("give --mode auto; with --no-store, the member holds no copies"));
+                .with_hint("give --mode auto; with --no-store, the member holds no replicas"));
         }
         custom::check(&settings)?;
         ExternalStore::check(&settings)?;

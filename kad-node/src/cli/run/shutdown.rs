@@ -22,11 +22,11 @@ pub(super) async fn shut_down(
     let only_here = if has_left {
         Some(0)
     } else {
-        let counted = tokio::time::timeout(COUNT_TIMEOUT, node.copies()).await;
+        let counted = tokio::time::timeout(COUNT_TIMEOUT, node.replicas()).await;
         counted
             .ok()
             .and_then(Result::ok)
-            .map(|copies| copies.only_here)
+            .map(|census| census.only_here)
     };
     let stats = node.stats().await?.core;
     let refused: Map<_, _> = (stats.refused.by_name().into_iter())

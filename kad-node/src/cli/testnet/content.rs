@@ -4,7 +4,7 @@ use std::fmt::{self, Display};
 use std::path::Path;
 
 use indicatif::DecimalBytes;
-use kad_core::record::{MAX_KEY, MAX_MUTABLE_VALUE};
+use kad_core::record::{MAX_KEY, MAX_SIGNED_VALUE};
 use kad_core::{ErrorChain, Key};
 use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
@@ -16,7 +16,7 @@ use crate::cli::format::counted;
 use crate::cli::progress::Progress;
 use crate::cli::untrusted::Untrusted;
 use crate::files::{self, GetFileOptions, PutFileOptions};
-use crate::{AppNode, DEFAULT_LIFETIME, KvOptions, PutOptions};
+use crate::{AppNode, DEFAULT_TTL, KvOptions, PutOptions};
 
 /// The demo keeps the file, and the copy that it reads, in memory.
 const MAX_FILE_BYTES: u64 = 1_000_000_000;
@@ -48,8 +48,8 @@ impl Content {
                 "the key has control characters; give a printable key",
             ));
         }
-        if value.len() > MAX_MUTABLE_VALUE {
-            let message = format!("the value has more than the limit of {MAX_MUTABLE_VALUE} bytes");
+        if value.len() > MAX_SIGNED_VALUE {
+            let message = format!("the value has more than the limit of {MAX_SIGNED_VALUE} bytes");
             return Err(Failure::usage(message).with_hint("give larger data with --file"));
         }
         Ok(Self::Pair { key, value })
@@ -62,24 +62,22 @@ impl Content {
         }
     }
 
-    /// Returns the key in the DHT, and a sentence that says where the copies are. It waits for all
-    /// copies, as the writer is killed next.
+    /// Returns the key in the DHT, and a sentence that says where the replicas are. It waits for
+    /// all replicas, as the writer is killed next.
     pub(super) async fn store(&self, writer: &AppNode) -> Result<(Key, String), Failure> {
         match self {
             Self::Pair { key, value } => {
-                // Without a lifetime, the writer would keep a further copy to renew the pair.
-                let options = KvOptions::default()
-                    .ttl(DEFAULT_LIFETIME)
-                    .wait_for_all(true);
+                // Without a TTL, the writer would keep a further replica to republish the pair.
+                let options = KvOptions::default().ttl(DEFAULT_TTL).wait_for_all(true);
                 let stored = writer.kv().put(key, value.clone(), options).await;
                 let stored = stored.map_err(|error| failed("stored", ErrorChain(&error)))?;
                 let mut placement = format!(
-                    "The key's hash is {}. The {} peers with the closest ids hold a copy.",
+                    "The key's hash is {}. The {} peers with the closest ids hold a replica.",
                     short_id(stored.key),
                     stored.holders.len()
                 );
                 if stored.local {
-                    placement += "\nThe writer's id is close too, so it keeps a further copy.";
+                    placement += "\nThe writer's id is close too, so it keeps a further replica.";
                 }
                 Ok((stored.key, placement))
             }

@@ -92,7 +92,7 @@ fn print_commands(network: &Network, content: &Content, key: Key, data: &DataDir
         }
     };
     print("FIND_NODE, request by request", "lookup --trace", &target);
-    print("the web page of the first node", "ui", "");
+    print("the dashboard of the first node", "ui", "");
 }
 
 /// This program, for a terminal in any directory. After `cargo run`, it is not in the `PATH`.

@@ -23,10 +23,10 @@ use crate::{AppNode, Apps, Builder, Config, QuicLimits};
 /// Nodes that join, or repair, at a time.
 const PARALLELISM: usize = 8;
 
-/// The demo fails if a repair adds no copy for this time.
+/// The demo fails if a repair adds no replica for this time.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The shortest pause between two counts of the copies, and between two rounds of repairs.
+/// The shortest pause between two counts of the replicas, and between two rounds of repairs.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The running nodes. The first node is the bootstrap node, and is never killed.
@@ -34,15 +34,15 @@ pub(super) struct Network {
     nodes: Vec<AppNode>,
 }
 
-/// The copies of each record.
-pub(super) struct Holders(BTreeMap<Key, Copies>);
+/// The replicas of each record.
+pub(super) struct Holders(BTreeMap<Key, Replicas>);
 
 #[derive(Clone)]
-struct Copies {
+struct Replicas {
     /// The nodes that hold the record.
     nodes: Vec<NodeId>,
-    /// The copies that the record should have in a network of this size.
-    wanted: usize,
+    /// The replicas that the record should have in a network of this size.
+    replication_factor: usize,
 }
 
 impl Network {
@@ -140,27 +140,27 @@ impl Network {
         for node in &self.nodes {
             let mut records = node.local_records(None);
             while let Some(record) = records.try_next().await? {
-                let wanted = config.replicas(record.entry.content.replicas());
-                let copies = holders.entry(record.entry.key).or_insert_with(|| Copies {
+                let replication_factor = config.replicas(record.entry.content.replicas());
+                let replicas = holders.entry(record.entry.key).or_insert_with(|| Replicas {
                     nodes: Vec::new(),
-                    wanted: wanted.min(self.nodes.len()),
+                    replication_factor: replication_factor.min(self.nodes.len()),
                 });
-                copies.nodes.push(node.id());
+                replicas.nodes.push(node.id());
             }
         }
         Ok(Holders(holders))
     }
 
-    /// Runs repairs, until each remaining record has its copies.
+    /// Runs repairs, until each remaining record has its replicas.
     pub(super) async fn repair(&self) -> Result<Holders, Failure> {
         let _progress = Progress::waiting("repairing");
         tokio::select! {
-            restored = self.wait_for_copies() => restored,
+            restored = self.wait_for_replicas() => restored,
             Err(failure) = self.run_repairs() => Err(failure),
         }
     }
 
-    /// Lets one holder of each record that lacks copies repair, and then the next holder.
+    /// Lets one holder of each record that lacks replicas repair, and then the next holder.
     async fn run_repairs(&self) -> Result<(), Failure> {
         for round in 0.. {
             let holders = self.holders().await?;
@@ -184,8 +184,8 @@ impl Network {
         Ok(())
     }
 
-    async fn wait_for_copies(&self) -> Result<Holders, Failure> {
-        let mut most_copies = 0;
+    async fn wait_for_replicas(&self) -> Result<Holders, Failure> {
+        let mut most_replicas = 0;
         let mut last_progress = Instant::now();
         loop {
             let began = Instant::now();
@@ -193,15 +193,15 @@ impl Network {
             if holders.incomplete().count() == 0 {
                 return Ok(holders);
             }
-            if holders.copies() > most_copies {
-                most_copies = holders.copies();
+            if holders.replicas() > most_replicas {
+                most_replicas = holders.replicas();
                 last_progress = Instant::now();
             } else if last_progress.elapsed() > REPAIR_TIMEOUT {
                 let records = counted(holders.incomplete().count() as u64, "record");
-                let message = format!("the repair has left {records} with too few copies");
+                let message = format!("the repair has left {records} with too few replicas");
                 return Err(Failure::new(Code::Internal, message));
             }
-            // Counting the copies of a large file must leave time for the repair.
+            // Counting the replicas of a large file must leave time for the repair.
             sleep(POLL_INTERVAL.max(began.elapsed())).await;
         }
     }
@@ -222,26 +222,26 @@ impl Holders {
         self.0.len()
     }
 
-    pub(super) fn copies(&self) -> usize {
-        self.0.values().map(|copies| copies.nodes.len()).sum()
+    pub(super) fn replicas(&self) -> usize {
+        self.0.values().map(|replicas| replicas.nodes.len()).sum()
     }
 
-    /// The copies on all nodes but the victims. A record without such a copy is left out.
+    /// The replicas on all nodes but the victims. A record without such a replica is left out.
     pub(super) fn without(&self, victims: &BTreeSet<NodeId>) -> Self {
         let mut remaining = self.0.clone();
-        remaining.retain(|_, copies| {
-            copies.nodes.retain(|node| !victims.contains(node));
-            !copies.nodes.is_empty()
+        remaining.retain(|_, replicas| {
+            replicas.nodes.retain(|node| !victims.contains(node));
+            !replicas.nodes.is_empty()
         });
         Self(remaining)
     }
 
-    /// The holders of each record that lacks copies.
+    /// The holders of each record that lacks replicas.
     fn incomplete(&self) -> impl Iterator<Item = &[NodeId]> {
         let records = self.0.values();
         records
-            .filter(|copies| copies.nodes.len() < copies.wanted)
-            .map(|copies| copies.nodes.as_slice())
+            .filter(|replicas| replicas.nodes.len() < replicas.replication_factor)
+            .map(|replicas| replicas.nodes.as_slice())
     }
 }
 

@@ -15,7 +15,7 @@ use super::attackers::{
     Clients, answer_honestly, answer_to, find_node, frame, member, ping, target,
 };
 
-/// Sends requests at once. Returns how many were answered, and how many were refused as Busy.
+/// Sends requests concurrently. Returns how many were answered, and how many were refused as Busy.
 async fn flood(
     attacker: &QuicTransport,
     to: &Contact<NodeAddress>,
@@ -53,7 +53,7 @@ async fn a_node_withstands_10000_concurrent_requests_from_one_peer() {
         let started = Instant::now();
         let (answered, refused) = flood(&attacker, &to, 10_000).await;
         println!(
-            "10,000 requests at once: {answered} answered, {refused} refused, in {:?}",
+            "10,000 concurrent requests: {answered} answered, {refused} refused, in {:?}",
             started.elapsed()
         );
         assert!(answered > 0);
@@ -101,7 +101,7 @@ async fn a_node_withstands_100_peers_at_their_request_limit() {
         println!("100 peers with 400 requests each: {answered} answered");
         assert!(answered > 0);
     }
-    // The honest peer has its share. After a pause of the machine, it may exceed it.
+    // The honest peer has its quota. After a pause of the machine, it may exceed it.
     measurement
         .verify_allowing_busy("requests of many", 5)
         .await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::protocol::{Found, Request, Response, StoreEntry};
 use kad_core::{
-    Contact, MutableVersion, NetworkId, NodeId, Parameters, Record, Rules, UnixTime, Verdict,
+    Contact, NetworkId, NodeId, Parameters, Record, Rules, SignedVersion, UnixTime, Verdict,
 };
 use kad_net::quic::{NodeAddress, QuicTransport};
 use kad_net::{Reply as _, Transport as _, WireAddress as _};
@@ -21,16 +21,16 @@ const SALT: &[u8] = b"salt";
 const TRUTH: &[u8] = b"the truth";
 const LIE: &[u8] = b"a lie";
 
-/// A version with a lifetime of a day.
+/// A version with a TTL of a day.
 fn version(owner: u64, value: &[u8], issued: UnixTime, rules: &Rules) -> Record {
-    let version = MutableVersion {
+    let draft = SignedVersion {
         salt: SALT,
-        seq: 7,
+        version: 7,
         issued,
         expiry: issued + DAY,
         value: Some(value),
     };
-    Record::mutable(&key(owner), &version, rules, issued).unwrap()
+    Record::signed(&key(owner), &draft, rules, issued).unwrap()
 }
 
 fn value(bytes: &[u8]) -> Record {
@@ -94,7 +94,7 @@ fn lies() -> Vec<(&'static str, Bytes)> {
             "a digest",
             values(
                 vec![Found::Digest {
-                    seq: 9,
+                    version: 9,
                     digest: [1; 32],
                 }],
                 Vec::new(),
@@ -213,7 +213,7 @@ async fn invalid_answers_are_never_forwarded_and_are_counted() {
 }
 
 #[tokio::test]
-async fn invalid_answers_about_a_mutable_record_are_never_forwarded() {
+async fn invalid_answers_about_a_signed_record_are_never_forwarded() {
     for (number, (name, lie)) in (0..).zip(lies()) {
         let liar = liar(200 + number, lie);
         let node = node(&[entry_point(&liar.local())]).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::protocol::{FindValue, Request, Response, StoreEntry, Want};
 use kad_core::{
-    Key, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, UnixTime,
+    Key, Keypair, NetworkId, Parameters, Record, RecordError, Rules, SignedVersion, UnixTime,
     Verdict,
 };
 use kad_net::quic::{NodeAddress, QuicTransport};
@@ -17,22 +17,22 @@ use crate::command::process::Daemon;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A version of a mutable record.
-fn version(
+/// A version of a signed record.
+fn record_at(
     owner: &Keypair,
-    seq: u64,
+    version: u64,
     issued: UnixTime,
-    lifetime: Duration,
+    ttl: Duration,
     rules: &Rules,
 ) -> Record {
-    let version = MutableVersion {
+    let draft = SignedVersion {
         salt: b"salt",
-        seq,
+        version,
         issued,
-        expiry: issued + lifetime,
+        expiry: issued + ttl,
         value: Some(b"value"),
     };
-    Record::mutable(owner, &version, rules, issued).unwrap()
+    Record::signed(owner, &draft, rules, issued).unwrap()
 }
 
 fn entry(record: Record) -> StoreEntry {
@@ -86,7 +86,7 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
         &Parameters::default(),
     );
     let longer = Parameters {
-        max_lifetime: 30 * DAY,
+        max_ttl: 30 * DAY,
         ..Parameters::default()
     };
     let lenient = Rules::new(super::attackers::network(), &longer);
@@ -96,23 +96,23 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
     let cases = [
         (
             "expired",
-            version(&key(11), 1, ago, DAY, &rules),
+            record_at(&key(11), 1, ago, DAY, &rules),
             RecordError::Expired,
         ),
         (
             "of the future",
-            version(&key(12), 1, now + DAY / 24, DAY, &rules),
+            record_at(&key(12), 1, now + DAY / 24, DAY, &rules),
             RecordError::FromTheFuture,
         ),
         (
             "of another network",
-            version(&key(13), 1, now, DAY, &other_network),
+            record_at(&key(13), 1, now, DAY, &other_network),
             RecordError::BadSignature,
         ),
         (
-            "too long a lifetime",
-            version(&key(14), 1, now, 8 * DAY, &lenient),
-            RecordError::BadLifetime,
+            "too long a TTL",
+            record_at(&key(14), 1, now, 8 * DAY, &lenient),
+            RecordError::BadTtl,
         ),
     ];
     let mut keys: Vec<Key> = Vec::new();
@@ -131,7 +131,7 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
 
     // A changed signature, and a changed value.
     for from_the_end in [1, 64, 65] {
-        let record = version(&key(15), 1, now, DAY, &rules);
+        let record = record_at(&key(15), 1, now, DAY, &rules);
         keys.push(record.key());
         let asked = store(vec![entry(record.clone())]);
         let sent = damaged(&frame(&asked), &record, from_the_end);
@@ -144,8 +144,8 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
     }
 
     // An invalid entry does not affect others.
-    let good = version(&key(16), 1, now, DAY, &rules);
-    let bad = version(&key(17), 1, now, DAY, &rules);
+    let good = record_at(&key(16), 1, now, DAY, &rules);
+    let bad = record_at(&key(17), 1, now, DAY, &rules);
     let asked = store(vec![
         entry(good.clone()),
         entry(bad.clone()),
@@ -174,7 +174,7 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
     for (reason, count) in [
         ("expired", 1),
         ("future", 1),
-        ("bad_lifetime", 1),
+        ("bad_ttl", 1),
         // From another network, three changed ones, and one among valid ones.
         ("forged", 5),
         ("malformed", 0),
@@ -238,7 +238,7 @@ async fn oversized_and_malformed_records_are_refused_with_a_reason_and_counted()
         ),
         ("nothing", vec![], RecordError::Malformed),
     ] {
-        let asked = store(vec![entry(version(&key(32), 1, now(), DAY, &rules()))]);
+        let asked = store(vec![entry(record_at(&key(32), 1, now(), DAY, &rules()))]);
         let verdicts = verdicts(&attacker, &to, store_of(&record), &asked).await;
         assert_eq!(verdicts, [Verdict::Refused(error)], "{what}");
     }
@@ -254,7 +254,7 @@ async fn too_frequent_versions_are_refused_with_a_reason_and_counted() {
     let attacker = member(1);
     let to = target(&daemon);
     let owner = key(41);
-    let entries = (1..=40).map(|seq| entry(version(&owner, seq, now(), DAY, &rules())));
+    let entries = (1..=40).map(|version| entry(record_at(&owner, version, now(), DAY, &rules())));
     let asked = store(entries.collect());
     let results = verdicts(&attacker, &to, frame(&asked), &asked).await;
     assert_eq!(results[..16], [Verdict::Stored; 16]);
@@ -263,13 +263,13 @@ async fn too_frequent_versions_are_refused_with_a_reason_and_counted() {
         held(
             &attacker,
             &to,
-            kad_core::record::mutable_key(owner.node_id(), b"salt")
+            kad_core::record::signed_key(owner.node_id(), b"salt")
         )
         .await,
         Some(16)
     );
     // Other records are not affected.
-    let asked = store(vec![entry(version(&key(42), 1, now(), DAY, &rules()))]);
+    let asked = store(vec![entry(record_at(&key(42), 1, now(), DAY, &rules()))]);
     assert_eq!(
         verdicts(&attacker, &to, frame(&asked), &asked).await,
         [Verdict::Stored]
@@ -286,7 +286,7 @@ async fn older_versions_are_refused() {
     let owner = key(21);
     let now = now();
     let rules = rules();
-    for (seq, expected, verdict) in [
+    for (version, expected, verdict) in [
         (5, None, Verdict::Stored),
         (5, None, Verdict::Unchanged),
         (4, None, Verdict::Stale { current: 5 }),
@@ -294,7 +294,7 @@ async fn older_versions_are_refused() {
         (u64::MAX, None, Verdict::Stored),
         (6, None, Verdict::Stale { current: u64::MAX }),
     ] {
-        let record = version(&owner, seq, now, DAY, &rules);
+        let record = record_at(&owner, version, now, DAY, &rules);
         let asked = store(vec![StoreEntry {
             refused_key: None,
             record: Ok(record),
@@ -303,7 +303,7 @@ async fn older_versions_are_refused() {
         assert_eq!(
             verdicts(&attacker, &to, frame(&asked), &asked).await,
             [verdict],
-            "{seq}"
+            "{version}"
         );
     }
     let last = daemon.stop(Signal::SIGTERM).1;
@@ -314,24 +314,24 @@ async fn older_versions_are_refused() {
     );
 }
 
-/// The version that the daemon serves of a mutable record.
+/// The version that the daemon serves of a signed record.
 async fn held(
     attacker: &QuicTransport,
     to: &kad_core::Contact<NodeAddress>,
     key: Key,
 ) -> Option<u64> {
-    let kind = kad_core::Kind::Mutable;
+    let kind = kad_core::Kind::Signed;
     let asked = Request::FindValue(FindValue {
         key,
         kind,
-        min_seq: 0,
+        min_version: 0,
         after: None,
         want: Want::Record,
     });
     match answer_to(attacker, to, frame(&asked), &asked).await {
         Response::Values { found, .. } => found.first().map(|found| match found {
-            kad_core::protocol::Found::Record(record) => record.seq(),
-            kad_core::protocol::Found::Digest { seq, .. } => *seq,
+            kad_core::protocol::Found::Record(record) => record.version(),
+            kad_core::protocol::Found::Digest { version, .. } => *version,
         }),
         other => panic!("{other:?}"),
     }

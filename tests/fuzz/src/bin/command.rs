@@ -1,4 +1,4 @@
-//! What the command `kad-node` reads from others: addresses and targets of services, invitations,
+//! What the CLI `kad-node` reads from others: addresses and targets of services, invitations,
 //! and locations of files. No text of a peer reaches the terminal with control characters.
 #![no_main]
 

@@ -6,9 +6,9 @@
 #![no_main]
 
 use kad_core::crypto::{Domain, SIGNATURE_BYTES, hash};
-use kad_core::record::{MAX_CLOCK_SKEW, MAX_VALUE, RawRecord, mutable_key};
+use kad_core::record::{MAX_CLOCK_SKEW, MAX_VALUE, RawRecord, signed_key};
 use kad_core::{
-    Announcement, Key, KeyValueVersion, Keypair, Kind, MutableVersion, Record, RecordTypeId,
+    Announcement, Key, KeyValueVersion, Keypair, Kind, Record, RecordTypeId, SignedVersion,
     UnixTime,
 };
 use kad_fuzz::frames::{self, NOW, rules};
@@ -47,24 +47,24 @@ fn check(input: &[u8]) -> bool {
             raw.clone(),
             Record::with_content(raw.content(), raw.value(), expiry, &rules(), NOW),
         ),
-        Kind::Mutable => {
+        Kind::Signed => {
             let salt = raw.salt();
-            let seq = raw.seq();
-            let version = MutableVersion {
+            let version = raw.version();
+            let draft = SignedVersion {
                 salt,
-                seq,
+                version,
                 issued,
                 expiry,
                 value,
             };
-            let signed = sign(bytes, &author, mutable_key(author.node_id(), salt));
-            (signed, Record::mutable(&author, &version, &rules(), NOW))
+            let signed = sign(bytes, &author, signed_key(author.node_id(), salt));
+            (signed, Record::signed(&author, &draft, &rules(), NOW))
         }
         Kind::Provider => {
             let key = raw.derive_key();
             let announcement = Announcement {
                 key,
-                seq: raw.seq(),
+                version: raw.version(),
                 issued,
                 expiry,
                 payload: value,
@@ -75,23 +75,23 @@ fn check(input: &[u8]) -> bool {
             )
         }
         Kind::KeyValue => {
-            let version = KeyValueVersion {
+            let draft = KeyValueVersion {
                 key: raw.name(),
-                seq: raw.seq(),
+                version: raw.version(),
                 issued,
                 expiry,
                 end: raw.end(),
                 value,
             };
             let signed = sign(bytes, &author, raw.derive_key());
-            (signed, Record::key_value(&author, &version, &rules(), NOW))
+            (signed, Record::key_value(&author, &draft, &rules(), NOW))
         }
         Kind::Application(id) => return check_typed(raw, id),
     };
     assert_eq!(Record::verify(signed, &rules(), NOW), encoded);
     let Ok(record) = encoded else { return false };
-    assert!(NOW < expiry && expiry <= NOW + MAX_CLOCK_SKEW + rules().max_lifetime);
-    assert!(record.end().secs_since(issued) <= rules().max_lifetime.as_secs());
+    assert!(NOW < expiry && expiry <= NOW + MAX_CLOCK_SKEW + rules().max_ttl);
+    assert!(record.end().secs_since(issued) <= rules().max_ttl.as_secs());
 
     let mut changed = record.as_bytes().to_vec();
     let bit = (record.mark() >> 96) as usize % (8 * changed.len());
@@ -111,7 +111,7 @@ fn check_typed(raw: RawRecord, id: RecordTypeId) -> bool {
     let written =
         Record::typed(id, raw.name(), raw.value(), &rules(), NOW + MAX_CLOCK_SKEW).unwrap();
     assert_eq!(record.slot(), written.slot());
-    assert_eq!(record.seq(), written.seq());
+    assert_eq!(record.version(), written.version());
     assert!(NOW < record.expiry() && record.expiry() <= written.expiry());
     true
 }

@@ -7,7 +7,7 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use kad_core::driver::{Due, Pinned};
+use kad_core::driver::{Due, Leased};
 use kad_core::limits::Source;
 use kad_core::protocol::{FindValue, Found, Want};
 use kad_core::replication::summary::Prefix;
@@ -30,7 +30,7 @@ fn seeds() -> Vec<Vec<u8>> {
         let backend = Arc::new(MemoryBackend::default());
         let mut store = Store::open(Arc::clone(&backend), Limits::default()).unwrap();
         store.set_time(NOW);
-        for put in [Put::new(&records[0]), Put::pinned(&records[1], NOW)] {
+        for put in [Put::new(&records[0]), Put::leased(&records[1], NOW)] {
             assert_eq!(store.put(put).unwrap(), Verdict::Stored);
         }
         store.flush().unwrap();
@@ -88,13 +88,13 @@ fn check(mut input: &[u8]) -> bool {
         StoreOp::Due(due),
         StoreOp::List {
             segment,
-            pinned_only: true,
+            leased_only: true,
         },
         StoreOp::Summarize {
             segments: vec![segment],
         },
         StoreOp::Fetch { segment, marks },
-        StoreOp::Renew {
+        StoreOp::ExtendTtl {
             values: RECORDS
                 .iter()
                 .map(|record| (record.key(), record.expiry()))
@@ -109,7 +109,7 @@ fn check(mut input: &[u8]) -> bool {
         match execute(&mut store, op, &rules(), NOW) {
             Ok(StoreReply::Due(due)) => {
                 for due in &due {
-                    if let Pinned::Record(record) = &due.record {
+                    if let Leased::Record(record) = &due.record {
                         assert_valid(record);
                     }
                 }
@@ -134,7 +134,7 @@ fn is_served(store: &mut Store, record: &Record) -> bool {
     let query = FindValue {
         key,
         kind,
-        min_seq: 0,
+        min_version: 0,
         after: None,
         want: Want::Record,
     };

@@ -56,7 +56,7 @@ async fn main() -> Result<()> {
     let count: usize = count.parse()?;
     ensure!(
         count > K_VALUE.get() + 1,
-        "gets need a node that holds no copy"
+        "gets need a node that holds no replica"
     );
     match scenario.as_str() {
         "rates" => rates(count, operations.parse()?).await,
@@ -223,7 +223,7 @@ struct Plan<'a> {
     writer: &'a Node,
     /// The k closest nodes other than the writer.
     holders: Vec<PeerId>,
-    /// A node without a copy.
+    /// A node without a replica.
     reader: &'a Node,
 }
 
@@ -274,10 +274,10 @@ impl<'a> Plan<'a> {
         self.put_with(Quorum::All).await
     }
 
-    /// A put that waits for as many copies as a default put of Nautilus KAD.
+    /// A put that waits for as many replicas as a default put of Nautilus KAD.
     async fn put_with_quorum(&self) -> Result<()> {
-        let copies = (K_VALUE.get() * 3 / 4).try_into()?;
-        self.put_with(Quorum::N(copies)).await
+        let replicas = (K_VALUE.get() * 3 / 4).try_into()?;
+        self.put_with(Quorum::N(replicas)).await
     }
 
     async fn put_with(&self, quorum: Quorum) -> Result<()> {

@@ -3,10 +3,10 @@
 //!
 //! The paper's model, greedy routing on disjoint paths, runs first, over tables built by the join
 //! protocol. The production lookup then runs limited to 1 path, and with the default limit. *Lying*
-//! adversaries respond at once and only with each other; *framing* ones also return forged ids at
-//! the addresses of the honest nodes closest to the target; *silent* ones never respond. All join
-//! as honest nodes, so they are in routing tables when the attack starts. A lookup targets a random
-//! honest node and succeeds if the result contains it.
+//! adversaries respond immediately and only with each other; *framing* ones also return forged ids
+//! at the addresses of the honest nodes closest to the target; *silent* ones never respond. All
+//! join as honest nodes, so they are in routing tables when the attack starts. A lookup targets a
+//! random honest node and succeeds if the result contains it.
 
 mod model;
 

@@ -2,7 +2,7 @@
 //!
 //! An attacker generates Sybil ids closer to a key than any honest node and announces them to the
 //! honest nodes nearby. A node that has never looked up the key then puts its value, and other such
-//! nodes read it. Success is counted per reader. At first each Sybil node has an address group of
+//! nodes read it. Success is counted per reader. At first each Sybil node has a subnet of
 //! its own; then the attacker has only a few subnets.
 
 mod flood;
@@ -118,8 +118,8 @@ fn run(setup: &Setup<'_>) -> Report {
     flood::flood(setup, &mut report);
     report.notes.push(
         "The Sybil nodes join first, then the value is stored, then other nodes read it: the \
-         hardest order. Each Sybil node has an address group of its own, except in the rows that \
-         name subnets; these store in bulk, as the command stores a file. Undefended nodes read \
+         hardest order. Each Sybil node has a subnet of its own, except in the rows that \
+         name subnets; these store in bulk, as the CLI stores a file. Undefended nodes read \
          and write at the k closest nodes only (Tuning::sybil_defence is off); one node in eight \
          is undefended."
             .into(),
@@ -376,7 +376,7 @@ fn put(world: &mut World, records: &[Record], defence: Defence, round: &mut Roun
         let command = Command::Store {
             record,
             expected: None,
-            pin: false,
+            republish: false,
             quorum: usize::MAX,
         };
         (writer, command, ())

@@ -250,7 +250,7 @@ impl Survival {
             for contact in world.serving().closest(key, REPLICAS) {
                 if !self.oracle[chunk].contains(&contact.id) {
                     self.oracle[chunk].push(contact.id);
-                    // The initial copies come from the publisher.
+                    // The initial replicas come from the publisher.
                     self.oracle_moved += u64::from(hour > 0);
                 }
             }

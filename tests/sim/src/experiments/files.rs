@@ -1,8 +1,8 @@
 //! Experiment 14: availability and cost of files by replica count and parity.
 //!
 //! Values of each replica class are stored in a network with the session lengths measured in IPFS.
-//! After some hours a fifth of the running nodes fail at once and permanently, like a large hosting
-//! provider. That moment is the worst for a file, because nothing has been repaired yet.
+//! After some hours a fifth of the running nodes fail simultaneously and permanently, like a large
+//! hosting provider. That moment is the worst for a file, because nothing has been repaired yet.
 //!
 //! The loss of all 20 replicas of a value is too rare to count, so its probability is computed from
 //! the holders per value and the share of nodes that are down. For the class with a quarter of the
@@ -100,7 +100,7 @@ fn run(setup: &Setup<'_>) -> Report {
     for (index, (class, data, parity)) in COMPARED.into_iter().enumerate() {
         let replicas = Config::default().replicas(class);
         let stripes = CHUNKS.div_ceil(data);
-        let copies = f64::from(CHUNKS + stripes * parity) * replicas as f64 / f64::from(CHUNKS);
+        let replicas = f64::from(CHUNKS + stripes * parity) * replicas as f64 / f64::from(CHUNKS);
         let lost = f64::from(stripes)
             * more_than(
                 parity,
@@ -119,7 +119,7 @@ fn run(setup: &Setup<'_>) -> Report {
         report.push(Row::new(
             format!("{name}: stored"),
             "times its size",
-            copies,
+            replicas,
         ));
         let row = Row::new(format!("{name}: readable"), "nines", nines);
         report.push(match index {
@@ -155,7 +155,7 @@ fn publish(world: &mut World, class: ReplicaClass, count: usize) -> Vec<Slot> {
         let command = Command::Store {
             record,
             expected: None,
-            pin: false,
+            republish: false,
             quorum: usize::MAX,
         };
         let writer = world.random_server();

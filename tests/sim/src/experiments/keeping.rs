@@ -27,7 +27,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const CHUNK: usize = 60 * 1024;
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Bytes of data and parity chunks: a store's capacity for the node's own records. The small run
+/// Bytes of data and parity chunks: a store's capacity for the node's leased records. The small run
 /// only exercises the code.
 const fn bytes(nodes: usize) -> u64 {
     if nodes < EXPERIMENT.nodes {
@@ -123,7 +123,7 @@ fn publish(world: &mut World, publisher: usize) -> Slot {
     let command = Command::Store {
         record,
         expected: None,
-        pin: true,
+        republish: true,
         quorum: usize::MAX,
     };
     let _ = world.ask::<outcome::Stored<_>>(publisher, command);

@@ -21,7 +21,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
              of keys",
     nodes: 10_000,
     small: 400,
-    // Twenty copies of ten small values for each node.
+    // Twenty replicas of ten small values for each node.
     memory: |nodes| nodes as u64 * (node_bytes(nodes, 20) + 200_000),
     run,
 };

@@ -195,7 +195,7 @@ mod tests {
         let store = Command::Store {
             record,
             expected: None,
-            pin: false,
+            republish: false,
             quorum: usize::MAX,
         };
         let (outcome, query_stats) = world.ask(node, store);

@@ -101,7 +101,7 @@ fn an_unwritable_plot_is_refused_before_the_run_and_leaves_nothing_behind() {
         "/dev/null",
         "/proc/plot.svg",
     ] {
-        // This run would take minutes if it were not rejected at once.
+        // This run would take minutes if it were not rejected immediately.
         let run = ["run", EXPERIMENT, "--nodes", "200000", "--plot", plot];
         refused(folder.path(), &run, &[plot, "cannot be written", "--plot"]);
     }

@@ -35,10 +35,10 @@ fn smoothed(old: Option<u32>, sample: Option<u32>) -> Option<u32> {
 
 impl Model {
     fn refusal(&self, config: &TableConfig, index: u32, contact: &Contact<TestAddress>) -> bool {
-        let Some(groups) = contact.address.groups() else {
+        let Some(subnets) = contact.address.subnets() else {
             return false;
         };
-        let count = |bucket: Option<u32>, same: &dyn Fn(AddressGroups) -> bool| {
+        let count = |bucket: Option<u32>, same: &dyn Fn(Subnets) -> bool| {
             let held = self
                 .live
                 .iter()
@@ -47,15 +47,15 @@ impl Model {
                 .flat_map(|(_, held)| held)
                 .filter(|held| held.contact.id != contact.id);
             others
-                .filter(|held| held.contact.address.groups().is_some_and(same))
+                .filter(|held| held.contact.address.subnets().is_some_and(same))
                 .count()
         };
-        let narrow = |other: AddressGroups| other.narrow == groups.narrow;
-        let wide = |other: AddressGroups| other.wide == groups.wide;
-        count(Some(index), &narrow) >= config.groups.narrow_per_bucket
-            || count(None, &narrow) >= config.groups.narrow_per_table
-            || count(Some(index), &wide) >= config.groups.wide_per_bucket
-            || count(None, &wide) >= config.groups.wide_per_table
+        let narrow = |other: Subnets| other.narrow == subnets.narrow;
+        let wide = |other: Subnets| other.wide == subnets.wide;
+        count(Some(index), &narrow) >= config.subnets.narrow_per_bucket
+            || count(None, &narrow) >= config.subnets.narrow_per_table
+            || count(Some(index), &wide) >= config.subnets.wide_per_bucket
+            || count(None, &wide) >= config.subnets.wide_per_table
     }
 
     /// The neighbours, if this contact were in the table as well.
@@ -368,7 +368,7 @@ pub(super) enum Action {
 }
 
 fn contacts() -> impl Strategy<Value = Contact<TestAddress>> {
-    // Few ids and few addresses, so that they meet again and again; some outside of all groups.
+    // Few ids and few addresses, so that they meet again and again; some outside of all subnets.
     let id = (0..5u32, 0..8u64, 0..2u64).prop_map(|(bucket, high, low)| {
         let top = match bucket {
             4 => 0,
@@ -405,7 +405,7 @@ pub(super) fn configs() -> impl Strategy<Value = TableConfig> {
         config.neighbourhood = neighbourhood;
         config.proximity_share = share;
         config.fill_gaps = fill_gaps;
-        config.groups = GroupLimits {
+        config.subnets = SubnetLimits {
             narrow_per_bucket: 1,
             narrow_per_table: 3,
             wide_per_bucket: 2,

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::model::{Action, actions, configs};
-use super::{LOCAL, TestAddress, at, far, ids, in_group, table_of};
+use super::{LOCAL, TestAddress, at, far, ids, in_subnet, table_of};
 use crate::routing::table::*;
 
 fn near(out: NodeId) -> InsertResult<TestAddress> {
@@ -95,12 +95,12 @@ fn a_bucket_of_neighbours_grows_only_to_the_neighbourhood_size() {
 }
 
 #[test]
-fn address_group_limits_also_apply_to_neighbours() {
+fn subnet_limits_also_apply_to_neighbours() {
     let mut table = table_of(3);
     for n in [5, 6, 7] {
-        let _ = table.on_response(at(n), &in_group(n, 1, n as u32 / 2), None);
+        let _ = table.on_response(at(n), &in_subnet(n, 1, n as u32 / 2), None);
     }
-    let third = in_group(1, 1, 3);
+    let third = in_subnet(1, 1, 3);
     assert!(!table.would_accept(&third));
     let refused = InsertResult::Refused(RejectReason::Diversity);
     assert_eq!(table.on_response(at(8), &third, None), refused);

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use proptest::prelude::*;
 
-use super::{LOCAL, TestAddress, at, far, in_group};
+use super::{LOCAL, TestAddress, at, far, in_subnet};
 use crate::routing::table::*;
 
 pub(super) const K: u64 = 4;
@@ -234,13 +234,13 @@ proptest! {
 
     #[test]
     #[ignore = "slow: .ci/long slow"]
-    fn address_group_limits_also_apply_to_fast_attackers(
-        moves in moves((100..160u64, 1..3u32, 0..3u32).prop_map(|(n, wide, narrow)| in_group(n, wide, narrow))),
+    fn subnet_limits_also_apply_to_fast_attackers(
+        moves in moves((100..160u64, 1..3u32, 0..3u32).prop_map(|(n, wide, narrow)| in_subnet(n, wide, narrow))),
     ) {
         let mut table = settled();
         table.config.proximity_share = 100;
-        table.config.groups = GroupLimits { narrow_per_bucket: 1, narrow_per_table: 1, wide_per_bucket: 1, ..GroupLimits::NONE };
+        table.config.subnets = SubnetLimits { narrow_per_bucket: 1, narrow_per_table: 1, wide_per_bucket: 1, ..SubnetLimits::NONE };
         play(&mut table, moves);
-        prop_assert!(honest(&table, 0) >= 2, "two wide groups hold more than two places");
+        prop_assert!(honest(&table, 0) >= 2, "two wide subnets hold more than two places");
     }
 }

@@ -247,7 +247,7 @@ fn a_first_node_with_unsolicited_connections_stays_a_server_until_disproved() {
 }
 
 #[test]
-fn after_a_refusal_another_helper_is_asked_at_once() {
+fn after_a_refusal_another_helper_is_asked_immediately() {
     let mut node = Node::new(4);
     let mut asked = Vec::new();
     while asked.len() < 3 {

@@ -6,7 +6,7 @@ use crate::wire::nat::NatRefusal;
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
-async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
+async fn in_a_private_network_every_node_is_a_server_immediately_without_checks() {
     let all: Vec<_> = (1..5).map(|n| node(n, NatConfig::default())).collect();
     for (index, one) in all.iter().enumerate() {
         for other in &all[index + 1..] {

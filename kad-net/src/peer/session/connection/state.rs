@@ -111,7 +111,7 @@ impl ConnectionState {
     }
 
     /// The peer gets the first reason, also if a later call of [`end`](Self::end) overtakes the
-    /// first call: an application that learns of the end may drop the connection at once.
+    /// first call: an application that learns of the end may drop the connection immediately.
     fn close_quic_if_ended(&self) {
         let code = match self.check_open() {
             Ok(()) => return,

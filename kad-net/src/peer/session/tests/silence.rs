@@ -138,7 +138,7 @@ async fn a_silent_path_is_suspect_before_quic_closes_it_and_used_again_once_it_r
 /// long again.
 #[tokio::test]
 #[ignore = "timing: .ci/long slow"]
-async fn both_directions_continue_at_once_after_an_outage() {
+async fn both_directions_continue_immediately_after_an_outage() {
     let pair = Pair::new();
     let proxy = Proxy::before(pair.b.local().address.sockets()[0]).await;
     let _path = pair.path_at(PathKind::Lan, proxy.address).await;

@@ -97,7 +97,7 @@ impl<'a> Editor<'a> {
         arrived: Option<u64>,
     ) -> Result<(), EditError> {
         let old = self.meta(|meta| PINS.get(meta, [pin.tag(), file]))?;
-        let same = old.filter(|old| old.seq == pin.seq);
+        let same = old.filter(|old| old.version == pin.version);
         let pin = PinRow {
             since: same.map_or(pin.since, |old| old.since),
             author: None,
@@ -114,7 +114,7 @@ impl<'a> Editor<'a> {
                 file,
                 reason: pin.reason,
                 since: pin.since,
-                seq: pin.seq,
+                version: pin.version,
                 bytes,
                 replaces,
                 arrived,
@@ -246,7 +246,7 @@ impl<'a> Editor<'a> {
             Some(name) => PinRow {
                 reason: Reason::Label(name.to_string()),
                 owner,
-                seq: None,
+                version: None,
                 ..pin
             },
             None => PinRow { owner, ..pin },
@@ -292,7 +292,7 @@ impl<'a> Editor<'a> {
         let signed = author.sign(collection, &payload, self.state.environment.now());
         let record = signed.map_err(|error| PinError::Node(error.into()))?;
         if !self.store.put(Put::new(&record))?.is_acknowledgement() {
-            return Err(PinError::Node(NodeError::NotPinned).into());
+            return Err(PinError::Node(NodeError::NotLeased).into());
         }
         let value = record.value();
         let entry = SignedEntry::parse(&value).expect("the entry was just signed");

@@ -9,7 +9,7 @@ use kad_dht::{ApplicationProblem, HealthState, NetworkKind, NodeError};
 use kad_store::Store;
 use tokio::time::{Instant, timeout_at};
 
-use super::copies::{FileCopies, Task};
+use super::replicas::{FileReplicas, Task};
 use super::{Pin, PinFilter, PinKind, Pins, list};
 use crate::files::tables::{self, FILES, INCOMPLETE, PAGE_SIZE};
 
@@ -39,12 +39,13 @@ pub enum PinProblem {
         /// Why the download of one of them has failed; `None` if no download has.
         error: Option<String>,
     },
-    /// Chunks of these files [lack copies](FileCopies::is_under_replicated).
-    #[error("{} too few copies: {}", .0.subject("has", "have"), .0)]
+    /// Chunks of these files [lack replicas](FileReplicas::is_under_replicated).
+    #[error("{} too few replicas: {}", .0.subject("has", "have"), .0)]
     UnderReplicated(AffectedFiles),
 }
 
-/// The pinned files that have a [`PinProblem`]. [`Pins::copies`] and [`Pins::list`] cover all of them.
+/// The pinned files that have a [`PinProblem`]. [`Pins::replicas`] and [`Pins::list`] cover all of
+/// them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AffectedFiles {
@@ -73,7 +74,7 @@ impl fmt::Display for AffectedFiles {
                 key,
                 kind,
                 label,
-                seq,
+                version,
                 ..
             },
         ) in self.first.iter().enumerate()
@@ -82,8 +83,10 @@ impl fmt::Display for AffectedFiles {
                 f.write_str(", ")?;
             }
             let start = &key.to_string()[..8];
-            match (kind, seq) {
-                (PinKind::Version, Some(seq)) => write!(f, "{label} version {seq} ({start})")?,
+            match (kind, version) {
+                (PinKind::Version, Some(version)) => {
+                    write!(f, "{label} version {version} ({start})")?
+                }
                 _ if label.is_empty() => write!(f, "{key}")?,
                 _ => write!(f, "{label:?} ({start})")?,
             }
@@ -123,16 +126,17 @@ impl Pins<'_> {
         Ok(())
     }
 
-    /// Finds the files with a problem. Unless the node `is_degraded`, its own chunks have their copies.
+    /// Finds the files with a problem. Unless the node `is_degraded`, its own chunks have their
+    /// replicas.
     pub(in crate::files) async fn check_health(
         self,
         is_degraded: bool,
     ) -> Result<Vec<ApplicationProblem>, NodeError> {
-        let copies = self.count_for_health(is_degraded).await?;
+        let replicas = self.count_for_health(is_degraded).await?;
         let mut incomplete = self.incomplete_files().await?;
         let mut unreadable = Vec::new();
         let mut under_replicated = Vec::new();
-        for file in copies {
+        for file in replicas {
             if file.missing_chunks > 0 {
                 incomplete.remove(&file.key);
                 unreadable.push(file.key);
@@ -147,7 +151,7 @@ impl Pins<'_> {
         let error = incomplete.values().find_map(Clone::clone);
         let files = self.affected(incomplete.into_keys().collect()).await?;
         problems.extend(files.map(|files| PinProblem::Incomplete { files, error }));
-        // Without peers all files have one copy, which the census has reported.
+        // Without peers all files have one replica, which the census has reported.
         if !is_degraded || !self.node.contacts().await?.is_empty() {
             let files = self.affected(under_replicated).await?;
             problems.extend(files.map(PinProblem::UnderReplicated));
@@ -171,7 +175,7 @@ impl Pins<'_> {
     }
 
     /// Counts the chunks that the census does not cover, and all chunks if files have to be named.
-    async fn count_for_health(self, is_degraded: bool) -> Result<Vec<FileCopies>, NodeError> {
+    async fn count_for_health(self, is_degraded: bool) -> Result<Vec<FileReplicas>, NodeError> {
         // In an open network, the census is a sample.
         let task = if is_degraded || self.node.network_kind() == NetworkKind::Open {
             Task::Count

@@ -30,16 +30,16 @@ pub struct Pin {
     pub key: Key,
     /// What is pinned.
     pub kind: PinKind,
-    /// The label of a file, the name of a version with its owner, the salt of a mutable record, or the key
-    /// that a writer has chosen. May be empty.
+    /// The label of a file, the name of a version with its owner, the salt of a signed record, or
+    /// the key that a writer has chosen. May be empty.
     pub label: String,
     /// The member that owns the pin of a file. Outside a network of members, a version has the id of
     /// the node that publishes its name. All other pins have none.
     pub owner: Option<NameOrId>,
     /// Whether the pin has no owner, or this node is its owner.
     pub is_own: bool,
-    /// The sequence number of a version, a mutable record or a key-value pair.
-    pub seq: Option<u64>,
+    /// The sequence number of a version, a signed record or a key-value pair.
+    pub version: Option<u64>,
     /// When the pin was added.
     pub since: UnixTime,
     /// The size of a file in bytes, once it is known. A node that has downloaded an encrypted file
@@ -56,7 +56,7 @@ pub enum PinKind {
     File,
     /// A file that is a version of a [name](super::Names).
     Version,
-    /// A mutable record.
+    /// A signed record.
     Record,
     /// A provider record.
     Announcement,
@@ -413,7 +413,7 @@ fn pin_of(node: &AppNode, key: Key, row: PinRow) -> Pin {
         label,
         is_own: row.owner.as_ref().is_none_or(|owner| *owner == local),
         owner: row.owner,
-        seq: row.seq,
+        version: row.version,
         since: UnixTime::from_secs(row.since),
         bytes: None,
         state: PinState::Pinned,

@@ -33,9 +33,9 @@ pub(super) const PREFIX: &str = "kad:";
 /// In a network of [members](crate::members), the owner is a member: `docs@home`. The name never
 /// expires, and outlasts its owner. A version by a valid key is newer than any version by a revoked key.
 ///
-/// In other networks, the owner is a node id, and the name is a mutable record with the value
-/// `kad:KEY`. It never contains the secret of an encrypted file. Its owner renews it, and it expires
-/// 3.5 to 7 days after its owner has stopped.
+/// In other networks, the owner is a node id, and the name is a signed record with the value
+/// `kad:KEY`. It never contains the secret of an encrypted file. Its owner republishes it, and it
+/// expires 3.5 to 7 days after its owner has stopped.
 ///
 /// ```
 /// # mod kad_node { pub use {kad_apps::*, kad_dht::*}; }
@@ -47,7 +47,7 @@ pub(super) const PREFIX: &str = "kad:";
 /// let (second, _) = node.names().put(&name, &b"second"[..], Default::default(), |_| ()).await?;
 ///
 /// let version = node.names().resolve(&name).await?;
-/// assert_eq!((version.seq, version.key), (2, second.key));
+/// assert_eq!((version.version, version.key), (2, second.key));
 /// # node.shutdown().await?;
 /// # Ok(())
 /// # }
@@ -67,7 +67,7 @@ pub struct Version {
     /// The name with its owner.
     pub name: Name,
     /// The sequence number, from 1.
-    pub seq: u64,
+    pub version: u64,
     /// The key of the file.
     pub key: Key,
 }
@@ -108,7 +108,7 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// Stores and pins a file, and points a name of this node to it once the file has its copies.
+    /// Stores and pins a file, and points a name of this node to it once the file has its replicas.
     /// The file of the current version makes no new version. All versions stay pinned until they are
     /// [pruned](Self::prune).
     ///
@@ -156,7 +156,7 @@ impl<'a> Names<'a> {
             return Err(PinError::Empty(name));
         }
         let version = self.next_version(name, upload.stored.key).await?;
-        let pin = PinRow::version(&version.name, version.seq, node.now());
+        let pin = PinRow::version(&version.name, version.version, node.now());
         let mark = self.mark_unpublished(&version.name);
         let entries = pins.pin_upload(&mut upload, pin, mark).await?;
         let written = self.write_record(&version, put).await;
@@ -181,7 +181,7 @@ impl<'a> Names<'a> {
         self.pins.wait_for_file(file, &mut |_| ()).await?;
         let _guard = node.files_state().naming.lock().await;
         let version = self.next_version(name, file).await?;
-        let pin = PinRow::version(&version.name, version.seq, node.now());
+        let pin = PinRow::version(&version.name, version.version, node.now());
         let mark = self.mark_unpublished(&version.name);
         let edited = self.pins.edit_and_share(Queue::Writes, move |editor| {
             editor.add(file, pin, None)?;
@@ -201,7 +201,8 @@ impl<'a> Names<'a> {
     /// [restored](Pins::restore).
     ///
     /// Call it only for a version that has all its content and [all its
-    /// copies](kad_dht::CopyCount::is_complete), or the loss of one machine may leave no good version.
+    /// replicas](kad_dht::ReplicaCount::is_complete), or the loss of one machine may leave no good
+    /// version.
     ///
     /// # Errors
     /// [`PinError::Keep`], [`PinError::NotOwner`], [`PinError::NotPinned`] if `newest` is not a
@@ -531,22 +532,24 @@ impl<'a> Names<'a> {
     }
 
     async fn next_version(self, name: Name, key: Key) -> Result<Version, NodeError> {
-        let seq = self.next_seq(&name, Some(key)).await?;
-        Ok(Version { name, seq, key })
+        let version = self.next_version_number(&name, Some(key)).await?;
+        Ok(Version { name, version, key })
     }
 
     /// The number of the next version of this node's name, or of its deletion.
-    pub(super) async fn next_seq(self, name: &Name, file: Option<Key>) -> Result<u64, NodeError> {
+    pub(super) async fn next_version_number(
+        self,
+        name: &Name,
+        file: Option<Key>,
+    ) -> Result<u64, NodeError> {
         let published = Box::pin(self.published(name)).await?;
         let name = name.clone();
         let node = self.pins.node.clone();
         let is_revoked = move |id| node.members().is_revoked(id);
-        let seq = self
-            .pins
-            .node
-            .internals()
-            .read_meta(move |meta| table::next_seq(meta, &name, file, published, &is_revoked));
-        seq.await
+        let version = self.pins.node.internals().read_meta(move |meta| {
+            table::next_version_number(meta, &name, file, published, &is_revoked)
+        });
+        version.await
     }
 
     /// Whether this member keeps full copies of a name; `None` unless it follows the name.
@@ -587,7 +590,7 @@ impl Version {
 pub(super) fn version_of(name: &Name, key: Key, pin: &PinRow) -> Version {
     Version {
         name: name.clone(),
-        seq: pin.seq.unwrap_or_default(),
+        version: pin.version.unwrap_or_default(),
         key,
     }
 }

@@ -1,5 +1,5 @@
 //! The background task that completes pins, follows names, releases leases, and notices lost
-//! copies.
+//! replicas.
 //!
 //! All its work is listed in the store, so it continues after a restart.
 
@@ -47,8 +47,8 @@ const PARALLEL_NAMES: usize = 8;
 /// interrupted.
 const OWN_NAMES_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The copies of pins are counted after this time for each contact, as a count asks each node of a
-/// region.
+/// The replicas of pins are counted after this time for each contact, as a count asks each node of
+/// a region.
 const COUNT_INTERVAL_PER_CONTACT: Duration = Duration::from_secs(10);
 
 /// The pause after a count lasts at least this many times as long as the count.
@@ -68,7 +68,7 @@ pub(crate) async fn run(node: AppNode) {
             tokio::join!(follow_names(&node), publish_names(&node)).0
         }
     };
-    tokio::join!(complete_pins(&node), names, count_copies(&node));
+    tokio::join!(complete_pins(&node), names, count_replicas(&node));
 }
 
 async fn complete_pins(node: &AppNode) -> Infallible {
@@ -328,9 +328,9 @@ async fn publish_names(node: &AppNode) -> Infallible {
     }
 }
 
-/// A count that misses copies starts a repair. A storing node among one's own machines needs no
+/// A count that misses replicas starts a repair. A storing node in a cluster needs no
 /// count, because a peer that has lost records compares its store with this node's.
-async fn count_copies(node: &AppNode) -> Infallible {
+async fn count_replicas(node: &AppNode) -> Infallible {
     let mut pause = COUNT_INTERVAL_PER_CONTACT;
     let mut row_changes = node.internals().storage().row_changes();
     loop {

@@ -43,7 +43,7 @@ impl Names<'_> {
         };
         let version = Version {
             name: exact,
-            seq: record.seq,
+            version: record.version,
             key: file_of(&record.value).ok_or_else(|| PinError::NotAName(name.clone()))?,
         };
         Ok((version, record.expires))
@@ -60,8 +60,8 @@ impl Names<'_> {
             return Ok(None);
         }
         match node.read_mutable(self.record_key(name)).await {
-            Ok(Some(Change::Written(record))) => Ok(Some((record.seq, file_of(&record.value)))),
-            Ok(Some(change)) => Ok(Some((change.seq(), None))),
+            Ok(Some(Change::Written(record))) => Ok(Some((record.version, file_of(&record.value)))),
+            Ok(Some(change)) => Ok(Some((change.version(), None))),
             Ok(None) | Err(NodeError::Query(QueryError::NoContacts)) => Ok(None),
             Err(error) => Err(error),
         }
@@ -105,8 +105,8 @@ impl Names<'_> {
         }
         let name = &version.name;
         let value = version.value();
-        let put = options.pin(true).ttl(node.rules().max_lifetime);
-        let options = MutableOptions::default().put(put).seq(version.seq);
+        let put = options.republish(true).ttl(node.rules().max_ttl);
+        let options = MutableOptions::default().put(put).version(version.version);
         let write = || node.put_mutable(node.keypair(), name.salt().as_bytes(), &value, options);
         if let Err(error) = write().await {
             tracing::debug!(%name, error = %ErrorChain(&error), "a name could not be written; retrying");
@@ -125,18 +125,18 @@ impl Names<'_> {
         }
         // Without a number, the deletion would have the clock as its version, and so would all later
         // versions of the name.
-        let seq = match self.next_seq(name, None).await {
-            Ok(seq) => seq,
+        let version = match self.next_version_number(name, None).await {
+            Ok(version) => version,
             Err(NodeError::Query(_)) => {
                 let newest = self.versions(name).await?.into_iter().next();
-                let seq = newest.and_then(|(_, pin)| pin.seq).unwrap_or_default();
-                seq.saturating_add(1)
+                let version = newest.and_then(|(_, pin)| pin.version).unwrap_or_default();
+                version.saturating_add(1)
             }
             Err(error) => return Err(error),
         };
-        self.pins.stop_renewing_record(name).await?;
+        self.pins.stop_republishing_record(name).await?;
         self.set_row(name, None).await?;
-        let options = MutableOptions::default().seq(seq);
+        let options = MutableOptions::default().version(version);
         let deleted = node.delete_mutable(node.keypair(), name.salt().as_bytes(), options);
         if let Err(error) = deleted.await {
             tracing::warn!(%name, error = %ErrorChain(&error), "a removed name could not be deleted at other nodes, and will expire there");
@@ -181,7 +181,7 @@ impl Names<'_> {
     /// Takes back the first version of a mirror, which could not be fetched.
     pub(super) async fn stop_mirroring(self, version: &Version) -> Result<(), PinError> {
         self.set_row(&version.name, None).await?;
-        let pin = PinRow::version(&version.name, version.seq, self.pins.node.now());
+        let pin = PinRow::version(&version.name, version.version, self.pins.node.now());
         self.pins.discard(version.key, pin).await
     }
 
@@ -221,13 +221,13 @@ impl Names<'_> {
         };
         let newest = version_of(name, file, &pin);
         match self.published(name).await? {
-            Some((seq, Some(file))) if seq > newest.seq => {
-                let pin = PinRow::version(name, seq, node.now());
+            Some((version, Some(file))) if version > newest.version => {
+                let pin = PinRow::version(name, version, node.now());
                 let add = move |editor: &mut Editor<'_>| editor.add(file, pin, None);
                 self.pins.edit_and_share(Queue::Writes, add).await?;
             }
-            Some((seq, other)) if seq >= newest.seq && other != Some(file) => {}
-            Some((seq, _)) if seq == newest.seq && !row.is_unpublished => {}
+            Some((version, other)) if version >= newest.version && other != Some(file) => {}
+            Some((version, _)) if version == newest.version && !row.is_unpublished => {}
             _ => return Ok(self.write_record(&newest, PutOptions::default()).await?),
         }
         if row.is_unpublished {
@@ -273,7 +273,7 @@ impl Names<'_> {
         let version = move |change: Change| match change {
             Change::Written(record) => Some(Version {
                 name: name.clone(),
-                seq: record.seq,
+                version: record.version,
                 key: file_of(&record.value)?,
             }),
             Change::Deleted { .. } | Change::Expired { .. } => None,
@@ -313,11 +313,11 @@ fn add_found(
     };
     let now = editor.meta(|meta| Ok(meta.now()))?;
     let versions = editor.meta(|meta| table::versions(meta, &found.name, &|_| false))?;
-    let mut pin = PinRow::version(&found.name, found.seq, now);
+    let mut pin = PinRow::version(&found.name, found.version, now);
     if let Some((file, newest)) = versions.first() {
         // A holder cannot roll a name back, but a name whose deletion has expired begins again at
         // version 1.
-        let is_newer = pin.seq > newest.seq;
+        let is_newer = pin.version > newest.version;
         let has_restarted = !is_newer && found.key != *file && row.expires <= now.as_secs();
         if !is_newer && !has_restarted {
             return Ok(version_of(&found.name, *file, newest));

@@ -1,4 +1,4 @@
-//! Counts and verifies the copies of all chunks of pinned files.
+//! Counts and verifies the replicas of all chunks of pinned files.
 //!
 //! The leases list the chunks, so no index node is fetched, and a chunk that many files share is
 //! counted once.
@@ -24,22 +24,22 @@ const READ_BATCH: usize = 256;
 /// Batches that are counted at a time.
 const PARALLEL_BATCHES: usize = 8;
 
-/// The copies of a pinned file on the nodes that answer, with the copy on this node.
+/// The replicas of a pinned file on the nodes that answer, with the replica on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct FileCopies {
+pub struct FileReplicas {
     /// The key of the file.
     pub key: Key,
-    /// The copies of the chunk with the fewest, up to `wanted`.
-    pub copies: usize,
-    /// The copies that this chunk should have: the configured number, or the number of storing nodes
-    /// if that is smaller. Full nodes count only up to two copies.
-    pub wanted: usize,
-    /// The chunks without a copy. With any, the file is unreadable until its holders return, or its
-    /// parity restores them.
+    /// The replicas of the chunk with the fewest, up to `replication_factor`.
+    pub replicas: usize,
+    /// The replicas that this chunk should have: the configured number, or the number of storing
+    /// nodes if that is smaller. Full nodes count only up to two replicas.
+    pub replication_factor: usize,
+    /// The chunks without a replica. With any, the file is unreadable until its holders return, or
+    /// its parity restores them.
     pub missing_chunks: u64,
-    /// Whether a chunk has fewer than two copies, or fewer than it should. In an open network, more
-    /// than half of the wanted copies suffice.
+    /// Whether a chunk has fewer than two replicas, or fewer than it should. In an open network, a
+    /// majority of the replica set suffices.
     pub is_under_replicated: bool,
 }
 
@@ -47,14 +47,14 @@ pub struct FileCopies {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verified {
-    /// The chunks whose copies were read.
+    /// The chunks whose replicas were read.
     pub chunks: u64,
-    /// The copies that were damaged. In an open network, they count as missing.
+    /// The replicas that were damaged. In an open network, they count as missing.
     pub damaged: u64,
-    /// The copies that were made in place of damaged and missing copies.
+    /// The replicas that were made in place of damaged and missing replicas.
     pub restored: u64,
-    /// The good copies of each file after the repair. Empty in a report of progress.
-    pub files: Vec<FileCopies>,
+    /// The good replicas of each file after the repair. Empty in a report of progress.
+    pub files: Vec<FileReplicas>,
 }
 
 /// What a [`Survey`] does with each chunk.
@@ -63,9 +63,9 @@ pub(super) enum Task {
     Count,
     /// Counts only the chunks that this node does not hold.
     CountElsewhere,
-    /// Lets the holders other than this node read their copies.
+    /// Lets the holders other than this node read their replicas.
     ReadWithout(NodeId),
-    /// Lets the holders read their copies, and stores the missing copies.
+    /// Lets the holders read their replicas, and stores the missing replicas.
     Repair,
 }
 
@@ -89,8 +89,8 @@ struct Batch {
 }
 
 impl Pins<'_> {
-    /// Counts the copies of all chunks of the selected files, in the order of the files' keys. Reads no
-    /// chunk. A request of 32 KiB covers 4,096 chunks.
+    /// Counts the replicas of all chunks of the selected files, in the order of the files' keys.
+    /// Reads no chunk. A request of 32 KiB covers 4,096 chunks.
     ///
     /// While the [state](super::Pin::state) of a file is not `Pinned`, only the chunks that this node has
     /// listed so far count. A file without any is left out.
@@ -98,25 +98,25 @@ impl Pins<'_> {
     /// # Errors
     /// [`NodeError::Store`], [`NodeError::Stopped`], or [`NodeError::Query`] if too many queries are
     /// running.
-    pub async fn copies(self, filter: PinFilter) -> Result<Vec<FileCopies>, NodeError> {
+    pub async fn replicas(self, filter: PinFilter) -> Result<Vec<FileReplicas>, NodeError> {
         self.refresh().await?;
         self.wait_for_new_pins().await?;
         let files = self.files(filter).await?;
         Ok(self.survey(files, Task::Count, &mut |_| ()).await?.files)
     }
 
-    /// Lets each holder read its copies of the selected files, and replaces the damaged and the missing
-    /// copies. Chunks without a good copy are restored from parity, if the file has any. Only chunks
-    /// that need a repair cross the network. `progress` must not block.
+    /// Lets each holder read its replicas of the selected files, and replaces the damaged and the
+    /// missing replicas. Chunks without a good replica are restored from parity, if the file has
+    /// any. Only chunks that need a repair cross the network. `progress` must not block.
     ///
     /// Success does not mean that the files are intact: check [`Verified::files`].
     ///
     /// # Errors
     /// [`PinError::NotPinned`] if a key, label or name selects no file; [`PinError::Node`] as for
-    /// [`copies`](Self::copies).
+    /// [`replicas`](Self::replicas).
     ///
     /// # Cancel safety
-    /// After dropping the future, repair replaces the damaged copies that were found.
+    /// After dropping the future, repair replaces the damaged replicas that were found.
     pub async fn verify(
         self,
         filter: PinFilter,
@@ -175,10 +175,10 @@ impl Pins<'_> {
         let mut verified = Verified::default();
         while let Some(Batch { counts, totals }) = batches.try_next().await? {
             for (key, count) in counts {
-                let chunk = survey.copies_of(key, count);
+                let chunk = survey.replicas_of(key, count);
                 files
                     .entry(key)
-                    .and_modify(|file: &mut FileCopies| file.add(chunk))
+                    .and_modify(|file: &mut FileReplicas| file.add(chunk))
                     .or_insert(chunk);
             }
             verified.chunks += totals.chunks;
@@ -191,12 +191,12 @@ impl Pins<'_> {
     }
 }
 
-impl FileCopies {
-    /// Adds the copies of a further chunk.
+impl FileReplicas {
+    /// Adds the replicas of a further chunk.
     fn add(&mut self, chunk: Self) {
-        if (chunk.copies, self.wanted) < (self.copies, chunk.wanted) {
-            self.copies = chunk.copies;
-            self.wanted = chunk.wanted;
+        if (chunk.replicas, self.replication_factor) < (self.replicas, chunk.replication_factor) {
+            self.replicas = chunk.replicas;
+            self.replication_factor = chunk.replication_factor;
         }
         self.missing_chunks += chunk.missing_chunks;
         self.is_under_replicated |= chunk.is_under_replicated;
@@ -272,18 +272,19 @@ impl<'a> Survey<'a> {
     }
 
     fn needs_repair(&self, count: HolderCount) -> bool {
-        let lacks_copies =
+        let lacks_replicas =
             count.holders < self.node.internals().config().chunk_replicas || count.damaged > 0;
-        count.holders > 0 && count.lacking > 0 && lacks_copies
+        count.holders > 0 && count.lacking > 0 && lacks_replicas
     }
 
-    /// Sends a good copy of a chunk to its holders, and counts them again. That count shows any failure.
+    /// Sends a good replica of a chunk to its holders, and counts them again. That count shows any
+    /// failure.
     async fn store_again(&self, key: Key) -> Result<HolderCount, NodeError> {
         let node = self.node;
         if let Ok(Some(value)) = ChunkStore::get(node, key).await {
             let options = PutOptions::default()
-                .ttl(node.files().replica_lifetime())
-                .min_copies(1)
+                .ttl(node.files().replica_ttl())
+                .min_replicas(1)
                 .wait_for_all(true);
             if let Err(error) = ChunkStore::put(node, value.content, &value.bytes, options).await {
                 tracing::debug!(%key, error = %ErrorChain(&error), "a chunk could not be stored again");
@@ -292,21 +293,21 @@ impl<'a> Survey<'a> {
         Ok(self.counter.count(&[key]).await?[0])
     }
 
-    /// The copies of a file that has only one chunk.
-    fn copies_of(&self, key: Key, count: HolderCount) -> FileCopies {
+    /// The replicas of a file that has only one chunk.
+    fn replicas_of(&self, key: Key, count: HolderCount) -> FileReplicas {
         let configured = self.node.internals().config().chunk_replicas;
         let least = if count.full > 0 { 2 } else { 1 };
-        let wanted = (count.possible() + self.unreachable)
+        let replication_factor = (count.possible() + self.unreachable)
             .max(least)
             .min(configured);
         let needed = match self.node.network_kind() {
-            NetworkKind::Own | NetworkKind::Private => wanted,
-            NetworkKind::Open => wanted / 2 + 1,
+            NetworkKind::Cluster | NetworkKind::Private => replication_factor,
+            NetworkKind::Open => replication_factor / 2 + 1,
         };
-        FileCopies {
+        FileReplicas {
             key,
-            copies: count.holders.min(wanted),
-            wanted,
+            replicas: count.holders.min(replication_factor),
+            replication_factor,
             missing_chunks: u64::from(count.holders == 0),
             is_under_replicated: count.holders < needed.max(2),
         }

@@ -221,9 +221,9 @@ impl Pins<'_> {
         }
         let tag = pin.tag();
         let versions = pins.iter_mut().filter(|([other, _], _)| *other == tag);
-        let newest = versions.max_by_key(|(_, addition)| addition.pin.seq);
+        let newest = versions.max_by_key(|(_, addition)| addition.pin.version);
         Ok(newest.map(|(row, addition)| {
-            addition.pin.seq = pin.seq.map(|seq| seq.saturating_add(1));
+            addition.pin.version = pin.version.map(|version| version.saturating_add(1));
             *row
         }))
     }
@@ -241,11 +241,11 @@ impl Pins<'_> {
     }
 
     /// Deletes all that waits for deletion on this node: expired records, and the chunks of removed
-    /// pins, whose undo period ends. Other nodes keep their copies.
+    /// pins, whose undo period ends. Other nodes keep their replicas.
     ///
     /// Among members, that includes the chunks of a file that was stored less than 24 hours ago,
-    /// although their lifetime has not ended. In other networks, a chunk that was stored with peers
-    /// stays until its lifetime ends.
+    /// although their TTL has not ended. In other networks, a chunk that was stored with peers
+    /// stays until its TTL ends.
     ///
     /// # Errors
     /// [`PinError::MayLackPins`] unless `is_forced`; nothing was deleted. [`PinError::Node`] if the
@@ -274,7 +274,7 @@ impl Pins<'_> {
             pins.push(pin);
         }
 
-        // Outside a network of members, a lifetime is a promise to the peer that has sent the record.
+        // Outside a network of members, a TTL is a promise to the peer that has sent the record.
         let ending = if node.is_member() {
             Ending::Early
         } else {
@@ -380,7 +380,7 @@ impl History {
         })?;
         all.extend(removed.iter().map(|removal| removal.addition.clone()));
         all.retain(|addition| addition.arrived <= time);
-        all.sort_by_key(|addition| (addition.arrived, addition.pin.seq));
+        all.sort_by_key(|addition| (addition.arrived, addition.pin.version));
         let then = BTreeMap::from_iter(all.into_iter().map(|addition| (row(&addition), addition)));
 
         removed.sort_by_key(|removal| removal.removed);

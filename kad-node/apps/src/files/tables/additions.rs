@@ -46,7 +46,8 @@ pub(crate) struct AdditionPayload {
     pub(crate) file: Key,
     pub(crate) reason: Reason,
     pub(crate) since: u64,
-    pub(crate) seq: Option<u64>,
+    #[serde(rename = "seq")]
+    pub(crate) version: Option<u64>,
     pub(crate) bytes: Option<u64>,
     /// Earlier additions of the same pin, which this entry removes.
     pub(crate) replaces: Vec<AdditionId>,
@@ -94,7 +95,7 @@ pub(crate) fn apply(
             owner: Some(owner.clone()),
             author: Some(entry.author()),
             since: payload.since,
-            seq: payload.seq,
+            version: payload.version,
             restarts: 0,
         },
         bytes: payload.bytes,
@@ -113,8 +114,8 @@ pub(crate) fn apply(
 /// The owner of a name is that of its entry, and only a version has a number.
 fn is_well_formed(payload: &AdditionPayload) -> bool {
     match &payload.reason {
-        Reason::Label(_) => payload.seq.is_none(),
-        Reason::Name(name) => name.owner().is_none() && payload.seq.is_some(),
+        Reason::Label(_) => payload.version.is_none(),
+        Reason::Name(name) => name.owner().is_none() && payload.version.is_some(),
         _ => false,
     }
 }
@@ -217,7 +218,7 @@ pub(crate) fn of_pin(
         let addition = ADDITIONS.get(meta, [id])?;
         additions.extend(addition.map(|addition| (AdditionId(id), addition)));
     }
-    additions.sort_by_key(|(_, Addition { pin, .. })| (pin.restarts, pin.seq, pin.since));
+    additions.sort_by_key(|(_, Addition { pin, .. })| (pin.restarts, pin.version, pin.since));
     Ok(additions)
 }
 
@@ -247,7 +248,7 @@ fn track_file(meta: &mut Meta<'_>, addition: &Addition) -> Result<(), StoreError
     let is_shared = addition.pin.author.is_some();
     // Outside a network of members, a size means that this node has had the whole file.
     let bytes = addition.bytes.filter(|_| is_shared);
-    let wants_copy = !is_shared || FOLLOWED.get(meta, [addition.pin.tag()])? == Some(true);
+    let wants_replica = !is_shared || FOLLOWED.get(meta, [addition.pin.tag()])? == Some(true);
     let pinned = FILES.get(meta, [key])?;
     let known = match pinned {
         Some(file) => Some(file),
@@ -257,13 +258,13 @@ fn track_file(meta: &mut Meta<'_>, addition: &Addition) -> Result<(), StoreError
         let lease = leases::new_id(meta, key)?;
         attach(meta, key, lease, bytes)?;
         if is_shared {
-            set_partial(meta, key, !wants_copy)?;
+            set_partial(meta, key, !wants_replica)?;
         }
         return Ok(());
     };
     let bytes = file.bytes.or(bytes);
     FILES.insert(meta, [key], &FileRow { bytes, ..file });
-    let is_partial = file.is_partial && !wants_copy;
+    let is_partial = file.is_partial && !wants_replica;
     let is_due = is_shared && INCOMPLETE.get(meta, [key])?.is_some();
     if pinned.is_none() || is_partial != file.is_partial || is_due {
         set_partial(meta, key, is_partial)?;

@@ -2,7 +2,7 @@
 
 use kad_core::record::Slot;
 use kad_core::{Key, Kind, UnixTime};
-use kad_store::{Meta, Prefetch, RETAINED_LIFETIME, Store, StoreError};
+use kad_store::{Meta, Prefetch, RETAINED_TTL, Store, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::PAGE_SIZE;
@@ -40,7 +40,7 @@ pub(crate) enum Ending {
     Upload,
     /// Its file has lost its pins, or has got another lease.
     Removed,
-    /// A member collects garbage. It deletes the records without waiting for the end of the lifetime
+    /// A member collects garbage. It deletes the records without waiting for the end of the TTL
     /// with which members send pinned chunks.
     Early,
 }
@@ -121,8 +121,9 @@ pub(crate) fn extend_page(
 }
 
 /// Handles a page of the records of a lease without a pinned file. A record that no other lease pins
-/// is unpinned, as [`Store::unpin`] does with `keep`. It stays protected while any lease that is set
-/// aside has it. Returns the record after which the next page begins, or `None` at the end.
+/// is unpinned, as [`Store::stop_republishing`] does with `keep`. It stays protected while any
+/// lease that is set aside has it. Returns the record after which the next page begins, or `None`
+/// at the end.
 pub(crate) fn release_page(
     store: &mut Store,
     lease: LeaseId,
@@ -133,7 +134,7 @@ pub(crate) fn release_page(
         return Ok(None);
     };
     let is_aside = store.update_meta(|meta| is_set_aside(meta, lease))?;
-    let latest = store.update_meta(|meta| Ok(meta.now() + RETAINED_LIFETIME))?;
+    let latest = store.update_meta(|meta| Ok(meta.now() + RETAINED_TTL))?;
     // A lease that is released loses its rows, so its next page is its first.
     let page = read_page(store, lease, after.filter(|_| is_aside))?;
     for &record in &page {
@@ -145,8 +146,8 @@ pub(crate) fn release_page(
         }
         store.protect(record, is_aside || others == OtherLeases::SetAside)?;
         store.end_retention(record)?;
-        store.unpin(&Slot::new(record, Kind::Immutable), keep)?;
-        // Members send pinned chunks with a lifetime that no user has asked for.
+        store.stop_republishing(&Slot::new(record, Kind::Immutable), keep)?;
+        // Members send pinned chunks with a TTL that no user has asked for.
         if ending != Ending::Upload && store.has_shared_set() {
             store.unlist(record, latest)?;
         }

@@ -10,7 +10,7 @@ use crate::files::name::Name;
 
 /// The greatest number of a revoked key after which a name continues. A thief could otherwise leave
 /// no numbers for the next versions.
-const MAX_REVOKED_SEQ: u64 = u32::MAX as u64;
+const MAX_REVOKED_VERSION: u64 = u32::MAX as u64;
 
 /// Says whether the key with an id is revoked.
 pub(crate) type IsRevoked<'a> = &'a dyn Fn(NodeId) -> bool;
@@ -39,7 +39,7 @@ pub(crate) fn versions(
         versions.push((file, pin));
     }
     versions.sort_by_cached_key(|(file, pin)| {
-        Reverse((is_valid(pin), pin.restarts, pin.seq, pin.since, *file))
+        Reverse((is_valid(pin), pin.restarts, pin.version, pin.since, *file))
     });
     Ok(versions)
 }
@@ -65,7 +65,7 @@ pub(crate) fn with_spelling(meta: &Meta<'_>, name: &Name) -> Result<Vec<Name>, S
 /// The number with which a file becomes the current version of a name. The file of the current
 /// version keeps its number. `published` has the number of the name's record, and its file unless the
 /// record is a deletion.
-pub(crate) fn next_seq(
+pub(crate) fn next_version_number(
     meta: &Meta<'_>,
     name: &Name,
     file: Option<Key>,
@@ -82,16 +82,16 @@ pub(crate) fn next_seq(
     }
     let mut numbers = Vec::from_iter(published);
     for (file, pin) in known {
-        let seq = pin.seq.unwrap_or_default();
-        if seq <= MAX_REVOKED_SEQ || !pin.author.is_some_and(is_revoked) {
-            numbers.push((seq, Some(file)));
+        let version = pin.version.unwrap_or_default();
+        if version <= MAX_REVOKED_VERSION || !pin.author.is_some_and(is_revoked) {
+            numbers.push((version, Some(file)));
         }
     }
-    let Some(greatest) = numbers.iter().map(|(seq, _)| *seq).max() else {
+    let Some(greatest) = numbers.iter().map(|(version, _)| *version).max() else {
         return Ok(1);
     };
     let is_current = numbers
         .iter()
-        .all(|(seq, other)| *seq < greatest || *other == file);
+        .all(|(version, other)| *version < greatest || *other == file);
     Ok(greatest.saturating_add((!is_current).into()))
 }

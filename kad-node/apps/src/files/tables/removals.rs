@@ -94,7 +94,7 @@ pub(crate) fn of_file(meta: &Meta<'_>, file: Key) -> Result<Vec<Removal>, StoreE
         |Removal {
              addition, removed, ..
          }| {
-            let age = std::cmp::Reverse((*removed, addition.arrived, addition.pin.seq));
+            let age = std::cmp::Reverse((*removed, addition.arrived, addition.pin.version));
             (addition.pin.tag(), age)
         },
     );

@@ -158,7 +158,7 @@ async fn a_missing_file_is_reported() {
 }
 
 #[tokio::test]
-async fn pinning_stops_once_the_own_records_have_reached_their_limit() {
+async fn pinning_stops_once_the_leased_records_have_reached_their_limit() {
     let map = Map::default();
     let stored = store(&map, false, None, 32 * 200).await;
     *map.capacity.lock().unwrap() = Some(20);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kad_core::replication::summary::UPLOAD_LIFETIME;
+use kad_core::replication::summary::UPLOAD_TTL;
 use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep};
@@ -26,15 +26,15 @@ fn with_parity() -> (Plan, PutFileOptions) {
     )
 }
 
-/// The shortest and the longest lifetime that a value has left.
-fn lifetimes(map: &Map) -> (Duration, Duration) {
+/// The shortest and the longest TTL that a value has left.
+fn ttls(map: &Map) -> (Duration, Duration) {
     let expiries = map.expiries.lock().unwrap();
     let left = || expiries.values().map(|expiry| *expiry - Instant::now());
     (left().min().unwrap(), left().max().unwrap())
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_live_an_hour_after_a_failed_put_and_their_lifetime_after_success() {
+async fn records_live_an_hour_after_a_failed_put_and_their_ttl_after_success() {
     let map = Map::default();
     let bytes = contents(40 * CHUNK);
     map.put_failures
@@ -42,18 +42,18 @@ async fn records_live_an_hour_after_a_failed_put_and_their_lifetime_after_succes
         .unwrap()
         .insert(chunk_key(&bytes, 39), CHUNK_ATTEMPTS);
     store(&map, &bytes).await.unwrap_err();
-    assert!(lifetimes(&map).1 < UPLOAD_LIFETIME + Duration::from_secs(60));
+    assert!(ttls(&map).1 < UPLOAD_TTL + Duration::from_secs(60));
 
-    map.renewal_failures
+    map.extension_failures
         .lock()
         .unwrap()
         .insert(chunk_key(&bytes, 3), CHUNK_ATTEMPTS - 1);
     store(&map, &bytes).await.unwrap();
-    assert!(lifetimes(&map).0 > DAY - Duration::from_secs(60));
+    assert!(ttls(&map).0 > DAY - Duration::from_secs(60));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_chunk_near_a_sybil_cluster_gets_its_lifetime_without_a_renewal() {
+async fn a_chunk_near_a_sybil_cluster_gets_its_ttl_without_an_extension() {
     let bytes = contents(40 * CHUNK);
     let near = chunk_key(&bytes, 3);
     let other = chunk_key(&bytes, 4);
@@ -69,27 +69,26 @@ async fn a_chunk_near_a_sybil_cluster_gets_its_lifetime_without_a_renewal() {
     store(&map, &bytes).await.unwrap_err();
     let left = |key| map.expiries.lock().unwrap()[&key] - Instant::now();
     assert!(left(near) > DAY - Duration::from_secs(60));
-    assert!(left(other) < 2 * UPLOAD_LIFETIME);
+    assert!(left(other) < 2 * UPLOAD_TTL);
 }
 
 #[tokio::test]
-async fn a_lost_chunk_fails_the_put_before_the_lifetime_of_the_root_is_extended() {
+async fn a_lost_chunk_fails_the_put_before_the_ttl_of_the_root_is_extended() {
     let bytes = contents(20 * CHUNK);
     let root = store(&Map::default(), &bytes).await.unwrap().key;
     let map = Map::default();
     let lost = chunk_key(&bytes, 3);
-    map.renewal_failures
+    map.extension_failures
         .lock()
         .unwrap()
         .insert(lost, CHUNK_ATTEMPTS);
     let error = store(&map, &bytes).await.unwrap_err();
     assert!(
-        matches!(error, PutFileError::Renewal { key, .. } if key == lost),
+        matches!(error, PutFileError::Extension { key, .. } if key == lost),
         "{error}"
     );
     assert!(
-        map.expiries.lock().unwrap()[&root]
-            < Instant::now() + UPLOAD_LIFETIME + Duration::from_secs(60)
+        map.expiries.lock().unwrap()[&root] < Instant::now() + UPLOAD_TTL + Duration::from_secs(60)
     );
 }
 
@@ -107,7 +106,7 @@ async fn records_live_only_an_hour_if_the_root_is_refused() {
         matches!(error, PutFileError::Index { key, .. } if key == root),
         "{error}"
     );
-    assert!(lifetimes(&map).1 < UPLOAD_LIFETIME + Duration::from_secs(60));
+    assert!(ttls(&map).1 < UPLOAD_TTL + Duration::from_secs(60));
 }
 
 #[tokio::test(start_paused = true)]
@@ -128,7 +127,7 @@ async fn no_record_expires_during_a_two_day_upload_with_a_one_day_stall() {
         writing
     );
     assert_eq!(stored.unwrap().parity, 24);
-    assert!(lifetimes(&map).0 > DAY - Duration::from_secs(60));
+    assert!(ttls(&map).0 > DAY - Duration::from_secs(60));
 }
 
 #[tokio::test]
@@ -188,7 +187,7 @@ async fn a_grown_file_is_stored_only_if_its_new_part_fits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pinned_put_that_fails_leaves_no_copy_with_the_full_lifetime() {
+async fn a_pinned_put_that_fails_leaves_no_replica_with_the_full_ttl() {
     let map = Map::default();
     let bytes = contents(9 * CHUNK);
     map.put_failures
@@ -198,5 +197,5 @@ async fn a_pinned_put_that_fails_leaves_no_copy_with_the_full_lifetime() {
     put::store(&map, plan(4), plain().pin(true), None, Pipe(&bytes), |_| ())
         .await
         .unwrap_err();
-    assert!(lifetimes(&map).1 < DAY / 12);
+    assert!(ttls(&map).1 < DAY / 12);
 }

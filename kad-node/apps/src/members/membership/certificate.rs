@@ -34,7 +34,7 @@ impl Certificate {
     /// Bytes of a [concealed](Self::concealed) certificate.
     pub const CONCEALED_BYTES: usize = SIGNATURE_BYTES + 32;
 
-    /// Certifies a key. `stores` says whether the member holds copies for others.
+    /// Certifies a key. `stores` says whether the member holds replicas for others.
     #[must_use]
     pub fn new(authority: &Keypair, name: MemberName, key: PublicKey, stores: bool) -> Self {
         let material = Zeroizing::new([*authority.secret(), *key.as_bytes()]);
@@ -70,7 +70,7 @@ impl Certificate {
         NodeId::from_public_key(&self.key)
     }
 
-    /// Whether the member holds copies for others.
+    /// Whether the member holds replicas for others.
     #[must_use]
     pub const fn stores(&self) -> bool {
         self.stores

@@ -6,7 +6,7 @@
 use kad_core::crypto::SIGNATURE_BYTES;
 use kad_core::record::Content;
 use kad_core::{Keypair, NetworkId, NodeId, PublicKey, Record, RecordError, Rules, UnixTime};
-use kad_store::RETAINED_LIFETIME;
+use kad_store::RETAINED_TTL;
 
 use crate::members::join_file::JoinFile;
 use crate::members::membership::{Certificate, MemberName, Membership, Revocation};
@@ -108,7 +108,7 @@ pub(in crate::members) fn revocation_in(value: &[u8]) -> Option<Revocation> {
 }
 
 fn to_record(value: &[u8], rules: &Rules, now: UnixTime) -> Result<Record, RecordError> {
-    let expiry = now + RETAINED_LIFETIME.min(rules.max_lifetime);
+    let expiry = now + RETAINED_TTL.min(rules.max_ttl);
     Record::with_content(Content::SHARED, value, expiry, rules, now)
 }
 

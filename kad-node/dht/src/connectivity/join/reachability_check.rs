@@ -37,7 +37,7 @@ use crate::environment::Environment;
 use crate::peer::identify_at;
 use crate::transport::NodeTransport;
 
-/// Bootstrap nodes that are dialled for the check: helpers in two address groups.
+/// Bootstrap nodes that are dialled for the check: helpers in two subnets.
 pub(super) const INITIAL_BOOTSTRAP_DIALS: usize = 2;
 
 /// All nodes that are dialled for the check: three must report the same address, and one may not
@@ -50,7 +50,7 @@ const MAX_DIALS: usize = 8;
 /// The time without progress after which one more node is dialled: three round trips of a bad path.
 const EXTRA_DIAL_DELAY: Duration = Duration::from_secs(1);
 
-/// Dialled nodes that the check needs, in two address groups.
+/// Dialled nodes that the check needs, in two subnets.
 const HELPERS: usize = 2;
 
 /// Uncontacted nodes that the check needs, to probe this node.
@@ -249,20 +249,21 @@ fn dial_count(dialled: usize, others: usize) -> Option<usize> {
     (dialled + more >= HELPERS).then_some(more)
 }
 
-/// Sorts contacts in new address groups first, and then those with a new IP address. Omits further
+/// Sorts contacts in new subnets first, and then those with a new IP address. Omits further
 /// contacts with the same IP address.
 fn by_diversity(
     dialled: &[Contact<NodeAddress>],
     others: Vec<Contact<NodeAddress>>,
 ) -> Vec<Contact<NodeAddress>> {
-    let group = |contact: &Contact<NodeAddress>| Some(contact.address.groups()?.narrow);
+    let subnet = |contact: &Contact<NodeAddress>| Some(contact.address.subnets()?.narrow);
     let host = |contact: &Contact<NodeAddress>| {
         Some(contact.address.sockets().first()?.ip().to_canonical())
     };
-    let mut groups: BTreeSet<u64> = dialled.iter().filter_map(group).collect();
-    let in_new_group =
-        |contact: &Contact<NodeAddress>| group(contact).is_some_and(|group| groups.insert(group));
-    let (mut sorted, mut rest): (Vec<_>, Vec<_>) = others.into_iter().partition(in_new_group);
+    let mut subnets: BTreeSet<u64> = dialled.iter().filter_map(subnet).collect();
+    let in_new_subnet = |contact: &Contact<NodeAddress>| {
+        subnet(contact).is_some_and(|subnet| subnets.insert(subnet))
+    };
+    let (mut sorted, mut rest): (Vec<_>, Vec<_>) = others.into_iter().partition(in_new_subnet);
     let mut hosts: BTreeSet<IpAddr> = dialled.iter().chain(&sorted).filter_map(host).collect();
     rest.retain(|contact| host(contact).is_some_and(|host| hosts.insert(host)));
     sorted.extend(rest);

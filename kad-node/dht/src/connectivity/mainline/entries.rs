@@ -11,9 +11,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use kad_core::Instant;
-use kad_core::routing::AddressGroups;
+use kad_core::routing::Subnets;
 
-/// Dials at once.
+/// Concurrent dials.
 const MAX_BATCH: usize = 4;
 
 /// Failed dials from one lookup to the next.
@@ -25,9 +25,9 @@ const MAX_PER_WINDOW: usize = 64;
 /// Failed dials in a [`WINDOW`] that one holder has proposed.
 const MAX_PER_HOLDER: usize = 4;
 
-/// Failed dials in a [`WINDOW`] to one host, and to one address group.
+/// Failed dials in a [`WINDOW`] to one host, and to one subnet.
 const MAX_PER_HOST: usize = 8;
-const MAX_PER_GROUP: usize = 16;
+const MAX_PER_SUBNET: usize = 16;
 
 /// Dials that are kept in the history; the oldest successful one is dropped.
 const MAX_HISTORY: usize = 256;
@@ -131,28 +131,28 @@ impl Entries {
     }
 }
 
-/// What a failed dial is charged to. In private networks each port counts as a host and a group.
+/// What a failed dial is charged to. In private networks each port counts as a host and a subnet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Account {
     Window,
     Lookup(u64),
     Holder(SocketAddr),
     Host(Result<u64, SocketAddr>),
-    Group(Result<u64, SocketAddr>),
+    Subnet(Result<u64, SocketAddr>),
 }
 
 /// The accounts of a dial, with their limits.
 fn accounts(lookup: u64, holder: SocketAddr, to: SocketAddr) -> [(Account, usize); 5] {
-    let groups = AddressGroups::of_ip(to.ip()).ok_or(to);
+    let subnets = Subnets::of_ip(to.ip()).ok_or(to);
     [
         (
-            Account::Host(groups.map(|groups| groups.host)),
+            Account::Host(subnets.map(|subnets| subnets.host)),
             MAX_PER_HOST,
         ),
         (Account::Holder(holder), MAX_PER_HOLDER),
         (
-            Account::Group(groups.map(|groups| groups.narrow)),
-            MAX_PER_GROUP,
+            Account::Subnet(subnets.map(|subnets| subnets.narrow)),
+            MAX_PER_SUBNET,
         ),
         (Account::Lookup(lookup), MAX_PER_LOOKUP),
         (Account::Window, MAX_PER_WINDOW),
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_come_and_go_at_one_host_are_all_dialled_at_once() {
+    fn members_that_come_and_go_at_one_host_are_all_dialled_immediately() {
         let mut entries = Entries::default();
         let holder = at(0, 0, 6881);
         entries.replace(vec![(holder, Vec::new())]);

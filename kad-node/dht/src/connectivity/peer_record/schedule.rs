@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::LIFETIME;
+use super::TTL;
 use crate::connectivity::backoff::Backoff;
 
 /// The longest delay after failures; it doubles from the minimum interval.
@@ -23,8 +23,8 @@ pub(super) struct Schedule {
     last_failure: Option<Instant>,
     /// Since when the record differs from the published one.
     changed_since: Option<Instant>,
-    /// When the published record has to be renewed.
-    renewal: Option<Instant>,
+    /// When the published record has to be republished.
+    republication: Option<Instant>,
     /// When the record is written again because the node has rejoined.
     repetition: Option<Instant>,
 }
@@ -37,7 +37,7 @@ impl Schedule {
             backoff: Backoff::new(interval, MAX_RETRY_DELAY),
             last_failure: None,
             changed_since: None,
-            renewal: None,
+            republication: None,
             repetition: None,
         }
     }
@@ -51,7 +51,7 @@ impl Schedule {
     pub(super) fn due(&self) -> Option<Instant> {
         // At the start and in a new network, several addresses are detected within a moment.
         let settled = self.changed_since.map(|since| since + self.interval / 5);
-        let wanted = [settled, self.renewal, self.repetition];
+        let wanted = [settled, self.republication, self.repetition];
         let wanted = wanted.into_iter().flatten().min()?;
         let retry = self.last_failure.map(|at| at + self.backoff.delay());
         let limits = [self.not_before, retry].into_iter().flatten();
@@ -66,7 +66,7 @@ impl Schedule {
         self.backoff.reset();
         self.last_failure = None;
         self.changed_since = None;
-        self.renewal = Some(now + LIFETIME / 2);
+        self.republication = Some(now + TTL / 2);
         self.repetition = self.repetition.filter(|at| now < *at);
     }
 
@@ -75,7 +75,7 @@ impl Schedule {
     /// answer yet, so that a write succeeds at nodes that no reader asks.
     pub(super) fn joined(&mut self, now: Instant) {
         self.backoff.reset();
-        if self.renewal.is_some() {
+        if self.republication.is_some() {
             self.repetition = Some(now + self.interval);
         }
     }
@@ -137,7 +137,7 @@ mod tests {
                 if succeeds {
                     let waited = last_try.is_some_and(|last| until >= last + MAX_RETRY_DELAY);
                     prop_assert!(written == Some(version) || !waited || until < changed + MIN_WRITE_INTERVAL);
-                    let fresh = last_success.is_some_and(|last| until <= last + LIFETIME / 2 + MAX_RETRY_DELAY);
+                    let fresh = last_success.is_some_and(|last| until <= last + TTL / 2 + MAX_RETRY_DELAY);
                     prop_assert!(fresh || !waited);
                 }
                 now = until;
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(schedule.due(), Some(start + MIN_WRITE_INTERVAL / 5));
         schedule.written(start);
         schedule.set_changed(false, start);
-        assert_eq!(schedule.due(), Some(start + LIFETIME / 2));
+        assert_eq!(schedule.due(), Some(start + TTL / 2));
         let later = start + Duration::from_secs(3);
         schedule.set_changed(true, later);
         schedule.set_changed(true, later + Duration::from_secs(1));
@@ -173,9 +173,9 @@ mod tests {
             schedule.due(),
             Some(start + MIN_WRITE_INTERVAL + 2 * MIN_WRITE_INTERVAL)
         );
-        // The record equals the published one again, so it only has to be renewed.
+        // The record equals the published one again, so it only has to be republished.
         schedule.set_changed(false, start + MIN_WRITE_INTERVAL);
-        assert_eq!(schedule.due(), Some(start + LIFETIME / 2));
+        assert_eq!(schedule.due(), Some(start + TTL / 2));
         for _ in 0..50 {
             schedule.failed(start);
         }
@@ -189,13 +189,13 @@ mod tests {
         let mut schedule = Schedule::new(MIN_WRITE_INTERVAL);
         schedule.joined(start);
         schedule.written(start);
-        assert_eq!(schedule.due(), Some(start + LIFETIME / 2));
+        assert_eq!(schedule.due(), Some(start + TTL / 2));
         let rejoined = start + Duration::from_secs(100);
         schedule.joined(rejoined);
         schedule.written(rejoined);
         let repeated = rejoined + MIN_WRITE_INTERVAL;
         assert_eq!(schedule.due(), Some(repeated));
         schedule.written(repeated);
-        assert_eq!(schedule.due(), Some(repeated + LIFETIME / 2));
+        assert_eq!(schedule.due(), Some(repeated + TTL / 2));
     }
 }

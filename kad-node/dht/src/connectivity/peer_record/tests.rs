@@ -136,7 +136,7 @@ async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
         let found = node.find_node(client.id()).await.unwrap().unwrap();
         assert_eq!(found.contact, None, "a client is in no routing table");
         let left = found.expires.unwrap().secs_since(UnixTime::system());
-        assert!(left <= LIFETIME.as_secs() && left > LIFETIME.as_secs() - 120);
+        assert!(left <= TTL.as_secs() && left > TTL.as_secs() - 120);
     }
     // A shutdown withdraws the record.
     client.shutdown().await.unwrap();
@@ -274,7 +274,7 @@ async fn a_node_whose_clock_was_set_back_is_found() {
     let (network, nodes) = network(4).await;
     // A record that this node published when its clock was years ahead.
     let ahead = MutableOptions {
-        seq: Some(u64::MAX / 2),
+        version: Some(u64::MAX / 2),
         ..MutableOptions::default()
     };
     let value = relayed(4).peer_record.encode().unwrap();

@@ -111,7 +111,7 @@ impl Driver {
                 is_partial: reader.has_overflow(query.key, query.kind, now.unix),
             }),
             // The state machine asks for these two each minute, which must not wake the store.
-            StoreOp::Due(_) if storage.stats().pinned_bytes == 0 => {
+            StoreOp::Due(_) if storage.stats().leased_bytes == 0 => {
                 Some(StoreReply::Due(Vec::new()))
             }
             StoreOp::Expire { now, .. } if !storage.is_expiry_due(now) => {
@@ -121,8 +121,8 @@ impl Driver {
                 let is_queued = storage.put(entries, origin, self.on_written(id));
                 (!is_queued).then_some(StoreReply::Failed)
             }
-            StoreOp::Renew { values, source } => {
-                let is_queued = storage.renew(values, source, self.on_written(id));
+            StoreOp::ExtendTtl { values, source } => {
+                let is_queued = storage.extend_ttl(values, source, self.on_written(id));
                 (!is_queued).then_some(StoreReply::Failed)
             }
             StoreOp::Reschedule { values, due } => {
@@ -148,8 +148,13 @@ impl Driver {
         }
     }
 
-    /// Pins a record without publishing it.
-    pub(super) fn pin(&mut self, record: Record, due: UnixTime, answer: oneshot::Sender<Verdict>) {
+    /// Leases a record without publishing it.
+    pub(super) fn lease(
+        &mut self,
+        record: Record,
+        due: UnixTime,
+        answer: oneshot::Sender<Verdict>,
+    ) {
         let on_written = move |reply| {
             let verdict = match reply {
                 StoreReply::Put(verdicts) => verdicts.first().copied(),
@@ -159,7 +164,7 @@ impl Driver {
             let _ = answer.send(verdict.unwrap_or(Verdict::Failed));
         };
         let entries = vec![record.into()];
-        let origin = Origin::Pin { due };
+        let origin = Origin::Lease { due };
         // If the store's queue is full, `answer` is dropped, which the caller treats as a failure.
         let _ = self.parts.storage.put(entries, origin, on_written);
     }
@@ -220,7 +225,7 @@ impl Driver {
                 tracing::info!("this machine's clock agrees with its contacts' clocks again");
             }
             Event::RepublishDue(ref record) => {
-                tracing::warn!(key = %record.key(), "a pinned record is not renewed, as this node lacks the key that has signed it");
+                tracing::warn!(key = %record.key(), "a leased record is not republished, as this node lacks the key that has signed it");
             }
             Event::Repaired(_) => self.parts.rpc.policy.on_repaired(),
             Event::ContactRemoved(id) => {

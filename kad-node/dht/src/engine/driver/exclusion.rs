@@ -32,7 +32,7 @@ impl Driver {
         }
     }
 
-    /// An expelled node keeps its storing nodes, so that its writes fail for lack of copies.
+    /// An expelled node keeps its storing nodes, so that its writes fail for lack of replicas.
     fn is_excluded(&self, peer: &Contact<NodeAddress>) -> bool {
         let gate = &self.parts.rpc.gate;
         gate.access(peer)

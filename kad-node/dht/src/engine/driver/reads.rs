@@ -4,8 +4,8 @@
 //! The state machine asks no peer before the local store has answered. So if the local read of an
 //! immutable value is slow, the driver reports a failure, and the query goes on. If no peer has the
 //! value, the driver repeats the query with the result of the slow read: a slow disk must not make
-//! the only copy look absent. Neither must a failed read: if no peer has the record, the caller gets
-//! the error of the store.
+//! the only replica look absent. Neither must a failed read: if no peer has the record, the caller
+//! gets the error of the store.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ use crate::environment::run_in_place;
 use crate::error::NodeError;
 use crate::storage::Storage;
 
-/// Reads that run at once; further reads wait. The application shares tokio's 512 blocking threads
-/// with them.
+/// Reads that run concurrently; further reads wait. The application shares tokio's 512 blocking
+/// threads with them.
 pub(super) const MAX_READS: usize = 64;
 
 /// The time after which a read counts as slow.

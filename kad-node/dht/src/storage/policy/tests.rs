@@ -1,5 +1,5 @@
 use kad_core::driver::DueRecord;
-use kad_core::{Duration, Keypair, MutableVersion, NetworkId, Parameters, Rules, UnixTime};
+use kad_core::{Duration, Keypair, NetworkId, Parameters, Rules, SignedVersion, UnixTime};
 
 use super::*;
 use crate::{VALIDATION_DEADLINE, Validator};
@@ -11,15 +11,15 @@ fn rules() -> Rules {
     Rules::new(NetworkId::new("policies", &parameters), &parameters)
 }
 
-fn version(owner: u8, seq: u64, value: &[u8]) -> Record {
-    let version = MutableVersion {
+fn record_at(owner: u8, version: u64, value: &[u8]) -> Record {
+    let draft = SignedVersion {
         salt: b"salt",
-        seq,
+        version,
         issued: NOW,
         expiry: NOW + Duration::from_secs(3600),
         value: Some(value),
     };
-    Record::mutable(&Keypair::from_secret(&[owner; 32]), &version, &rules(), NOW).unwrap()
+    Record::signed(&Keypair::from_secret(&[owner; 32]), &draft, &rules(), NOW).unwrap()
 }
 
 const PEER: NodeId = NodeId::from_limbs([7; 4]);
@@ -49,11 +49,11 @@ fn policy(denied: &str) -> Policy {
 
 #[tokio::test]
 async fn refused_records_are_removed_from_a_store_request() {
-    let policy = policy(&format!("key {}", version(3, 1, b"x").key()));
+    let policy = policy(&format!("key {}", record_at(3, 1, b"x").key()));
     let entries = [
-        version(1, 1, b"fine"),
-        version(2, 1, b"much too long"),
-        version(3, 1, b"x"),
+        record_at(1, 1, b"fine"),
+        record_at(2, 1, b"much too long"),
+        record_at(3, 1, b"x"),
     ];
     let request = Request::Store {
         entries: entries.iter().cloned().map(Into::into).collect(),
@@ -76,9 +76,9 @@ async fn refused_records_are_removed_from_responses() {
         "publisher {}",
         Keypair::from_secret(&[3; 32]).public()
     ));
-    let fine = version(1, 1, b"fine");
-    let long = version(2, 1, b"much too long");
-    let denied = version(3, 1, b"x");
+    let fine = record_at(1, 1, b"fine");
+    let long = record_at(2, 1, b"much too long");
+    let denied = record_at(3, 1, b"x");
     let all = [&fine, &long, &denied];
     let values = Response::Values {
         is_partial: false,
@@ -116,8 +116,8 @@ async fn refused_records_are_removed_from_responses() {
 
 #[test]
 fn denied_records_still_in_the_store_are_neither_returned_nor_published() {
-    let fine = version(1, 1, b"fine");
-    let denied = version(3, 1, b"x");
+    let fine = record_at(1, 1, b"fine");
+    let denied = record_at(3, 1, b"x");
     let policy = policy(&format!("key {}", denied.key()));
     let records = vec![fine.clone(), denied.clone()];
     let found = StoreReply::Found {
@@ -130,7 +130,7 @@ fn denied_records_still_in_the_store_are_neither_returned_nor_published() {
         matches!(found, StoreReply::Found { found, .. } if found == [Found::Record(fine.clone())])
     );
     let due = |record: &Record| DueRecord {
-        record: Pinned::Record(record.clone()),
+        record: Leased::Record(record.clone()),
         due: NOW,
     };
     let due = policy.filter_reply(StoreReply::Due(records.iter().map(due).collect()));
@@ -150,7 +150,7 @@ async fn a_panic_and_a_timeout_postpone_a_record_which_is_fetched_again() {
     let policy = policy("");
     let mut postponed = policy.postponed();
     for value in [&b"later"[..], b"panic", b"hang"] {
-        let record = version(1, 1, value);
+        let record = record_at(1, 1, value);
         assert!(matches!(
             policy.check_write(&record).await,
             Err(NodeError::Undecided)

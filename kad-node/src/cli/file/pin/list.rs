@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use crate::api::types::{
-    Code, FileCopies, Pin, PinCopies, PinKind, PinState, Pins, PinsQuery, SelectionQuery,
+    Code, FileReplicas, Pin, PinKind, PinReplicas, PinState, Pins, PinsQuery, SelectionQuery,
 };
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::{Client, PAGE_SIZE};
@@ -22,7 +22,7 @@ use crate::cli::parse::{parse_key, without_secret};
 use crate::cli::session::running_node;
 use crate::files::Name;
 
-/// After this time, the numbers of copies are shown as unknown.
+/// After this time, the numbers of replicas are shown as unknown.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
@@ -32,8 +32,8 @@ Examples:
   kad-node file pin ls docs
   kad-node file pin ls --removed
 
-The copies of a file are those of its chunk with the fewest, on the nodes that answer now. No chunk is read: \
-'kad-node file pin verify' also finds damaged copies.")]
+The replicas of a file are those of its chunk with the fewest, on the nodes that answer now. No chunk is read: \
+'kad-node file pin verify' also finds damaged replicas.")]
 pub(crate) struct Args {
     /// List only these pins
     #[arg(value_name = "KEY|LABEL|NAME")]
@@ -59,15 +59,15 @@ pub(crate) enum List {
     Removed,
 }
 
-/// The copies of files by their keys.
-pub(super) type CopiesByKey = HashMap<String, FileCopies>;
+/// The replicas of files by their keys.
+pub(super) type ReplicasByKey = HashMap<String, FileReplicas>;
 
 /// A pin for `--json`.
 #[derive(Serialize)]
 struct CountedPin<'a> {
     #[serde(flatten)]
     pin: &'a Pin,
-    copies: Option<&'a FileCopies>,
+    replicas: Option<&'a FileReplicas>,
 }
 
 impl Filter {
@@ -104,15 +104,15 @@ pub(super) async fn execute(args: Args) -> CommandResult {
         None => vec![(Filter::All, pins(&client, &Filter::All, list).await?)],
     };
     let mut pins = Vec::new();
-    let mut copies = CopiesByKey::new();
+    let mut replicas = ReplicasByKey::new();
     for (filter, found) in selected {
         if list == List::Present && found.iter().any(is_file) {
-            copies.extend(count_copies(&client, &filter).await);
+            replicas.extend(count_replicas(&client, &filter).await);
         }
         pins.extend(found);
     }
     let text = match list {
-        _ if !pins.is_empty() => table_with_copies(&pins, &copies),
+        _ if !pins.is_empty() => table_with_replicas(&pins, &replicas),
         List::Present => {
             "nothing is pinned; 'kad-node file put' and 'kad-node file pin add' pin files"
                 .to_owned()
@@ -121,7 +121,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     };
     let counted = pins.iter().map(|pin| CountedPin {
         pin,
-        copies: copies_of(pin, &copies),
+        replicas: replicas_of(pin, &replicas),
     });
     let json = json!({ "pins": Vec::from_iter(counted), "next": null });
     Ok(Output::new(json, text))
@@ -198,39 +198,39 @@ pub(crate) const fn is_file(pin: &Pin) -> bool {
     matches!(pin.kind, PinKind::File | PinKind::Version)
 }
 
-pub(super) fn by_key(files: Vec<FileCopies>) -> CopiesByKey {
+pub(super) fn by_key(files: Vec<FileReplicas>) -> ReplicasByKey {
     files
         .into_iter()
         .map(|file| (file.key.clone(), file))
         .collect()
 }
 
-/// Warns of a failure, as the list is of use without the copies.
-async fn count_copies(client: &Client, filter: &Filter) -> CopiesByKey {
-    let request = client.get("/v1/copies").query(&filter.query());
+/// Warns of a failure, as the list is of use without the replicas.
+async fn count_replicas(client: &Client, filter: &Filter) -> ReplicasByKey {
+    let request = client.get("/v1/replicas").query(&filter.query());
     let reason = match timeout(COUNT_TIMEOUT, request.json()).await {
-        Ok(Ok(PinCopies { files })) => return by_key(files),
+        Ok(Ok(PinReplicas { files })) => return by_key(files),
         Ok(Err(failure)) => failure.to_string(),
         Err(_) => format!("counting takes more than {} s", COUNT_TIMEOUT.as_secs()),
     };
-    warn(&format!("the copies are unknown: {reason}"));
-    CopiesByKey::new()
+    warn(&format!("the replicas are unknown: {reason}"));
+    ReplicasByKey::new()
 }
 
 /// The count of an incomplete file covers only some chunks, so it proves only a loss.
-fn copies_of<'a>(pin: &Pin, copies: &'a CopiesByKey) -> Option<&'a FileCopies> {
-    let file = copies.get(&pin.key).filter(|_| is_file(pin))?;
+fn replicas_of<'a>(pin: &Pin, replicas: &'a ReplicasByKey) -> Option<&'a FileReplicas> {
+    let file = replicas.get(&pin.key).filter(|_| is_file(pin))?;
     (pin.state == PinState::Pinned || file.missing_chunks > 0).then_some(file)
 }
 
 /// A table without the columns that no pin has. The errors of failed pins follow it.
 pub(crate) fn table(pins: &[Pin]) -> String {
-    table_with_copies(pins, &CopiesByKey::new())
+    table_with_replicas(pins, &ReplicasByKey::new())
 }
 
-pub(super) fn table_with_copies(pins: &[Pin], copies: &CopiesByKey) -> String {
+pub(super) fn table_with_replicas(pins: &[Pin], replicas: &ReplicasByKey) -> String {
     let size = |pin: &Pin| Some(DecimalBytes(pin.bytes?).to_string());
-    let count = |pin: &Pin| copies_of(pin, copies).map(describe_copies);
+    let count = |pin: &Pin| replicas_of(pin, replicas).map(describe_replicas);
     // Outside a network of members, the label of a version ends with the id of its owner.
     let owner = |pin: &Pin| {
         pin.owner
@@ -243,9 +243,9 @@ pub(super) fn table_with_copies(pins: &[Pin], copies: &CopiesByKey) -> String {
         ("size", Box::new(size)),
         (
             "state",
-            Box::new(|pin| Some(state(pin, copies_of(pin, copies)))),
+            Box::new(|pin| Some(state(pin, replicas_of(pin, replicas)))),
         ),
-        ("copies", Box::new(count)),
+        ("replicas", Box::new(count)),
         ("owner", Box::new(owner)),
         ("added", Box::new(|pin| Some(date(pin.since)))),
         (
@@ -281,19 +281,19 @@ pub(super) fn kind(pin: &Pin) -> String {
     }
 }
 
-fn describe_copies(file: &FileCopies) -> String {
-    if file.copies < file.wanted {
-        format!("{} of {}", file.copies, file.wanted)
+fn describe_replicas(file: &FileReplicas) -> String {
+    if file.replicas < file.replication_factor {
+        format!("{} of {}", file.replicas, file.replication_factor)
     } else {
-        file.copies.to_string()
+        file.replicas.to_string()
     }
 }
 
-fn state(pin: &Pin, copies: Option<&FileCopies>) -> String {
-    match (pin.state, copies) {
+fn state(pin: &Pin, replicas: Option<&FileReplicas>) -> String {
+    match (pin.state, replicas) {
         (_, Some(file)) if file.missing_chunks > 0 => "unreadable".to_owned(),
-        (_, Some(file)) if file.under_replicated && file.copies < file.wanted => {
-            "too few copies".to_owned()
+        (_, Some(file)) if file.under_replicated && file.replicas < file.replication_factor => {
+            "too few replicas".to_owned()
         }
         (PinState::Queued, _) => "queued".to_owned(),
         (PinState::Pinning, _) => format!(

@@ -94,7 +94,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
         ),
         None if total.pins == 0 => "stopped following; the pins of the owner remain".to_owned(),
         None => format!(
-            "removed {removed}\nthe records are no longer renewed, and expire within 7 days"
+            "removed {removed}\nthe records are no longer republished, and expire within 7 days"
         ),
     };
     Ok(Output::new(total, text))

@@ -1,9 +1,9 @@
-//! `file pin verify`: lets the holders read their copies of pinned files.
+//! `file pin verify`: lets the holders read their replicas of pinned files.
 
 use std::time::Instant;
 
-use super::list::{Filter, List, by_key, is_file, pins, select, table_with_copies};
-use crate::api::types::{FileCopies, Pin, PinState, Verified};
+use super::list::{Filter, List, by_key, is_file, pins, select, table_with_replicas};
+use crate::api::types::{FileReplicas, Pin, PinState, Verified};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::events::Events;
 use crate::cli::client::{Client, disconnected};
@@ -19,10 +19,10 @@ Examples:
   kad-node file pin verify
   kad-node file pin verify docs KEY
 
-Each holder reads its copies from its own disk, so only the chunks that need a repair cross the network.
+Each holder reads its replicas from its own disk, so only the chunks that need a repair cross the network.
 
-Exit status 0: each chunk of each file now has all its copies, and these are intact; a full node need hold no third \
-copy. Otherwise the command lists the files.")]
+Exit status 0: each chunk of each file now has all its replicas, and these are intact; a full node need hold no third \
+replica. Otherwise the command lists the files.")]
 pub(crate) struct Args {
     /// The files to verify [default: all pinned files]
     #[arg(value_name = "KEY|LABEL|NAME")]
@@ -49,15 +49,17 @@ pub(super) async fn execute(args: Args) -> CommandResult {
         listed.extend(pins(&client, filter, List::Present).await?);
     }
 
-    let copies = by_key(total.files.clone());
-    let lacks_copies = |file: &FileCopies| file.under_replicated && file.copies < file.wanted;
-    let has_problem =
-        |pin: &Pin| pin.state == PinState::Failed || copies.get(&pin.key).is_some_and(lacks_copies);
+    let replicas = by_key(total.files.clone());
+    let lacks_replicas =
+        |file: &FileReplicas| file.under_replicated && file.replicas < file.replication_factor;
+    let has_problem = |pin: &Pin| {
+        pin.state == PinState::Failed || replicas.get(&pin.key).is_some_and(lacks_replicas)
+    };
     listed.retain(|pin| is_file(pin) && has_problem(pin));
     let summary = format!(
-        "read the copies of {} in {}: {} damaged, {} restored",
+        "read the replicas of {} in {}: {} damaged, {} restored",
         counted(total.chunks, "chunk"),
-        counted(copies.len() as u64, "file"),
+        counted(replicas.len() as u64, "file"),
         total.damaged,
         total.restored
     );
@@ -66,7 +68,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     }
     let text = format!(
         "{summary}\nThese files have problems, and 'kad-node status' says what to do:\n{}",
-        table_with_copies(&listed, &copies)
+        table_with_replicas(&listed, &replicas)
     );
     Ok(Output::new(total, text).with_status(EXIT_FAILURE))
 }

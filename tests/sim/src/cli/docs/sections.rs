@@ -120,16 +120,16 @@ const REPAIR: Section = Section {
     experiment: "durability",
     nodes: 500,
     text: "\
-The network stores 12,500 records with 5 copies each, and the writer never stores them again. Nodes then leave for 12 hours,
+The network stores 12,500 records with 5 replicas each, and the writer never stores them again. Nodes then leave for 12 hours,
 with the session lengths of IPFS. Of the nodes that leave, 80 % are replaced by new, empty nodes. A second run without repair
-shows what repair prevents. A record ends with more than 5 copies, because a node keeps its copy when a closer node joins or
+shows what repair prevents. A record ends with more than 5 replicas, because a node keeps its replica when a closer node joins or
 returns.",
     reference_heading: None,
     rows: &[
         Row::new("original nodes that were replaced, %", "with repair: first nodes that are gone"),
         Row::new("lost records", "with repair: chunks lost"),
         Row::new("unreadable records in the worst hourly sample", "with repair: chunks unreadable at the worst hour"),
-        Row::new("copies of a record on running nodes at the end, mean", "with repair: holders up at the end"),
+        Row::new("replicas of a record on running nodes at the end, mean", "with repair: holders up at the end"),
         Row::new("lost records without repair", "without repair: chunks lost"),
     ],
 };

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kad_core::routing::table::GroupLimits;
+use kad_core::routing::table::SubnetLimits;
 use kad_core::{Config, Contact, Duration, Key, NodeId};
 
 use crate::adversary::Flooding;
@@ -72,7 +72,7 @@ fn capture(
 ) -> Captured {
     let mut config = Config::default();
     if !limits {
-        config.table.groups = GroupLimits::NONE;
+        config.table.subnets = SubnetLimits::NONE;
     }
     let config = Arc::new(config);
     let mut world = setup.world(Links::quick());
@@ -131,7 +131,7 @@ fn sybil_id(victim: NodeId, n: usize, rng: &mut SimRng) -> NodeId {
 
 /// The most contacts of the attacker that the limits let into a table.
 fn quota() -> usize {
-    let limits = GroupLimits::default();
+    let limits = SubnetLimits::default();
     let sites = usize::from(SITES);
     (limits.narrow_per_table * sites).min(limits.wide_per_table * sites.div_ceil(4))
 }

@@ -51,7 +51,7 @@ impl Edit {
                     file: key(file),
                     reason: Reason::Label(label),
                     since,
-                    seq: None,
+                    version: None,
                     bytes: None,
                     replaces: ids,
                 };

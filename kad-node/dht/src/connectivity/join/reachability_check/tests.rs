@@ -265,7 +265,7 @@ fn enough_uncontacted_nodes_are_left_or_the_check_is_skipped() {
 }
 
 #[test]
-fn contacts_in_other_address_groups_come_first_and_then_other_hosts() {
+fn contacts_in_other_subnets_come_first_and_then_other_hosts() {
     let contact = |n: u8, address: &str| {
         let socket: SocketAddr = address.parse().unwrap();
         Contact::new(key(n).node_id(), NodeAddress::from(socket))
