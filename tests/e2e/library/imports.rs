@@ -18,7 +18,7 @@ const LIBRARIES: [&str; 5] = [
 ];
 
 /// The modules of the DHT node and of the applications that serve only real sockets, interfaces or
-/// files, or that are the environment itself.
+/// files, that replace the network in tests, or that are the environment itself.
 const OUTSIDE_SIMULATION: &[&str] = &[
     "connectivity/interfaces",
     "connectivity/mainline",
@@ -26,6 +26,7 @@ const OUTSIDE_SIMULATION: &[&str] = &[
     "environment",
     "identity",
     "files/directory",
+    "files/faulty",
     "files/partial_file",
     "services",
 ];

@@ -127,11 +127,7 @@ mod tests {
         assert_eq!(recorded.network_kind(), Some(NetworkKind::Open));
         assert_eq!(recorded.max_storage(NetworkKind::Cluster), Some(500));
         fs::write(&file, "{").unwrap();
-        assert!(
-            Recorded::open(&saved)
-                .unwrap_err()
-                .to_string()
-                .contains("kind of network")
-        );
+        let error = kad_core::ErrorChain(&Recorded::open(&saved).unwrap_err()).to_string();
+        assert!(error.contains("kind of network"), "{error}");
     }
 }

@@ -109,7 +109,7 @@ impl Node {
     ///
     /// ```
     /// # use kad_dht as kad_node;
-    /// # use kad_node::futures::TryStreamExt as _;
+    /// # use futures::TryStreamExt as _;
     /// # use kad_node::{Bytes, CallError, Key, Node, Protocol};
     /// async fn find(node: &Node, pieces: &Protocol, key: Key) -> Result<Option<Bytes>, CallError> {
     ///     let mut answers = node.query(key, pieces, "");
