@@ -116,7 +116,7 @@ use crate::{
 ///
 /// Each query ends in exactly one [`Event`] with its id, unless it is cancelled. A lookup takes at
 /// most 60 s. Beyond 256 concurrent queries, the result is
-/// [`QueryError::TooMany`](crate::QueryError::TooMany).
+/// [`QueryError::TooMany`].
 ///
 /// # The medium
 ///

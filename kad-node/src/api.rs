@@ -72,7 +72,7 @@ pub const OPENAPI: &str = include_str!("../openapi.json");
 /// [`JoinFile`](crate::members::JoinFile).
 pub const MEMBER_FILE: &str = "member.json";
 
-/// What the API cannot learn from its [`Node`].
+/// What the API cannot learn from its [`AppNode`].
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct ApiOptions {

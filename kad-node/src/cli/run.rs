@@ -247,12 +247,13 @@ async fn spawn(
 }
 
 fn api_options(settings: &Settings, data: Option<&DataDirectory>) -> ApiOptions {
-    let mut options = ApiOptions::default();
-    options.data = data.map(|data| data.path.clone());
-    options.external_store = external_store::describe(settings);
-    options.mode = settings.mode.into();
-    options.external_address = settings.external_address;
-    options
+    ApiOptions {
+        data: data.map(|data| data.path.clone()),
+        external_store: external_store::describe(settings),
+        mode: settings.mode.into(),
+        external_address: settings.external_address,
+        ..ApiOptions::default()
+    }
 }
 
 pub(crate) fn raise_file_limit() -> nix::Result<()> {

@@ -394,7 +394,7 @@ fn a_server_releases_its_reservations() {
     let out = node.feed(Input::Needed(false));
     let released = [1, 2, 3].map(|n| Request::Release { relay: id(n) });
     assert_eq!(out, released);
-    assert_eq!(node.held(), []);
+    assert!(node.held().is_empty());
     assert_eq!(node.0.poll_timeout(), None);
     assert_eq!(
         node.grant(1),

@@ -10,7 +10,7 @@ use crate::node::Applications;
 use crate::node::hooks::Application;
 use crate::{ModePolicy, Peer, Scope, SpawnError};
 
-/// The applications of one node, as [`attach`] creates them.
+/// The applications of one node, as [`attach`](crate::unstable::attach) creates them.
 pub struct Attachment {
     /// The state of each application, in the order in which the node calls their hooks.
     pub applications: Vec<Arc<dyn Application>>,

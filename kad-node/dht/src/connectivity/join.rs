@@ -200,7 +200,7 @@ impl Joiner {
                 () = sleep(PARTITION_CHECK_INTERVAL), if !self.peers.is_empty() => {}
             }
             check_for_partition(
-                &*self.transport,
+                &self.transport,
                 &self.engine,
                 &self.environment,
                 &self.peers,
@@ -275,7 +275,7 @@ impl Joiner {
             });
         }
         if let Some(check) = check.take() {
-            check.run(&*self.transport, &contacts, &recent).await;
+            check.run(&self.transport, &contacts, &recent).await;
             let others = &self.peers[tried..];
             contacts.extend(self.dial(others, others.len(), true, &mut errors).await.0);
         }
@@ -333,7 +333,7 @@ impl Joiner {
         has_contacts: bool,
         errors: &mut Vec<PeerError>,
     ) -> (Vec<Contact<NodeAddress>>, usize) {
-        let identify = |peer| identify(&*self.transport, peer);
+        let identify = |peer| identify(&self.transport, peer);
         let mut untried = peers.iter();
         let mut dials: FuturesUnordered<_> =
             untried.by_ref().take(parallel).map(identify).collect();

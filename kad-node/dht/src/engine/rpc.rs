@@ -279,7 +279,7 @@ impl Rpc {
                 tokio::spawn(async move {
                     if rpc
                         .claims
-                        .confirm(&*rpc.transport, incoming.from.id, claimed)
+                        .confirm(&rpc.transport, incoming.from.id, claimed)
                         .await
                     {
                         incoming.set_address(claimed);

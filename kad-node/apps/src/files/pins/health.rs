@@ -85,7 +85,7 @@ impl fmt::Display for AffectedFiles {
             let start = &key.to_string()[..8];
             match (kind, version) {
                 (PinKind::Version, Some(version)) => {
-                    write!(f, "{label} version {version} ({start})")?
+                    write!(f, "{label} version {version} ({start})")?;
                 }
                 _ if label.is_empty() => write!(f, "{key}")?,
                 _ => write!(f, "{label:?} ({start})")?,

@@ -40,7 +40,7 @@ pub(super) async fn check_for_partition(
     match identify(transport, &peers[index as usize]).await {
         Ok(contact) => merge_partitions(engine, transport.local().id, contact).await,
         Err(error) => {
-            tracing::debug!(error = %ErrorChain(&error), "a bootstrap node does not answer")
+            tracing::debug!(error = %ErrorChain(&error), "a bootstrap node does not answer");
         }
     }
 }
