@@ -1,4 +1,4 @@
-//! A client of BitTorrent's Mainline DHT, without I/O (feature `mainline`).
+//! A sans-IO client of BitTorrent's Mainline DHT (feature `mainline`).
 //!
 //! [`Client`] translates between KRPC datagrams and an unchanged
 //! [`Kademlia`](crate::Kademlia), which has the routing table, runs the lookups and decides

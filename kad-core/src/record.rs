@@ -329,7 +329,7 @@ pub struct SignedVersion<'a> {
     /// Distinguishes the records of one owner, at most [`MAX_SALT`] bytes. The empty salt is that
     /// of the peer record, whose key is the node id of the owner.
     pub salt: &'a [u8],
-    /// The sequence number, which grows with each version.
+    /// The version number, which grows with each write.
     pub version: u64,
     /// The time at which this version was signed.
     pub issued: UnixTime,

@@ -12,7 +12,7 @@
 //!   memory transport and the simulator.
 //! - [`admission`] decides which peers a node talks to, on any transport: metadata, the rule of
 //!   the application, and bans.
-//! - [`nat`] has the state machines for NAT traversal, without I/O; the module `peer` runs them
+//! - [`nat`] has the sans-IO state machines for NAT traversal; the module `peer` runs them
 //!   over QUIC.
 //! - [`semaphore`] shares a limited number of permits fairly between subnets.
 //! - [`conformance`] tests any implementation of [`Transport`].

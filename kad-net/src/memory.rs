@@ -54,7 +54,7 @@ use crate::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportError, Transp
 /// Requests that wait at one node to be accepted. When full, further ones fail with
 /// [`Failure::Busy`].
 ///
-/// Enough if a dozen peers each send a STORE to every replica concurrently.
+/// Enough if a dozen peers each send a STORE to every holder concurrently.
 pub const INBOX_CAPACITY: usize = 256;
 
 /// Timeout of an unanswered request, as long as that of a QUIC handshake.
@@ -262,7 +262,7 @@ impl Network {
         }
     }
 
-    /// Samples both directions concurrently, so that random numbers are used in the order in which
+    /// Samples both directions together, so that random numbers are used in the order in which
     /// requests begin.
     fn sample(&self) -> [Direction; 2] {
         let mut inner = self.0.inner.lock();

@@ -1,4 +1,4 @@
-//! NAT traversal as state machines without I/O.
+//! NAT traversal as sans-IO state machines.
 //!
 //! # How a node behind a NAT is reached
 //!

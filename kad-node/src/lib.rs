@@ -1,4 +1,4 @@
-//! A complete Kademlia node: a library to embed, and the `kad-node` command.
+//! A complete Kademlia node: a library to embed, and the `kad-node` CLI.
 //!
 //! [`Node::builder`] configures a node and starts it; a [`Node`] is the handle that an application
 //! uses. By default it uses QUIC, and stores its records in redb, or in memory if it has no data
@@ -28,7 +28,7 @@
 //! assert_eq!(pair.value, "Paris");
 //! assert_eq!(pair.writer, second.id());
 //!
-//! // A value is stored under its hash, so readers can verify it.
+//! // An immutable value is content-addressed, so readers can verify it.
 //! let stored = second.put("forty-two", PutOptions::default()).await?;
 //! let value = first.get(stored.key).await?.ok_or("not found")?;
 //! assert_eq!(value.bytes, "forty-two");
@@ -55,7 +55,7 @@
 //! | `mdns`, `port-mapping`, `mainline` | peers from the local network; a port at the router; peers from BitTorrent's DHT |
 //! | `postgres`, `s3` | stores in PostgreSQL, and large records in object storage |
 //! | `apps` | `Apps` and `AppNode`, with the modules `files`, `members` and `services` |
-//! | `api`, `cli` | the HTTP API and the command, with the applications |
+//! | `api`, `cli` | the HTTP API and the CLI, with the applications |
 //!
 //! `docs/design/architecture.md` describes the design, and `docs/reference/defaults.md` lists the
 //! limits that users can run into.
@@ -67,7 +67,7 @@
 //! - A record is acknowledged only after it has been flushed to disk.
 //! - If a task of the node panics or ends, the node [stops](Node::stopped) and
 //!   [says why](Node::failure).
-//! - Only the holder of a key can republish what it signed.
+//! - Only a node with the signing key can give a signed record a new TTL.
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "api")]

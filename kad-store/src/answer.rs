@@ -28,7 +28,7 @@ use crate::{
 const MAX_DUE_PAGES: usize = 1024;
 
 /// Carries out any operation of the core, on the calling thread. Writes are durable when it
-/// returns, and unreadable records are removed. Leased signed records are not republished, as that
+/// returns, and unreadable records are removed. Leased signed records are not reissued, as that
 /// takes their key: see [`read`].
 ///
 /// # Errors
@@ -42,7 +42,7 @@ pub fn execute(
     execute_as(store, op, &[], rules, now)
 }
 
-/// Carries out operations like [`execute`], and republishes the leased records of the given keys.
+/// Carries out operations like [`execute`], and reissues the leased records of the given keys.
 /// [`Store::maintain`] runs with each expiry. An error of the backend becomes
 /// [`StoreReply::Failed`]; call [`Store::check`] to test the backend.
 ///
@@ -151,7 +151,7 @@ fn execute_as(
 /// get the TTL that they were published with.
 ///
 /// Leased records that one of the `signers` has signed are [signed again](reissue) if they are due
-/// or have expired. Leased records of the application's types are republished if they are due.
+/// or have expired. Leased records of the application's types are reissued if they are due.
 ///
 /// # Errors
 /// Errors of the reader.
@@ -241,7 +241,7 @@ impl Verifier<'_> {
             return Ok(None);
         };
         let record = self.load(slot, entry)?.and_then(|record| {
-            // Holders keep a pair after its end, so only a lease is republished then.
+            // Holders keep a pair after its end, so only a lease is reissued then.
             if entry.is_leased() && slot.kind == Kind::KeyValue && !record.is_live(self.now) {
                 return self.reissue(&record).or(Some(record));
             }

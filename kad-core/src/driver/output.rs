@@ -96,7 +96,7 @@ pub enum StoreOp {
         source: Source,
     },
     /// Read the leased records that are due, in the order of their slots, and
-    /// [republish](crate::record::reissue) them. A record that cannot be republished is returned as
+    /// [reissue](crate::record::reissue) them. A record that cannot be reissued is returned as
     /// it is, even if it has expired. An immutable value may stay
     /// [unread](crate::driver::UnreadValue::is_allowed). The reply may end early once it has 4 MiB
     /// of records.

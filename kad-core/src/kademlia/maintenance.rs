@@ -93,7 +93,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Fills or refreshes the next bucket by a lookup of a random key. A lookup of this node's id
-    /// refreshes all sparse buckets concurrently, unless that is the whole table: then a random key
+    /// refreshes all sparse buckets together, unless that is the whole table: then a random key
     /// does so as well, and is a sample of the network size.
     fn refresh_next(&mut self) {
         let k = self.config.k;

@@ -190,8 +190,8 @@ impl<A: Address> Kademlia<A> {
                 config.parallelism_near = 1;
                 config.choices = LARGE_READ_CHOICES;
             }
-            // A value from several holders concurrently wastes bandwidth, but one more request
-            // finds a fast holder.
+            // Fetching a value from several holders concurrently wastes bandwidth, but one more
+            // request finds a fast holder.
             _ => config.parallelism_near = self.config.alpha + 1,
         }
         let defence = SybilDefence::new(key, self.config.k, self.density().for_sybil_defence());

@@ -14,7 +14,7 @@ pub trait RecordStore {
     ///
     /// Writes must be durable when the call returns. Records that are read must be
     /// [verified](crate::Record::verify) by `rules`. `signers` are the keys with which
-    /// [`StoreOp::Due`] [republishes](crate::record::reissue) leased records.
+    /// [`StoreOp::Due`] [reissues](crate::record::reissue) leased records.
     fn execute(
         &mut self,
         op: StoreOp,

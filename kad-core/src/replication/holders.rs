@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 use crate::{Address, Contact, Distance, Key, NetworkKind};
 
 /// Sorts nodes into the order in which they hold the records under a key: by distance in a
-/// cluster, and in an open network with subnets (IPv4 /24, IPv6 /48) taking turns. A
+/// cluster, and spread across subnets (IPv4 /24, IPv6 /48) in an open network. A
 /// node without a public address is a subnet of its own.
 pub fn sort_holders<A: Address>(nodes: &mut Vec<Contact<A>>, key: Key, kind: NetworkKind) {
     sort(nodes, kind, |node| {

@@ -2,7 +2,7 @@
 //! from their holders.
 //!
 //! ```text
-//!   extend all values in the local store ──► it is there ───────────────────────────────────► Stored, Unchanged
+//!   extend all locally stored values ──────► it is there ───────────────────────────────────► Stored, Unchanged
 //!                                       └─► it is not: FIND_VALUE at a named holder ─► store it
 //!                                                      └─► no holder sends it ──────────────► Wanted
 //! ```

@@ -76,7 +76,7 @@ pub(crate) struct Publish<A> {
     reason = "a node has a few of these queries at a time"
 )]
 enum Origin {
-    /// The application gives them. With `republish` they become records of this node.
+    /// The application gives them. With `republish` they become leases.
     Application { republish: bool },
     /// The local store has them.
     Due(Republish),

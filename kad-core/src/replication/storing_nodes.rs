@@ -15,7 +15,7 @@ pub const MAX_STORING_NODES: usize = 2 * crate::protocol::message::MAX_CLOSER;
 /// For this time after a removal, a peer may not have learnt of it yet.
 const REMOVAL_DELAY: Duration = Duration::from_secs(60);
 
-/// One of the machines of a cluster that stores records for others.
+/// A machine of a cluster that stores records for others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoringNode<A> {
     /// The node, with the address at which it last answered.

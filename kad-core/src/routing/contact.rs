@@ -43,7 +43,7 @@ pub const MAX_HOSTS: usize = 4;
 pub struct Subnets {
     /// The prefix of one organisation: IPv4 /16, IPv6 /32.
     pub wide: u64,
-    /// The prefix of one site: IPv4 /24, IPv6 /48.
+    /// The narrow prefix: IPv4 /24, IPv6 /48.
     pub narrow: u64,
     /// One host: the IPv4 address, or the IPv6 /64.
     pub host: u64,

@@ -80,7 +80,7 @@ impl TestStore {
         self.store.reader().get(slot).unwrap()
     }
 
-    /// Removes a record, as `pin rm` does.
+    /// Removes a record, as `file pin rm` does.
     pub(crate) fn remove(&mut self, slot: &Slot) {
         self.store.remove(slot).unwrap();
         self.store.flush().unwrap();

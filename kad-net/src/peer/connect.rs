@@ -6,7 +6,7 @@
 //!                                                                        │
 //!                                  exchange of candidates, end to end ◄──┘
 //!                                                │
-//!                                   hole punching, both concurrently ────────────► path (punched)
+//!                                   hole punching, both ends in sync ────────────► path (punched)
 //! ```
 //!
 //! Direct and relayed paths are tried at the same time. The first one is used, and better ones

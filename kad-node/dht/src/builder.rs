@@ -575,7 +575,7 @@ impl Builder {
     }
 }
 
-/// The hooks for nodes in virtual time.
+/// The hooks for nodes in a simulation.
 #[cfg(feature = "testing")]
 impl Builder {
     pub(crate) fn with_environment(self, environment: Environment) -> Self {

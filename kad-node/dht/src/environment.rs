@@ -1,6 +1,6 @@
 //! The clocks, random numbers and threads of a node.
 //!
-//! A node gets them from its [`Environment`] alone, so that it also runs in virtual time. The
+//! A node gets them from its [`Environment`] alone, so that it also runs in a simulation. The
 //! monotonic clock is tokio's, which a test can pause. Only the tasks that serve real sockets and
 //! interfaces ask the operating system themselves.
 

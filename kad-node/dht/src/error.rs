@@ -131,8 +131,7 @@ pub enum NodeError {
         /// The newest version that a holder reported; 0 if there is none.
         current: u64,
     },
-    /// The record changes too fast. A node is limited to 1 write/s per key, with a burst of
-    /// 14.
+    /// The rate limit is exceeded: 1 write/s per key, with a burst of 14.
     #[error("rate limit exceeded: 1 write/s per key; wait a second before the next write")]
     RateLimited,
     /// A write has failed for this reason after the record was sent. Some nodes may have stored the

@@ -260,7 +260,7 @@ impl Node {
     }
 
     /// The wall clock of this node, by which it sets and checks the expiry of records. It is the
-    /// clock of the system, except in virtual time.
+    /// clock of the system, except in a simulation.
     #[must_use]
     pub fn now(&self) -> UnixTime {
         self.inner.environment.now()
@@ -339,7 +339,7 @@ impl Node {
         self.inner.network
     }
 
-    /// Whether the peers are a cluster or strangers; see
+    /// Whether the network is a cluster, private or open; see
     /// [`Builder::network_kind`](crate::Builder::network_kind).
     #[must_use]
     pub fn network_kind(&self) -> NetworkKind {

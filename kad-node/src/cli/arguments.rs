@@ -58,7 +58,7 @@ pub(crate) struct JoinArgs {
     /// Disable mDNS discovery on the local network
     #[arg(long)]
     no_mdns: bool,
-    /// Whose machines the peers are [default: cluster for members; private at
+    /// Kind of network [default: cluster for members; private at
     /// private addresses, with a network name, a bootstrap node or a listening address; else open]
     #[arg(long, value_enum, value_name = "KIND", hide_possible_values = true)]
     pub(crate) network_kind: Option<KindSetting>,

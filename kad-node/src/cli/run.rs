@@ -44,8 +44,8 @@ use crate::{AppNode, Backend, DenyList, JoinError, SpawnError};
 /// no more.
 const OPEN_FILES: u16 = 10_240;
 
-/// The time for the response to `leave`, `member init` or `member join`, before the node begins to
-/// stop.
+/// The time for the response to `admin leave`, `member init` or `member join`, before the node
+/// begins to stop.
 const RESPONSE_DELAY: Duration = Duration::from_millis(200);
 
 /// How long a stopped node waits for the reader of its standard output.
@@ -128,7 +128,8 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let has_left = stop == Stop::Left;
     tracing::info!("stopping; a second signal ends the process immediately");
     if has_left {
-        // The socket stays open, because `leave` takes its end for the release of the directory.
+        // The socket stays open, because `admin leave` takes its end for the release of the
+        // directory.
         sleep(RESPONSE_DELAY).await;
     } else {
         tasks.shutdown().await;

@@ -7,8 +7,8 @@
 //! closer even with all of the others, this node is responsible for the whole prefix. If k are
 //! certainly closer, it is responsible for no part of it. Else the prefix is halved.
 //!
-//! In an open network the nodes of one subnet take turns (`replication/holders.rs`), so only
-//! the first few of them count.
+//! In an open network replicas are spread across subnets (`replication/holders.rs`), so only
+//! the first few nodes of a subnet count.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;

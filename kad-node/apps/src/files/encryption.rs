@@ -71,7 +71,7 @@ impl Secret {
         Self::random(&Environment::default())
     }
 
-    /// The secret of a new file, which depends on the seed in virtual time.
+    /// The secret of a new file, which depends on the seed in a simulation.
     pub(super) fn random(environment: &Environment) -> Self {
         let mut secret = Zeroizing::new([0; SECRET_BYTES]);
         environment.fill(secret.as_mut());

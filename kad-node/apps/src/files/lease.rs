@@ -180,7 +180,7 @@ impl ChunkStore for Lease<'_> {
             .node
             .extend_ttl(keys, replicas, expiry, options)
             .await?;
-        // The pins get the new TTL too, also where this node is not a holder.
+        // The leased records get the new TTL too, also where this node is not a holder.
         let now = self.node.now();
         let due = now
             + (Duration::from_secs(expiry.secs_since(now)) / 2)

@@ -10,7 +10,7 @@ use super::{DEFAULT_PARALLEL, GetFileError, Parity, Secret};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PutFileOptions {
-    /// How each record is stored: time to live, needed replicas, and with `pin` whether this node
+    /// How each record is stored: TTL, needed replicas, and with `republish` whether this node
     /// pins the file, that is, holds all of it and republishes it.
     pub put: PutOptions,
     /// Most chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default

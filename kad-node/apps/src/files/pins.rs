@@ -32,7 +32,7 @@
 //! ```
 //!
 //! Records that were written with [`PutOptions::republish`](kad_dht::PutOptions::republish) are
-//! pins too, and so are the key-value pairs that the node republishes.
+//! listed with the pins, and so are the key-value pairs that the node republishes.
 
 pub(super) mod editor;
 mod error;

@@ -81,7 +81,7 @@ pub(crate) struct PinRow {
     pub(crate) author: Option<NodeId>,
     /// Unix time in seconds.
     pub(crate) since: u64,
-    /// The sequence number of a version of a name, of a signed record or of a key-value pair.
+    /// The version number of a name, of a signed record or of a key-value pair.
     #[serde(rename = "seq")]
     pub(crate) version: Option<u64>,
     /// How often a followed name had begun again at a lower number before this version.

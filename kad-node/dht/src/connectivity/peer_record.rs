@@ -1,4 +1,4 @@
-//! The peer record of this node: a signed signed record under its own id, with its current
+//! The peer record of this node: a signed record under its own id, with its current
 //! addresses.
 //!
 //! Clients can be found only by their peer record, as no routing table has them; servers are found
@@ -166,7 +166,7 @@ impl PeerRecordPublisher {
         }
     }
 
-    /// Publishes a version that is newer than all known ones, and returns its sequence number.
+    /// Publishes a version that is newer than all known ones, and returns its number.
     async fn publish(
         &self,
         peer_record: &PeerRecord<NodeAddress>,
@@ -229,7 +229,7 @@ impl PeerRecordPublisher {
         }
     }
 
-    /// The sequence number of the newest version in the network, if one is found.
+    /// The number of the newest version in the network, if one is found.
     async fn newest_version(&self) -> Option<u64> {
         let id = self.keypair.node_id();
         let outcome::Located { peer_record, .. } =

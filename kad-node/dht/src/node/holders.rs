@@ -20,7 +20,7 @@ const PARALLEL_REGIONS: usize = 4;
 /// What the nodes that could hold a value have answered.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HolderCount {
-    /// Nodes that hold the value. With [`Check::Index`], counting may stop at the wanted number.
+    /// Nodes that hold the value. With [`Check::Index`], counting may stop at the needed number.
     pub holders: usize,
     /// Nodes that have removed a damaged replica.
     pub damaged: usize,

@@ -44,7 +44,7 @@ pub struct PutOptions {
     /// with [`NodeError::NotRepublishable`]. A put that fails adds no lease, and ends none.
     pub republish: bool,
     /// The nodes that must acknowledge the record. Default `None`: the put needs a majority of
-    /// the [replication factor](ReplicaCount::replication_factor), and a deletion or a withdrawal
+    /// the [replica set](ReplicaCount::replication_factor), and a deletion or a withdrawal
     /// needs one replica.
     pub min_replicas: Option<usize>,
     /// Limit on the replication factor. The record still gets all replicas of its own class, but

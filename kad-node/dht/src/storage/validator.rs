@@ -120,7 +120,7 @@ pub struct Entry {
     pub value: Bytes,
     /// Whether an immutable value is a part of a file; [`Content::PLAIN`] for all other records.
     pub content: Content,
-    /// The key that has signed a signed record, an announcement or a key-value pair.
+    /// The signing key of a signed record, an announcement or a key-value pair.
     pub author: Option<PublicKey>,
     /// Whether the record is a deletion or a withdrawal, whose value is empty.
     pub is_deletion: bool,

@@ -1,4 +1,4 @@
-//! The machine of a node in virtual time: its clock, its random numbers and its disk.
+//! The machine of a node in a deterministic simulation: its clock, its random numbers and its disk.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -21,7 +21,7 @@ pub struct Status {
     pub mode: Mode,
     /// Why it has this mode, and how to change that.
     pub mode_reason: String,
-    /// Whose machines the peers are.
+    /// The kind of network.
     pub network_kind: NetworkKind,
     /// Whether the node belongs to no network.
     pub standalone: bool,
@@ -120,7 +120,7 @@ pub enum Mode {
     Client,
 }
 
-/// Whose machines the peers are.
+/// The kind of network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]

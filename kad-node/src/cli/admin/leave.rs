@@ -44,7 +44,7 @@ pub(crate) struct ForgetArgs {
     node: NodeArgs,
 }
 
-/// The result of `leave` for `--json`.
+/// The result of `admin leave` for `--json`.
 #[derive(Serialize)]
 struct Retired {
     #[serde(flatten)]

@@ -18,7 +18,7 @@ pub enum PinError {
     #[error("the number of versions to keep must be 1 to {MAX_KEEP}")]
     Keep,
     /// `keep` was given for following a name of this node or of its network of members. It would
-    /// remove the original versions, not their replicas on a mirror.
+    /// remove the original versions, not their copies on a mirror.
     #[error("{0} is not a mirrored name, so following it cannot limit its versions")]
     NotAMirror(Name),
     /// The pin does not exist, or was removed during the operation.

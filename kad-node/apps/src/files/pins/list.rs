@@ -38,7 +38,7 @@ pub struct Pin {
     pub owner: Option<NameOrId>,
     /// Whether the pin has no owner, or this node is its owner.
     pub is_own: bool,
-    /// The sequence number of a version, a signed record or a key-value pair.
+    /// The version number of a name, a signed record or a key-value pair.
     pub version: Option<u64>,
     /// When the pin was added.
     pub since: UnixTime,

@@ -66,7 +66,7 @@ impl Copy for Names<'_> {}
 pub struct Version {
     /// The name with its owner.
     pub name: Name,
-    /// The sequence number, from 1.
+    /// The version number, from 1.
     pub version: u64,
     /// The key of the file.
     pub key: Key,
