@@ -42,7 +42,7 @@ async function put(key, value, ttl) {
     written.superseded && notice("warn", "a concurrent write has already replaced this value"),
     written.warning && notice("warn", written.warning),
     facts({
-      Replicas: `${written.replicas} of ${written.wanted}`,
+      Replicas: `${written.replicas} of ${written.replication_factor}`,
       Version: written.version,
       Expires: written.republished ? "not while this node republishes it" : date(written.expires),
     }),
