@@ -28,6 +28,12 @@ pub enum SpawnError {
     /// The store could not be opened.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The store belongs to a network that admits only certified nodes, and this node was started
+    /// without the application that certifies them. The store was not changed.
+    #[error(
+        "the store belongs to a closed network; start the node with its membership, or use another store"
+    )]
+    ClosedNetworkStore,
     /// The data directory cannot be used.
     #[error("the data directory {path} cannot be used", path = .path.display())]
     Data {

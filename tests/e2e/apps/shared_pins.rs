@@ -576,6 +576,11 @@ async fn the_store_of_a_member_moves_to_a_new_authority_but_not_to_strangers() {
             .data(machines.directory.path().join("a"))
             .reassign_store(true)
     };
+    let without_apps = reassign(crate::support::on_loopback()).spawn().await;
+    assert!(
+        matches!(without_apps, Err(SpawnError::ClosedNetworkStore)),
+        "{without_apps:?}"
+    );
     let outside = reassign(on_loopback()).spawn_app().await;
     let Err(SpawnError::Application(cause)) = outside else {
         panic!("{outside:?}")

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use kad_core::{ErrorChain, NetworkKind, NodeId, Rules};
 use kad_store::{
-    CallMonitor, Deadlines, Identity, Limits, Reader, RedbBackend, RedbConfig, Store, StoreError,
-    TAKEOVER_DELAY,
+    Backend, CallMonitor, Deadlines, Identity, Limits, Meta, Reader, RedbBackend, RedbConfig,
+    Store, StoreError, TAKEOVER_DELAY, Table,
 };
 
 use super::Builder;
@@ -20,6 +20,9 @@ use crate::tasks::Tasks;
 use crate::unstable::private;
 use crate::{Mode, NodeError, SpawnError};
 
+/// A row that exists in the store of a node of a [`ClosedNetwork`](super::ClosedNetwork).
+const CLOSED_NETWORK_ROW: &str = "identity/closed-network";
+
 /// A store that belongs to the starting node.
 pub(super) struct OpenStore {
     pub(super) storage: Arc<Storage>,
@@ -28,6 +31,7 @@ pub(super) struct OpenStore {
     pub(super) hooks: AllStoreHooks,
     pub(super) saved: Arc<SavedState>,
     pub(super) identity: Identity,
+    is_in_closed_network: bool,
     /// The tasks of the node, of which the writer is the first.
     pub(super) tasks: Tasks,
 }
@@ -133,6 +137,7 @@ impl Builder {
             hooks,
             saved,
             identity,
+            is_in_closed_network: self.closed_network.is_some(),
             tasks,
         })
     }
@@ -163,8 +168,11 @@ impl Builder {
                     hook.check_store(&backend, self.reassign_store)?;
                 }
                 // The application of a closed network decides which stores its nodes may bring.
-                if !self.reassign_store && self.closed_network.is_none() {
-                    identity.check(&backend)?;
+                if self.closed_network.is_none() {
+                    check_not_of_closed_network(&backend)?;
+                    if !self.reassign_store {
+                        identity.check(&backend)?;
+                    }
                 }
                 let calls = backend.monitor();
                 (Store::claim(backend, limits, TAKEOVER_DELAY)?, calls)
@@ -188,15 +196,30 @@ impl OpenStore {
     /// A failure is only logged, as a node has to start on a full disk.
     pub(super) async fn record_identity(&self) {
         let identity = self.identity;
+        let is_in_closed_network = self.is_in_closed_network;
+        let record = move |meta: &mut Meta<'_>| {
+            if is_in_closed_network && meta.get(CLOSED_NETWORK_ROW.as_bytes())?.is_none() {
+                meta.insert(CLOSED_NETWORK_ROW, Vec::new());
+            }
+            identity.record(meta)
+        };
+
         if self.saved.is_persistent()
-            && let Err(error) = self
-                .storage
-                .update_meta(move |meta| identity.record(meta))
-                .await
+            && let Err(error) = self.storage.update_meta(record).await
         {
             tracing::warn!(error = %ErrorChain(&error), "the store could not record its node and network; the next start tries again");
         }
     }
+}
+
+/// Refuses the store of a closed network. Only the application of that network knows which records
+/// must outlast their TTL, and which peers may read them.
+fn check_not_of_closed_network(backend: &dyn Backend) -> Result<(), SpawnError> {
+    let rows = backend.get(Table::Meta, &[CLOSED_NETWORK_ROW.as_bytes()])?;
+    if rows.iter().any(Option::is_some) {
+        return Err(SpawnError::ClosedNetworkStore);
+    }
+    Ok(())
 }
 
 /// Opens the database, and makes its file private.
