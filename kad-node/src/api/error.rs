@@ -16,7 +16,8 @@ use crate::{JoinError, NodeError, ReplicaCount};
 
 pub(super) const STORE_REMEDY: &str = "make space on its disk, or replace the disk";
 
-const LOCAL_SPACE_REMEDY: &str = "raise --max-storage, make space on the disk, or run 'kad-node file pin rm' and then 'kad-node file gc'";
+const LOCAL_SPACE_REMEDY: &str = "raise --max-storage, make space on the disk, or delete data: \
+    pairs with 'kad-node rm', files with 'kad-node file pin rm' and then 'kad-node file gc'";
 
 /// The hint for an empty input that would replace a version with content.
 pub const EMPTY_REMEDY: &str = "check the source, such as a disk that is not mounted; to store it \

@@ -23,6 +23,7 @@ use self::keys::Keys;
 use crate::cli::bootstrap::Bootstrap;
 use crate::cli::daemon;
 use crate::cli::failure::Failure;
+use crate::cli::hints;
 use crate::cli::log::LogFormat;
 use crate::files::Parity;
 use crate::members::JoinFile;
@@ -501,6 +502,7 @@ fn located(text: &str, error: &toml::de::Error) -> String {
         .split_whitespace()
         .collect::<Vec<_>>()
         .join(" ");
+    let message = hints::explain_setting(&message);
     let Some(span) = error.span() else {
         return message;
     };
@@ -523,6 +525,19 @@ mod tests {
             .map(|line| line.trim_start_matches('#'))
             .collect();
         lines.join("\n")
+    }
+
+    #[test]
+    fn a_key_or_a_value_of_the_previous_version_gets_its_new_name() {
+        let error = |text: &str| located(text, &toml::from_str::<Settings>(text).unwrap_err());
+        assert_eq!(
+            error("copies = 3"),
+            "line 1: 'copies' is now 'replication_factor'"
+        );
+        assert_eq!(
+            error("network_kind = 'own'"),
+            "line 1: 'own' is now 'cluster'"
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Hints for usage errors, which name the command that the user has probably meant.
+//! Hints for usage errors, which name the command, flag or setting that the user has probably meant.
 
 use clap::Command;
 use clap::error::{ContextKind, ErrorKind};
@@ -6,11 +6,38 @@ use clap::error::{ContextKind, ErrorKind};
 const MISSING_VALUE: &str = "give a VALUE after the KEY, or - for standard input; to store a \
     file, use 'kad-node file put FILE'";
 
+const MISSING_RECORD_VALUE: &str = "give a VALUE after the NAME, or - for standard input";
+
 const PAIRS: &str = "for key-value pairs, use 'kad-node put KEY VALUE', 'kad-node get KEY' or \
     'kad-node rm KEY'";
 
 const NETWORKS: &str = "for a network of members, use 'kad-node member init NAME' or 'kad-node \
     member join FILE'";
+
+/// The flags, config keys and values of version 0.5, with their new names.
+const RENAMED: [(&str, &str); 6] = [
+    ("--copies", "--replication-factor"),
+    ("--min-copies", "--min-replicas"),
+    ("--renew", "--republish"),
+    ("copies", "replication_factor"),
+    ("max_lifetime", "max_ttl"),
+    ("own", "cluster"),
+];
+
+/// Rewords a message of the TOML parser if it is about a key or a value of version 0.5.
+pub(crate) fn explain_setting(message: &str) -> String {
+    // The parser quotes the unknown word first, and then all known words.
+    let unknown = message.split('`').nth(1);
+    match unknown.and_then(for_old_name) {
+        Some(hint) => hint,
+        None => message.to_owned(),
+    }
+}
+
+fn for_old_name(name: &str) -> Option<String> {
+    let (old, new) = RENAMED.iter().find(|(old, _)| *old == name)?;
+    Some(format!("'{old}' is now '{new}'"))
+}
 
 /// The hint for an error of clap. `arguments` does not include the name of the binary.
 pub(crate) fn for_usage_error(
@@ -22,9 +49,18 @@ pub(crate) fn for_usage_error(
     let context = |kind| error.get(kind).map(ToString::to_string);
     match (error.kind(), path.as_slice()) {
         (ErrorKind::MissingRequiredArgument, ["put"]) => Some(MISSING_VALUE.to_owned()),
-        (ErrorKind::UnknownArgument, [name]) => {
-            for_file_flag(root, name, &context(ContextKind::InvalidArg)?)
+        (ErrorKind::MissingRequiredArgument, ["record", "put"]) => {
+            Some(MISSING_RECORD_VALUE.to_owned())
         }
+        (ErrorKind::UnknownArgument, path) => {
+            let flag = context(ContextKind::InvalidArg)?;
+            match path {
+                [name] => for_old_name(&flag).or_else(|| for_file_flag(root, name, &flag)),
+                _ => for_old_name(&flag),
+            }
+        }
+        // For the kind of network `own`, clap would suggest its opposite, `open`.
+        (ErrorKind::InvalidValue, _) => for_old_name(&context(ContextKind::InvalidValue)?),
         (ErrorKind::InvalidSubcommand, _) => {
             for_unknown_command(root, &path, &context(ContextKind::InvalidSubcommand)?)
         }

@@ -39,6 +39,12 @@ impl ValueArg {
             let message = format!("the value has more than the limit of {MAX_SIGNED_VALUE} bytes");
             return Err(Failure::new(Code::TooLarge, message));
         }
+
+        if Path::new(&self.value).is_file() {
+            warn(
+                "the value is the name of a file; to store the content of that file, give '- < FILE'",
+            );
+        }
         Ok(self.value.into_vec())
     }
 }

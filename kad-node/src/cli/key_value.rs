@@ -1,6 +1,7 @@
 //! `put`, `get`, `rm` and `watch`: values under keys that their writers choose.
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
@@ -144,10 +145,20 @@ async fn get(pair: &KeyArgs) -> CommandResult {
 
 async fn remove(pair: &KeyArgs) -> CommandResult {
     let describe = |written: &Written| {
-        if written.previous.is_none() {
+        if written.previous.is_some() {
+            return format!("deleted {} in version {}", pair.shown(), written.version);
+        }
+
+        if pair.looks_like_file() || Path::new(&pair.key).exists() {
+            warn("the key had no value; to remove a stored file, use 'kad-node file pin rm'");
+        } else {
             warn("the key had no value");
         }
-        format!("deleted {} in version {}", pair.shown(), written.version)
+        format!(
+            "stored a tombstone for {} in version {}",
+            pair.shown(),
+            written.version
+        )
     };
     let session = Session::open(&pair.join).await?;
     signed::write(session, |client| client.delete(pair.url()), describe).await

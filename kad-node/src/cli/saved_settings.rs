@@ -14,6 +14,7 @@ use crate::cli::config::keys::{Keys, is_part_of};
 use crate::cli::config::{KindSetting, Settings};
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::failure::Failure;
+use crate::cli::hints;
 use crate::members::JoinFile;
 use crate::unstable::secrets;
 
@@ -111,7 +112,7 @@ impl SavedSettings {
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let describe = |error: toml::de::Error| error.message().to_owned();
+        let describe = |error: toml::de::Error| hints::explain_setting(error.message());
         let mut table: toml::Table = text.parse().map_err(describe)?;
         let state = table
             .remove("state")
@@ -256,10 +257,11 @@ impl SavedSettings {
             .is_some_and(|given| given != replication_factor)
         {
             return Err(Failure::usage(format!(
-                "the node in {data} runs with --replication-factor {replication_factor}"
+                "the node in {data} has the replication factor {replication_factor}"
             ))
             .with_hint(
-                "leave out --replication-factor, or give it to 'kad-node run' on all nodes",
+                "leave out --replication-factor and the config key replication_factor, or give the \
+                 new factor to 'kad-node run' on all nodes",
             ));
         }
         settings.network = saved.network;

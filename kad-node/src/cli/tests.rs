@@ -126,12 +126,17 @@ fn an_obviously_wrong_command_gets_a_hint_that_names_the_right_command() {
         ("token", "'kad-node admin token'"),
         ("help crawl", "'kad-node admin crawl'"),
         ("connect web", "'kad-node service connect'"),
+        ("record put state", "- for standard input"),
+        ("run --network-kind own", "'cluster'"),
+        ("run --copies 3", "'--replication-factor'"),
+        ("file put notes.txt --min-copies 2", "'--min-replicas'"),
+        ("put city Paris --renew", "'--republish'"),
         ("network new family", "'kad-node member init NAME'"),
     ] {
         let hint = hint(wrong).unwrap_or_default();
         assert!(hint.contains(right), "{wrong}: {hint}");
     }
-    for line in ["dance", "get city --dance", "record put state", "--help"] {
+    for line in ["dance", "get city --dance", "--help"] {
         assert_eq!(hint(line), None, "{line}");
     }
 }

@@ -22,11 +22,11 @@ Examples:
   kad-node ui
   kad-node ui --no-open --port 4081
 
-The node serves the page at 127.0.0.1 until it stops, and needs no --api for that. The printed address signs one \
-browser tab in within 10 minutes. On a machine without a display, the command shows how to reach the page with 'ssh \
+The node serves the dashboard at 127.0.0.1 until it stops, and needs no --api for that. The printed address signs one \
+browser tab in within 10 minutes. On a machine without a display, the command shows how to reach it with 'ssh \
 -L'.")]
 pub(crate) struct Args {
-    /// TCP port at 127.0.0.1 [default: the page's current port, or any free port]
+    /// TCP port at 127.0.0.1 [default: the dashboard's current port, or any free port]
     #[arg(long)]
     port: Option<u16>,
     /// Print the address, and start no browser; --json implies this

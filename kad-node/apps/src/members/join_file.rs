@@ -94,7 +94,7 @@ impl JoinFile {
         let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
         // The parser's message could quote a private key.
         let fields: Fields = serde_json::from_slice(&bytes)
-            .map_err(|_| invalid("it is incomplete, or not a join file".to_owned()))?;
+            .map_err(|_| invalid(why_unreadable(&bytes).to_owned()))?;
         fields.try_into().map_err(invalid)
     }
 
@@ -272,4 +272,38 @@ fn to_hex(bytes: &[u8]) -> String {
 fn from_hex(text: &str) -> Option<Vec<u8>> {
     let byte = |index| u8::from_str_radix(text.get(index..index + 2)?, 16).ok();
     (0..text.len()).step_by(2).map(byte).collect()
+}
+
+/// Explains why these bytes are not a join file, without quoting them.
+fn why_unreadable(bytes: &[u8]) -> &'static str {
+    let is_outdated =
+        str::from_utf8(bytes).is_ok_and(|text| text.contains("\"max_lifetime_seconds\""));
+    if is_outdated {
+        "it is a join file of version 0.5; in it, rename copies to replication_factor, and \
+         max_lifetime_seconds to max_ttl_seconds"
+    } else {
+        "it is incomplete, or not a join file"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_for_a_join_file_of_the_previous_version_names_the_new_keys() {
+        let keypair = Keypair::from_secret(&[1; 32]);
+        let [network, name] = ["family", "home"].map(|name| name.parse().unwrap());
+        let file = JoinFile::new(&keypair, network, name, keypair.clone(), true);
+        let current = serde_json::to_string(&file).unwrap();
+        let outdated = current
+            .replace("replication_factor", "copies")
+            .replace("max_ttl_seconds", "max_lifetime_seconds");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("member.json");
+        std::fs::write(&path, outdated).unwrap();
+
+        let error = JoinFile::read(&path).unwrap_err().to_string();
+        assert!(error.contains("max_ttl_seconds"), "{error}");
+    }
 }

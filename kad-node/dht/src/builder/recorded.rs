@@ -15,7 +15,6 @@ const OPEN_MAX_STORAGE: u64 = 5_000_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Kind {
-    #[serde(rename = "own")]
     Cluster,
     Private,
     Open,

@@ -87,7 +87,7 @@ pub(crate) fn parse_name(text: &str) -> Result<String, String> {
     if name == "network_kind" {
         return Err(
             "the kind of network has no default after the first start; give \
-                    --network-kind with own, private or open"
+                    --network-kind with cluster, private or open"
                 .to_owned(),
         );
     }

@@ -90,7 +90,9 @@ impl From<SpawnError> for Failure {
             ) => io_hint(source),
             // The error has its own hint.
             SpawnError::Key(KeyFileError::Empty { .. }) => "",
-            SpawnError::Key(_) => "; make a key file with 'kad-node admin key new'",
+            SpawnError::Key(_) => {
+                "; restore it from a backup, as a new key would give the node another id"
+            }
             _ => "",
         };
         Self::usage(format!("{}{hint}", ErrorChain(&error)))
