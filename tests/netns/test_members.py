@@ -80,7 +80,7 @@ def test_the_walk_through_leads_to_three_members_a_stored_folder_and_ssh_by_name
         for machine, commands in steps:
             type_into(machine, commands.replace(SERVER, server.client.address))
             carry_join_files(members, machine)
-        assert "replicas   3\n" in (home.directory / "terminal").read_text()
+        assert "replicas  3\n" in (home.directory / "terminal").read_text()
         assert photos(office) == photos(home)
 
         with (office.directory / "ssh-config").open("a") as config:
@@ -96,7 +96,7 @@ def test_new_members_restore_a_folder_after_the_server_and_its_home_are_lost(
     with family("disaster", tmp_path, delay=25, home=kind, office=kind) as members:
         server, home, office = members.values()
         add_photo(home, "beach.jpg")
-        assert "replicas   3\n" in home.kad("file", "put", "photos", "--name", "photos", *SECRET)
+        assert "replicas  3\n" in home.kad("file", "put", "photos", "--name", "photos", *SECRET)
         first = photos(home)
         shutil.copy(server.data / "authority.key", office.directory)
         shutil.copy(home.directory / "photos.secret", office.directory)
@@ -118,7 +118,7 @@ def test_new_members_restore_a_folder_after_the_server_and_its_home_are_lost(
         home.kad("file", "get", "photos", *SECRET, "--extract", "photos")
         assert photos(home) == first
         add_photo(home, "mountain.jpg")
-        assert "replicas   3\n" in home.kad("file", "put", "photos", "--name", "photos", *SECRET)
+        assert "replicas  3\n" in home.kad("file", "put", "photos", "--name", "photos", *SECRET)
         members.wait_until_healthy()
         office.kad("file", "get", "photos", *SECRET, "--extract", "photos")
         assert photos(office) == photos(home)

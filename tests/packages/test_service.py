@@ -36,7 +36,7 @@ def test_the_walk_through_of_members_works_word_for_word(tmp_path: Path) -> None
             if f"{name}.join" in commands:
                 systems[name].run(f"cat >{name}.join", server.run(f"cat {name}.join", status=None).encode())
             transcript += systems[name].run(commands.replace(SERVER, members["server"].client.address))
-        assert "replicas   3" in transcript
+        assert "replicas  3" in transcript
         office.run("cat >>.ssh/config", re.search(r"^Host home\n.*\n", GUIDE, re.MULTILINE)[0].encode())
         office.run("ssh home 'test -e home.join && cat photos/beach.jpg' | cmp - photos/beach.jpg")
         print(f"the walk-through took {time.monotonic() - began:.0f} s")

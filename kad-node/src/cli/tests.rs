@@ -75,7 +75,10 @@ fn the_help_of_get_is_short() {
 
 #[test]
 fn only_commands_that_store_chunks_take_the_flags_for_chunks() {
-    assert_eq!(commands_with_flag("replicas"), ["run", "file put"]);
+    assert_eq!(
+        commands_with_flag("replication_factor"),
+        ["run", "file put"]
+    );
     assert_eq!(commands_with_flag("parity"), ["run", "file put"]);
 }
 

@@ -194,10 +194,10 @@ fn put_stores_standard_input_and_says_when_it_expires() {
     .text();
     for part in [
         "key",
-        "size     11 B",
+        "size      11 B",
         "expires",
         "UTC (in ",
-        "replicas   1",
+        "replicas  1",
     ] {
         assert!(report.contains(part), "{part} is missing in {report}");
     }

@@ -73,7 +73,7 @@ fn a_default_port_in_use_is_replaced_with_a_warning() {
 fn a_directory_remembers_its_network_and_refuses_another() {
     let dir = tempfile::tempdir().unwrap();
     let [data, config] = ["data", "node.toml"].map(|name| dir.path().join(name));
-    let network = "network = 'mine'\ncopies = 2\nparity = '2+1'\n[parameters]\nk = 4";
+    let network = "network = 'mine'\nreplication_factor = 2\nparity = '2+1'\n[parameters]\nk = 4";
     fs::write(&config, network).unwrap();
     let first = Daemon::start(&["--config", path(&config)]);
     let daemon = Daemon::start_in(&data, &["--config", path(&config), &first.bootstrap()]);

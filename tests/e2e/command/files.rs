@@ -103,7 +103,7 @@ fn standard_input_can_be_encrypted_and_its_holder_stores_no_plaintext() {
     let key = report
         .lines()
         .next()
-        .and_then(|line| line.strip_prefix("key      "))
+        .and_then(|line| line.strip_prefix("key       "))
         .unwrap();
     assert_eq!(run(&["file", "get", &at, key]).text().as_bytes(), plaintext);
     assert!(report.contains("27 B in 1 chunk"), "{report}");

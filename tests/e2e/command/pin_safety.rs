@@ -105,7 +105,7 @@ fn keep_drops_old_versions_only_after_a_complete_put_with_all_replicas() {
     assert_eq!(versions(&home.pins().into()), [5, 4]);
     let listed = home.run(&["file", "pin", "ls"]).text();
     assert!(
-        listed.contains("too few replicas  2 of 3  home"),
+        listed.contains("too few replicas  2 of 3    home"),
         "{listed}"
     );
 
@@ -149,7 +149,7 @@ fn an_empty_mount_point_creates_no_new_version() {
     assert_eq!(versions(&node.pins().into()), [1]);
 
     let allowed = node.run(&[&put[..], &["--allow-empty"]].concat()).text();
-    assert!(allowed.contains("dropped  version 1"), "{allowed}");
+    assert!(allowed.contains("dropped   version 1"), "{allowed}");
 }
 
 #[test]

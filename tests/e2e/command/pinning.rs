@@ -240,7 +240,7 @@ fn put_says_whether_it_pins_and_an_ambiguous_label_removes_nothing() {
     for content in ["monday", "tuesday", "tuesday"] {
         let report = put(content, &[]);
         assert!(
-            report.contains("pinned   as \"notes\"") && !report.contains("sent"),
+            report.contains("pinned    as \"notes\"") && !report.contains("sent"),
             "{report}"
         );
     }

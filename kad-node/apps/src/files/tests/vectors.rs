@@ -20,7 +20,7 @@ fn hex(bytes: &[u8]) -> String {
 /// The lines `name = hex` of the block marked `file-vectors`. Indented lines continue the previous
 /// one.
 fn printed() -> BTreeMap<String, String> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/apps/protocol.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/apps/protocol.md");
     let text = std::fs::read_to_string(path).expect("docs/apps/protocol.md");
     let block = text
         .split_once("```file-vectors\n")
