@@ -491,7 +491,14 @@ impl Transport for QuicTransport {
                 Err(_) if !has_introduced && state.admission.on_closed(&pooled.connection) => {
                     state.pool.remove(&pooled);
                 }
-                Err(e) => return Err(e.error),
+                Err(e) => {
+                    // The task that serves a closed connection may remove it only later. Until
+                    // then, each request would fail with this error instead of dialling again.
+                    if pooled.connection.close_reason().is_some() {
+                        state.pool.remove(&pooled);
+                    }
+                    return Err(e.error);
+                }
             }
             may_retry = false;
         }
