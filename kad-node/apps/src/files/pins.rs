@@ -221,7 +221,7 @@ impl<'a> Pins<'a> {
     }
 
     /// Like [`add`](Self::add), but returns once the pin is on disk. The node downloads the file,
-    /// and retries after any failure. Until then, its [health](Node::health) is degraded.
+    /// and retries after any failure. Until then, its [health](kad_dht::Node::health) is degraded.
     ///
     /// # Errors
     /// [`PinError::LabelTooLong`], or [`PinError::Node`] if the store fails.
