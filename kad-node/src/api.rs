@@ -218,7 +218,7 @@ impl Api {
             .layer(from_fn_with_state(hosts, access::check_host))
     }
 
-    /// Waits until a request has made the node [leave](Node::leave). The owner of the node then
+    /// Waits until a request has made the node [leave](crate::Node::leave). The owner of the node then
     /// shuts it down.
     pub async fn left(&self) {
         // This value has the sender.
