@@ -197,3 +197,41 @@ fn no_write_fails_and_no_pair_is_lost_while_each_daemon_is_replaced() {
 fn no_write_fails_and_no_pair_is_lost_while_each_daemon_is_replaced_ten_times() {
     replace_each_daemon(10);
 }
+
+#[test]
+fn a_file_in_place_of_a_value_or_a_key_gets_a_warning() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Daemon::with_data(&root.path().join("node"), None);
+    let file = root.path().join("notes.txt");
+    std::fs::write(&file, "content").unwrap();
+
+    for put in [&["put", "notes"][..], &["record", "put", "notes"]] {
+        let written = node.run(&[put, &[path(&file)]].concat());
+        assert!(written.status.success(), "{written:?}");
+        assert!(written.stderr.contains("'- < FILE'"), "{written:?}");
+    }
+
+    let removed = node.run(&["rm", path(&file)]);
+    assert!(removed.stderr.contains("file pin rm"), "{removed:?}");
+    assert!(
+        removed.stdout.starts_with(b"stored a tombstone"),
+        "{removed:?}"
+    );
+}
+
+#[test]
+fn the_hint_for_a_store_that_is_full_of_pairs_frees_space() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Daemon::start_in(&root.path().join("node"), &["--max-storage", "200kB"]);
+    let value = noise(1, 60_000);
+    let put = |key: &str| feed(&mut node.command(&["put", key, "-"]), &value);
+    for key in ["a", "b", "c"] {
+        put(key).text();
+    }
+
+    let error = put("d").failure(1);
+    assert!(error.contains("'kad-node rm'"), "{error}");
+
+    node.run(&["rm", "a"]).text();
+    put("d").text();
+}
