@@ -10,6 +10,7 @@
 //! | `serving.rs`, `admission.rs` | responses to peers; which requests and records are refused |
 //! | `clocks.rs` | the offset of the wall clock from the clocks of peers |
 //! | `store.rs` | operations on the local store |
+//! | `timers.rs` | the deadlines of requests, queries and the maintenance |
 //! | `maintenance.rs`, `replication.rs` | periodic work for the routing table and for leased records |
 //! | `repair.rs`, `storing_nodes.rs` | when a repair runs; which machines of a cluster count |
 
@@ -27,6 +28,7 @@ mod serving;
 mod store;
 mod storing_nodes;
 mod timeouts;
+mod timers;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -35,19 +37,19 @@ use core::mem;
 
 use self::clocks::Clocks;
 use self::store::PendingStoreOp;
+use self::timers::{Timer, Timers};
 use crate::limits::write_limits::{REWRITE_BURST, WriteLimits};
 use crate::query::Query;
 use crate::query::requests::{Requests, TimeoutEstimator};
 use crate::replication::storing_nodes::StoringNodes;
 use crate::replication::summary::Prefix;
 use crate::replication::{ForwardingCredit, Replication};
+use crate::rng::Rng;
 use crate::routing::density::{Density, NetworkSize, Samples};
 use crate::routing::maintenance::Maintenance;
 use crate::routing::peers::{Liveness, PeerCache};
 use crate::routing::table::{ClosestScratch, RoutingTable};
-use crate::util::rng::Rng;
-use crate::util::slab::{Handle, Slab};
-use crate::util::timers::{Timer, Timers};
+use crate::slab::{Handle, Slab};
 use crate::{
     Address, Command, Config, Event, Input, Instant, Key, NodeId, Now, Outbox, Output, QueryId,
     Stats,

@@ -160,6 +160,7 @@ pub mod crypto;
 pub mod driver;
 #[cfg(feature = "wire")]
 pub mod endpoint;
+mod error_chain;
 mod kademlia;
 pub mod limits;
 mod lookup;
@@ -169,8 +170,9 @@ pub mod protocol;
 mod query;
 pub mod record;
 pub mod replication;
+mod rng;
 pub mod routing;
-mod util;
+mod slab;
 #[cfg(feature = "wire")]
 pub mod wire;
 
@@ -182,6 +184,7 @@ pub use self::driver::input::{
 pub use self::driver::output::{Event, Outbox, Output, StoreOp};
 pub use self::driver::stats::Stats;
 pub use self::driver::time::{Duration, Instant, Now, UnixTime};
+pub use self::error_chain::ErrorChain;
 pub use self::kademlia::Kademlia;
 pub use self::limits::access::{
     Access, BanTarget, MAX_BANS, ParseBanTargetError, Subnet, TooManyBans,
@@ -197,4 +200,3 @@ pub use self::record::{
 };
 pub use self::routing::contact::{Address, Contact};
 pub use self::routing::id::{Distance, Key, NodeId, ParseIdError, Subkey};
-pub use self::util::error_chain::ErrorChain;

@@ -41,7 +41,7 @@ use crate::query::outcome::QueryStats;
 use crate::query::requests::{OFFER_TIMEOUT, PendingRequest, RequestKind};
 use crate::query::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::replication::{AntiEntropy, Census, IncomingOffer, Publish};
-use crate::util::slab::Handle;
+use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Event, Instant, NodeId, QueryError, QueryId, StoreReply};
 
 /// How often a bulk transfer checks for slow peers.

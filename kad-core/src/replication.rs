@@ -43,7 +43,7 @@ use crate::driver::input::UnreadValue;
 use crate::protocol::message::MAX_RECORD_BYTES;
 use crate::query::task::NextRepublish;
 use crate::record::REPUBLISHED_TTL;
-use crate::util::rng::Rng;
+use crate::rng::Rng;
 use crate::{Config, Duration, Instant, NetworkKind, Now, UnixTime};
 
 /// Bytes of leased records in flight to the nodes of a region when they are republished: one of the

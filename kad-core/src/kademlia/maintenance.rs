@@ -5,11 +5,11 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::lookups::MAINTENANCE_PARALLELISM;
+use super::timers::Timer;
 use crate::lookup::Lookup;
 use crate::query::{FindNode, Query, Task};
 use crate::routing::maintenance::{PINGS_PER_ROUND, first_sparse_bucket};
 use crate::routing::table::Entry;
-use crate::util::timers::Timer;
 use crate::{Address, Contact, Duration};
 
 /// A node of a small network pings contacts that were idle for this time when a client asks for

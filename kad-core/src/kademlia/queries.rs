@@ -11,6 +11,7 @@ use super::Kademlia;
 use super::dial_limits::Dial;
 use super::repair::REPAIR_TIMEOUT;
 use super::store::Purpose;
+use super::timers::Timer;
 use crate::driver::config::QUERY_TIMEOUT;
 use crate::driver::input::{MAX_BULK, MAX_SEEDS};
 use crate::driver::output::Origin;
@@ -30,8 +31,7 @@ use crate::replication::{
 };
 use crate::routing::density::SybilDefence;
 use crate::routing::maintenance::first_sparse_bucket;
-use crate::util::slab::Handle;
-use crate::util::timers::Timer;
+use crate::slab::Handle;
 use crate::{
     Address, Command, Contact, Duration, Event, Key, Kind, NetworkKind, QueryError, QueryId, Read,
     StoreOp, Subkey,

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
+use super::timers::Timer;
 use crate::lookup::{Lookup, Referrers};
 use crate::protocol::message::{Failure, Found, Rejection, Request, Response};
 use crate::query::Query;
@@ -12,8 +13,7 @@ use crate::query::requests::{
 };
 use crate::query::task::InvalidResponse;
 use crate::replication::summary::Difference;
-use crate::util::slab::Handle;
-use crate::util::timers::Timer;
+use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Event, Output, QueryError, RequestId, Verdict};
 
 /// The size of the first record in a response to FIND_VALUE.

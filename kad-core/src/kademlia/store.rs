@@ -8,7 +8,7 @@ use crate::driver::output::Origin;
 use crate::limits::source::Source;
 use crate::protocol::message::{FindValue, StoreEntry};
 use crate::record::Slot;
-use crate::util::slab::Handle;
+use crate::slab::Handle;
 use crate::{
     Address, Contact, Instant, Key, Output, ReplyId, StoreId, StoreOp, StoreReply, Verdict,
 };

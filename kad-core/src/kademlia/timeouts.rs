@@ -12,10 +12,10 @@
 //! ```
 
 use super::Kademlia;
+use super::timers::Timer;
 use crate::query::requests::{Direction, PendingRequest, RequestEnd, RequestKind, RequestState};
 use crate::routing::peers::Liveness;
-use crate::util::slab::Handle;
-use crate::util::timers::Timer;
+use crate::slab::Handle;
 use crate::{Address, Contact, Duration};
 
 /// How long the uplink counts as busy after a large request was queued or got through, or bytes of

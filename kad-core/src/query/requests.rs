@@ -12,7 +12,7 @@ use crate::limits::source::Source;
 use crate::lookup::Referrers;
 use crate::protocol::message::{Failure, Request, Response};
 use crate::replication::summary::is_shared_set;
-use crate::util::slab::{Handle, Slab};
+use crate::slab::{Handle, Slab};
 use crate::{Address, Contact, Duration, Instant, NodeId, QueryError};
 
 /// The uplink of this node has stalled if the transport reports no progress of a waiting request

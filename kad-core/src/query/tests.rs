@@ -12,8 +12,8 @@ use crate::lookup::{LookupConfig, Seed};
 use crate::protocol::message::{FindValue, Found, Request, Want};
 use crate::query::outcome;
 use crate::replication::PlacementPolicy;
+use crate::rng::Rng;
 use crate::routing::density::{NetworkSize, SybilDefence};
-use crate::util::rng::Rng;
 use crate::{
     Distance, Key, Kind, NetworkId, Parameters, Read, Record, Rules, StoreOp, UnixTime, Verdict,
 };

@@ -30,7 +30,7 @@ use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, Q
 use crate::record::{MAX_RECORD, ReplicaClass};
 use crate::replication::holders;
 use crate::replication::summary::{Difference, Fingerprint, LISTED, Prefix, Segment};
-use crate::util::rng::Rng;
+use crate::rng::Rng;
 use crate::{Address, Contact, Event, NetworkKind, NodeId, QueryError, StoreOp, StoreReply};
 
 /// Segments in one COMPARE: the lists of 32 fit into its response.

@@ -20,8 +20,8 @@ use super::anti_entropy::{AntiEntropy, Assignment};
 use crate::record::ReplicaClass;
 use crate::replication::holders::{self, sort_holders};
 use crate::replication::summary::{Prefix, Segment};
+use crate::rng::Rng;
 use crate::routing::table::{ClosestScratch, RoutingTable};
-use crate::util::rng::Rng;
 use crate::{Address, Contact, Key, NetworkKind, NodeId};
 
 /// Holders with which a repair compares each segment: one may have no records, and one may lie.

@@ -10,9 +10,9 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use self::filling::Filling;
+use crate::rng::Rng;
 use crate::routing::id::ID_BITS;
 use crate::routing::table::{Entry, RoutingTable};
-use crate::util::rng::Rng;
 use crate::{Address, Config, Contact, Duration, Instant, NodeId};
 
 /// Time from the start to a second lookup of this node's id, because nodes that join at the same

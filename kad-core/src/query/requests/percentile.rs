@@ -60,7 +60,7 @@ impl<const PERCENT: u32> Percentile<PERCENT> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::util::rng::Rng;
+    use crate::rng::Rng;
 
     /// The mean of an estimate over the second half of the samples: a single one is a step or two
     /// off.

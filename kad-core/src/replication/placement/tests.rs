@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::lookup::{LookupConfig, Step};
-use crate::util::rng::Rng;
+use crate::rng::Rng;
 use crate::{NetworkId, Parameters, Record, Rules, UnixTime};
 
 const K: usize = 4;

@@ -20,8 +20,8 @@
 //! that fills the whole radius takes several times the nodes that the network has there.
 
 use crate::lookup::Lookup;
+use crate::rng::Rng;
 use crate::routing::density::NetworkSize;
-use crate::util::rng::Rng;
 use crate::{Address, Distance, Key, NodeId};
 
 /// Parts of the radius that are looked up. One to three of its twenty nodes lie in the rest, and

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::util::rng::Rng;
+use crate::rng::Rng;
 
 const K: usize = 20;
 

@@ -8,8 +8,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::Instant;
+use crate::rng::Rng;
 use crate::routing::density::Samples;
-use crate::util::rng::Rng;
 
 const K: usize = 20;
 

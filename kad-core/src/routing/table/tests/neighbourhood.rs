@@ -179,7 +179,7 @@ proptest! {
         let mut config = TableConfig::new(k);
         config.neighbourhood = neighbourhood;
         let mut table = RoutingTable::new(LOCAL, config);
-        let mut rng = crate::util::rng::Rng::new(seed);
+        let mut rng = crate::rng::Rng::new(seed);
         let mut ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::from_limbs([rng.next_u64(), 0, 0, 0])).collect();
         for &id in &ids {
             let _ = table.on_response(at(1), &Contact::new(id, TestAddress(1)), None);

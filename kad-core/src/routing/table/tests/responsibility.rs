@@ -4,9 +4,9 @@ use alloc::vec::Vec;
 
 use proptest::prelude::*;
 
+use crate::rng::Rng;
 use crate::routing::table::responsibility::MAX_RESPONSIBILITIES;
 use crate::routing::table::{RoutingTable, TableConfig};
-use crate::util::rng::Rng;
 use crate::{Contact, Instant, Key, NodeId};
 
 /// A table that has answers of `nodes` random contacts, and the generator that made them.

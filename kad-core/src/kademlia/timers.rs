@@ -5,12 +5,12 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
-use crate::util::slab::Handle;
+use crate::slab::Handle;
 use crate::{Duration, Instant};
 
 /// What a deadline is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Timer {
+pub(super) enum Timer {
     Request(Handle),
     Query(Handle),
     /// Bucket refreshes, PINGs, replication and expiry.
@@ -18,19 +18,19 @@ pub(crate) enum Timer {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Timers {
+pub(super) struct Timers {
     queue: BTreeSet<(Instant, Timer)>,
     deadlines: BTreeMap<Timer, Instant>,
 }
 
 impl Timers {
     /// The earliest deadline.
-    pub(crate) fn first(&self) -> Option<Instant> {
+    pub(super) fn first(&self) -> Option<Instant> {
         self.queue.first().map(|&(at, _)| at)
     }
 
     /// Sets or moves a deadline. `Instant::MAX` never comes.
-    pub(crate) fn set(&mut self, timer: Timer, at: Instant) {
+    pub(super) fn set(&mut self, timer: Timer, at: Instant) {
         self.clear(timer);
         if at < Instant::MAX {
             self.queue.insert((at, timer));
@@ -39,14 +39,14 @@ impl Timers {
     }
 
     /// Removes a deadline.
-    pub(crate) fn clear(&mut self, timer: Timer) {
+    pub(super) fn clear(&mut self, timer: Timer) {
         if let Some(at) = self.deadlines.remove(&timer) {
             self.queue.remove(&(at, timer));
         }
     }
 
     /// Removes and returns the earliest deadline if it is not after `now`.
-    pub(crate) fn pop_due(&mut self, now: Instant) -> Option<Timer> {
+    pub(super) fn pop_due(&mut self, now: Instant) -> Option<Timer> {
         let &(at, timer) = self.queue.first()?;
         (at <= now).then(|| {
             self.clear(timer);
@@ -55,7 +55,7 @@ impl Timers {
     }
 
     /// Moves all deadlines that are not after `now` to just after it.
-    pub(crate) fn postpone(&mut self, now: Instant) {
+    pub(super) fn postpone(&mut self, now: Instant) {
         while let Some(&(at, timer)) = self.queue.first()
             && at <= now
         {
