@@ -19,8 +19,7 @@ let isOutdated = true;
 let replicas = new Map();
 
 const isShown = () => location.hash === "#files" && !document.hidden;
-const isFile = (pin) => pin.kind === "file" || pin.kind === "version";
-const isCounted = (pin) => isFile(pin) && (pin.state === "pinned" || pin.state === "failed");
+const isCounted = (pin) => pin.state === "pinned" || pin.state === "failed";
 const searchText = () => $("search").value.trim().toLowerCase();
 
 const page = new Resource(async () => {
@@ -97,9 +96,8 @@ function turn(target) {
 export function pinName(pin) {
   const label = short(pin.label || pin.key);
   return h("span.named", icon("files"),
-    isFile(pin) ? button(label, () => openPin(pin), { class: "link" }) : label,
-    pin.kind === "file" ? pin.owner && h("small", `of ${pin.owner}`)
-      : h("small", pin.kind === "version" ? `version ${pin.version}` : pin.kind));
+    button(label, () => openPin(pin), { class: "link" }),
+    pin.kind === "file" ? pin.owner && h("small", `of ${pin.owner}`) : h("small", `version ${pin.version}`));
 }
 
 function pinState(pin) {
@@ -112,7 +110,7 @@ function pinState(pin) {
 }
 
 function pinReplicas(pin) {
-  if (!isFile(pin) || pin.state !== "pinned") return null;
+  if (pin.state !== "pinned") return null;
   const count = replicas.get(pin.key);
   if (count == null) return h("span.muted", count === null ? "unknown" : "counting…");
   const text = count.replicas < count.replication_factor ? `${count.replicas} of ${count.replication_factor} replicas` : `${count.replicas} replicas`;
@@ -125,7 +123,7 @@ function actions(pin) {
   const failed = (error) => (error.code === "wrong_secret" ? openPin(pin) : announce("bad", error.message, error.hint));
   const save = async () => download(pin.key, null, await fileName(pin));
   const mayUnpin = pin.own || !state.status?.membership;
-  return isFile(pin) && h("span.actions", action("Download", () => save().catch(failed)), mayUnpin && action("Unpin", () => confirmUnpin(pin)));
+  return h("span.actions", action("Download", () => save().catch(failed)), mayUnpin && action("Unpin", () => confirmUnpin(pin)));
 }
 
 on("pins", () => {

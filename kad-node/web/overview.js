@@ -111,12 +111,12 @@ function pins() {
 
 const legend = (tone, name, bytes) => h(`p.legend.${tone}`, h("span", name), h("strong", size(bytes)));
 
-function space({ storage_used_bytes: used, storage_leased_bytes: pinned, storage_free_bytes: free, ...status }) {
+function space({ storage_used_bytes: used, storage_leased_bytes: leased, storage_free_bytes: free, ...status }) {
   const bar = (tone, bytes) => svg(`rect.${tone}`, { width: `${bytes && Math.max(1, (100 * bytes) / (used + free))}%`, height: "100%" });
   return card("Space on this node",
     h("p.muted", `${size(used)} used; the limit is ${size(status.storage_limit_bytes)}`),
-    svg("svg.meter", { "aria-hidden": true }, bar("second", used), bar("accent", pinned)),
-    h("div.legends", legend("accent", "Pinned", pinned), legend("second", "Other replicas", Math.max(0, used - pinned)), legend("idle", "Free", free)));
+    svg("svg.meter", { "aria-hidden": true }, bar("second", used), bar("accent", leased)),
+    h("div.legends", legend("accent", "Leased", leased), legend("second", "Other replicas", Math.max(0, used - leased)), legend("idle", "Free", free)));
 }
 
 function traffic(status) {

@@ -11,7 +11,7 @@ use crate::ownership::Ownership;
 use crate::{Backend, Change, StoreError, Table};
 
 /// The oldest format that can be migrated, and the format of a store that has recorded no format.
-const OLDEST_FORMAT: u64 = 13;
+const OLDEST_FORMAT: u64 = 14;
 
 /// The migration at index `i` converts format `OLDEST_FORMAT + i` to the next format.
 pub(crate) const MIGRATIONS: &[Migration] = &[];

@@ -64,7 +64,26 @@ def test_a_failed_write_of_a_pair_says_whether_its_value_may_spread(network: Net
     unconfirmed = node.request("PUT", f"{path}?min_replicas=3", b"sent")
     assert json.loads(unconfirmed.body)["may_spread"]
     assert other.request("GET", path).body == b"sent"
-    assert node.get("/v1/pins")["pins"] == []
+    assert node.get("/v1/leases")["leases"] == []
+
+
+def test_leases_are_listed_in_pages_and_follow_the_parameter_republish(network: Network) -> None:
+    node, _ = network.servers(2)
+    keys = sorted(node.request("PUT", f"/v1/kv/{name}", b"value").json()["key"] for name in "abc")
+    for name in "abc":
+        node.request("PUT", f"/v1/providers/{name}").json()
+    assert not node.request("PUT", "/v1/kv/brief?republish=false", b"value").json()["republished"]
+
+    # A topic has the key of the pair with the same text, and a page has all leases of its last key.
+    first = node.get("/v1/leases?limit=3")
+    second = node.get(f"/v1/leases?after={first['next']}")
+    assert [lease["key"] for lease in first["leases"]] == sorted(2 * keys[:2])
+    assert ([lease["key"] for lease in second["leases"]], second["next"]) == (2 * keys[2:], None)
+
+    for path in "/v1/kv/a", "/v1/providers/a", "/v1/records/a":
+        assert node.request("DELETE", f"{path}?ttl=1h").problem() == (400, "invalid_request")
+    assert len(node.request("DELETE", f"/v1/leases/{keys[0]}").json()["leases"]) == 2
+    assert len(node.get("/v1/leases")["leases"]) == 4
 
 
 def test_writers_that_race_with_if_match_lose_no_increment(network: Network) -> None:

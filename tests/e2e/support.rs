@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::TryStreamExt as _;
 use kad_core::{Contact, Key, Keypair, NodeId, Parameters};
 use kad_node::testing::Network;
-use kad_node::{Builder, ModePolicy, NetworkKind, Node, WireAddress as _};
+use kad_node::{Builder, Entry, ModePolicy, NetworkKind, Node, WireAddress as _};
 pub(crate) use kad_test_support::{eventually, eventually_within};
 
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
@@ -19,6 +19,11 @@ pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
 /// Small chunks give small files several stripes and two levels of index nodes.
 pub(crate) const CHUNK: usize = 2048;
+
+/// The records that a node republishes.
+pub(crate) async fn leases(node: &Node) -> Vec<Entry> {
+    node.leases(..).try_collect().await.unwrap()
+}
 
 /// A node of a network in which `k` nodes hold each record.
 pub(crate) fn with_k(k: u16) -> Builder {

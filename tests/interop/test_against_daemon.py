@@ -533,7 +533,7 @@ class TestBothWays(AgainstDaemons):
         assert (answer["value"], answer["writer"]) == ("value", self.identity.id.hex())
         written = await self.daemons.ask("put", key, "honest")
         found = await self.client.get_pair(pair.name)
-        assert (found.value, records.node_id(found.writer).hex()) == (b"honest", written["owner"])
+        assert (found.value, records.node_id(found.writer).hex()) == (b"honest", written["writer"])
         await self.daemons.ask("rm", key)
         assert (await self.client.get_pair(pair.name)).tombstone
 

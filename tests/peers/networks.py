@@ -69,7 +69,7 @@ def _internet(testbed: Testbed, options: Options, rtt: int) -> Table:
     theirs = _run(testbed, *testbed.with_delays(send_ms=rtt // 2), peer, "latencies", nodes, INTERNET_OPERATIONS)
     table = Table(f"{nodes:,} nodes with a round trip of {rtt} ms", "rust-libp2p")
     table.cost("join, median ms", ours["join_ms"], theirs["join_ms"])
-    _add_latencies(table, ("lookup", "put", "get", "kv_put", "kv_get"), ours, theirs)
+    _add_latencies(table, ("lookup", "put", "get", "pair_put", "pair_get"), ours, theirs)
     # A failed operation of Nautilus KAD fails the row.
     failed = sum(count for key, count in theirs.items() if key.startswith("failed_"))
     table.cost("failed or inexact operations with 15 % dead", 0, failed)

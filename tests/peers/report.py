@@ -20,12 +20,12 @@ QUOTED = [
     ("small-values", "puts/s", "puts of immutable values, per second"),
     ("small-values", "gets/s", "gets of these values, per second"),
     ("internet-100ms", "lookup, median ms", "median lookup, 120 nodes with a round trip of 100 ms"),
-    ("internet-100ms", "kv put, median ms", "median put of a key-value pair"),
-    ("internet-100ms", "kv get, median ms", "median get of a pair"),
+    ("internet-100ms", "pair put, median ms", "median put of a key-value pair"),
+    ("internet-100ms", "pair get, median ms", "median get of a pair"),
     ("internet-100ms", "put, median ms", "median put of an immutable value"),
     ("internet-100ms", "get, median ms", "median get of such a value"),
-    ("internet-100ms", "kv put with 15 % dead, median ms", "median put of a pair, after 15 % of the nodes have died"),
-    ("internet-100ms", "kv get with 15 % dead, p99 ms", "99th percentile of the gets of pairs after that"),
+    ("internet-100ms", "pair put with 15 % dead, median ms", "median put of a pair, after 15 % of the nodes have died"),
+    ("internet-100ms", "pair get with 15 % dead, p99 ms", "99th percentile of the gets of pairs after that"),
 ]
 
 
@@ -55,7 +55,7 @@ def readme_table(tables: dict[str, Table]) -> str:
             figures = {figure.label: figure for figure in table.figures}
             ours = figures[label].ours
             # rust-libp2p has one kind of record, which stands beside our pairs too.
-            theirs = figures[label.removeprefix("kv ")].theirs
+            theirs = figures[label.removeprefix("pair ")].theirs
             unit = " ms" if label.endswith("ms") else ""
             rows.append([text, f"{number(ours)}{unit}", f"{table.peer}: {number(theirs)}{unit}"])
             commits.add(f"`{table.commit}`")

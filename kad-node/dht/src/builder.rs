@@ -193,9 +193,9 @@ impl Builder {
     /// counts against a write. A data directory records the kind at the first start, and only this setting
     /// changes it.
     ///
-    /// Default: [`NetworkKind::Cluster`] with a membership. [`NetworkKind::Private`] if the network
-    /// has a name, a bootstrap node or a listening address, and all its addresses are private. A
-    /// wildcard address counts as the addresses of the machine. Otherwise, and with
+    /// Default: [`NetworkKind::Cluster`] in a closed network. [`NetworkKind::Private`] if the
+    /// network has a name, a bootstrap node or a listening address, and all its addresses are
+    /// private. A wildcard address counts as the addresses of the machine. Otherwise, and with
     /// [`spawn_with`](Self::spawn_with), [`NetworkKind::Open`].
     #[must_use]
     pub fn network_kind(mut self, kind: NetworkKind) -> Self {
@@ -221,7 +221,7 @@ impl Builder {
         self
     }
 
-    /// The parameters on which all members of the network agree. Other parameters make another
+    /// The parameters on which all nodes of the network agree. Other parameters make another
     /// network, even under the same name.
     #[must_use]
     pub fn parameters(mut self, parameters: Parameters) -> Self {
@@ -229,10 +229,10 @@ impl Builder {
         self
     }
 
-    /// The replicas of each record of the class [`Chunk`](crate::ReplicaClass::Chunk), such as the
-    /// chunks of files, from 1 to k. Default: a quarter of k, so 5. Give all nodes of a network the
-    /// same number. Keys do not depend on it: after an increase, repair makes the missing replicas,
-    /// and after a decrease, the surplus replicas expire.
+    /// The replicas of each record of the class [`Chunk`](crate::ReplicaClass::Chunk), the parts
+    /// of large objects, from 1 to k. Default: a quarter of k, so 5. Give all nodes of a network
+    /// the same number. Keys do not depend on it: after an increase, repair makes the missing
+    /// replicas, and after a decrease, the surplus replicas expire.
     #[must_use]
     pub fn replication_factor(mut self, replication_factor: usize) -> Self {
         self.replication_factor = Some(replication_factor);
@@ -443,9 +443,9 @@ impl Builder {
         self
     }
 
-    /// The database for the records. It also keeps the pins, the contacts and the kind of network,
-    /// so a node with a [`keypair`](Self::keypair) needs no data directory. The start fails if the
-    /// store belongs to another node or network.
+    /// The database for the records. It also keeps the contacts, the kind of network and the rows
+    /// of applications, so a node with a [`keypair`](Self::keypair) needs no data directory. The
+    /// start fails if the store belongs to another node or network.
     ///
     /// Unless the backend is [exclusive](Backend::is_exclusive), its calls have
     /// [time limits](Backend#time-limits), and the node claims it with a commit each second:
@@ -540,7 +540,7 @@ impl Builder {
         self
     }
 
-    /// Whether to find members through BitTorrent's Mainline DHT when no known node answers, and to
+    /// Whether to find peers through BitTorrent's Mainline DHT when no known node answers, and to
     /// announce this node there. Default false: firewalls of offices take this traffic for file
     /// sharing, and anyone who knows the name of a network without certificates learns the
     /// addresses of its nodes. `docs/nat.md` has the details.

@@ -76,7 +76,7 @@ pub enum SpawnError {
          builder"
     )]
     OtherNetwork,
-    /// An application refuses to start, for instance the members with a `members::AdoptionError`.
+    /// An application refuses to start, for instance with a `members::AdoptionError`.
     #[error(transparent)]
     Application(Box<dyn Error + Send + Sync>),
     /// The store could not be prepared.
@@ -266,7 +266,7 @@ pub enum JoinError {
          that its DNS is not filtered"
     )]
     MainlineUnreachable(String),
-    /// The Mainline DHT has answered, but no member was reached within 30 seconds.
+    /// The Mainline DHT has answered, but no peer was reached within 30 seconds.
     #[error("no member was reached through the Mainline DHT")]
     NoMemberFound,
     /// The node has stopped, or is about to.

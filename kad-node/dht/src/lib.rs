@@ -71,7 +71,7 @@ pub use kad_core::outcome::{
     Finished, Holder, QueryStats, ReplicaCensus, RequestOutcome, Traced, TracedRequest,
 };
 pub use kad_core::protocol::{Failure, MAX_CALL_BYTES, Rejection, Space};
-pub use kad_core::record::{Content, ReplicaClass, signed_key};
+pub use kad_core::record::{Content, ReplicaClass, Slot, signed_key};
 pub use kad_core::replication::StoringNode;
 pub use kad_core::{
     Access, BanTarget, Checked, Config, Contact, ErrorChain, Event, Key, Keypair, Kind, Listing,

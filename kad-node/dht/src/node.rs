@@ -297,8 +297,8 @@ impl Node {
     /// Replaces the deny list, and returns the number of stored records that were removed because
     /// of it.
     ///
-    /// An application may remove further records, such as the chunks of a denied file. Those are
-    /// not refused, so they return from nodes that do not deny the file.
+    /// An application may remove further records, such as those that a denied record refers to.
+    /// They are not refused, so they return from nodes that do not deny that record.
     ///
     /// The new list applies immediately. Removing records reads the whole store; it continues if
     /// this future is dropped.

@@ -292,8 +292,8 @@ impl Network {
     /// Lets time pass at no cost, as if all machines were suspended: their wall clocks and the
     /// [correct time](Self::now) jump ahead, and no timer fires. The nodes notice the jump within 10 s.
     ///
-    /// Members and other trusted nodes check each other every 10 s, so each day of
-    /// [`sleep`](Self::sleep) takes them seconds of processor time.
+    /// Trusted nodes check each other every 10 s, so each day of [`sleep`](Self::sleep) takes them
+    /// seconds of processor time.
     pub fn suspend(&self, duration: Duration) {
         *self.0.clock.suspended.lock() += duration;
     }

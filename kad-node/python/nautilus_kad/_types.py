@@ -47,11 +47,11 @@ class Entry:
 
 @dataclass(frozen=True)
 class Pin:
-    """An item that the node keeps until it is removed."""
+    """A file that the node keeps until it is removed."""
 
     key: str
     kind: str
-    """One of "file", "version", "pair", "record", "announcement" and "typed"."""
+    """Either "file", or "version" for a version of a name."""
     label: str
     owner: str | None
     """The member that owns the pin, or the id of the node that publishes a name."""

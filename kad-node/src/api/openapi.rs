@@ -24,6 +24,7 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     Forwarded,
     Forwarding,
     Health,
+    Leases,
     Leaving,
     Left,
     Ttl,
@@ -147,6 +148,10 @@ fn operations() -> Vec<Operation> {
         op("delete /v1/providers/{topic}", "stopProviding", "Withdraw the announcement").json::<Written>(200),
         op("get /v1/providers/{topic}/watch", "watchProviders", "Events: providers (Providers), problem (Problem)")
             .query::<ProvidersQuery>().events(),
+        op("get /v1/leases", "listLeases", "List the pairs, records and announcements that this node republishes")
+            .query::<LeasesQuery>().json::<Leases>(200),
+        op("delete /v1/leases/{key}", "endLeases", "Stop republishing the records under a key, which stay until they expire")
+            .json::<Leases>(200),
         op("get /v1/services", "listServices", "List the services of this node and of all members").json::<Services>(200),
         op("put /v1/services/{service}", "addService", "Add or replace a service of this node")
             .query::<AddServiceQuery>().json::<ChangedService>(200),

@@ -5,6 +5,7 @@ mod browsers;
 mod events;
 mod files;
 mod key_value;
+mod leases;
 mod lookups;
 mod members;
 mod node;
@@ -81,6 +82,8 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/records/{record}/watch", get(records::watch))
         .route("/v1/providers/{topic}", get(providers::list).put(providers::add).delete(providers::remove))
         .route("/v1/providers/{topic}/watch", get(providers::watch))
+        .route("/v1/leases", get(leases::list))
+        .route("/v1/leases/{key}", delete(leases::end))
         .route("/v1/services/{service}/tunnel", post(services::connect))
         .route("/v1/services/{service}/forward", post(services::forward))
         .route("/v1/pipes", post(services::listen))
@@ -156,14 +159,15 @@ impl Api {
         republished_ttl: Duration,
     ) -> Result<PutOptions, Problem> {
         let min_replicas = extract::count("min_replicas", query.min_replicas, MAX_REPLICAS)?;
-        if query.republish {
+        if query.republish == Some(true) {
             self.check_lasting()?;
         }
         // The response counts the replicas, so all holders are awaited.
         let options = PutOptions::default()
             .wait_for_all(true)
             .min_replicas(min_replicas);
-        let republish = query.republish || query.ttl.is_none() && !self.shared.options.is_temporary;
+        let republishes_by_default = query.ttl.is_none() && !self.shared.options.is_temporary;
+        let republish = query.republish.unwrap_or(republishes_by_default);
         let default = if republish {
             republished_ttl
         } else {
@@ -175,10 +179,10 @@ impl Api {
             .ttl(query.ttl.map_or(default, |ttl| ttl.0)))
     }
 
-    fn written(&self, stored: &Stored, owner: NodeId, is_leased: bool) -> Written {
+    fn written(&self, stored: &Stored, writer: NodeId, is_leased: bool) -> Written {
         Written {
             key: stored.key.to_string(),
-            owner: owner.to_string(),
+            writer: writer.to_string(),
             name: None,
             version: stored.version,
             previous: stored.previous,

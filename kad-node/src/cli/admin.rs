@@ -2,6 +2,7 @@
 
 mod crawl;
 mod key;
+mod lease;
 mod leave;
 mod store;
 pub(crate) mod token;
@@ -20,6 +21,9 @@ pub(crate) enum Command {
     Key(key::Command),
     /// Print the token for the HTTP API on TCP
     Token(token::Args),
+    /// List the records that a running node republishes, or stop republishing a record
+    #[command(subcommand)]
+    Lease(lease::Command),
     /// Hand all records of a running node over to the other nodes, and stop it for good
     Leave(leave::LeaveArgs),
     /// Stop counting a machine that is gone for good
@@ -43,6 +47,7 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
     match command {
         Command::Key(command) => key::execute(command),
         Command::Token(args) => token::execute(&args),
+        Command::Lease(command) => interruptible(lease::execute(command)).await,
         Command::Leave(args) => interruptible(leave::leave(args)).await,
         Command::Forget(args) => interruptible(leave::forget(args)).await,
         Command::Store(command) => interruptible(store::execute(command)).await,

@@ -87,7 +87,7 @@ pub(crate) struct PeerArgs {
 #[command(next_help_heading = "Redundancy of files")]
 pub(crate) struct ChunkArgs {
     /// Replicas of each chunk of a file, or one on each node of a smaller network; give all nodes
-    /// the same number [default: 5; 3 for members]
+    /// the same number. A file of a single chunk has k replicas [default: 5; 3 for members]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     replication_factor: Option<usize>,
     /// Parity of new files: 20+5 adds 5 parity chunks to every 20, and any 20 of the 25 restore the

@@ -132,12 +132,14 @@ impl DataDirectory {
 
     /// The failure to read a file of [`Self::write_for_commands`].
     pub(crate) fn unreadable(&self, path: &Path, error: io::Error) -> Failure {
-        let is_outsider = self.is_reserved() && error.kind() == ErrorKind::PermissionDenied;
+        let is_forbidden = error.kind() == ErrorKind::PermissionDenied;
         let failure = Failure::unreadable(path.display(), error);
-        if is_outsider {
+        if !is_forbidden {
+            failure
+        } else if self.is_reserved() {
             failure.with_hint(system_service::access_hint())
         } else {
-            failure
+            failure.with_hint("run the command as the user of the node")
         }
     }
 

@@ -109,7 +109,7 @@ async fn put(args: PutArgs) -> CommandResult {
     let value = args.value.read().await?;
     let query = WriteQuery {
         ttl: args.ttl.map(Ttl),
-        republish: args.republish,
+        republish: args.republish.then_some(true),
         min_replicas: args.replicas.min_replicas,
     };
     let describe = |written: &Written| {

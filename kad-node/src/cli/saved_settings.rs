@@ -251,22 +251,9 @@ impl SavedSettings {
     ) -> Result<(), Failure> {
         let saved = self.keys.settings();
         check_command(&saved, settings, &format!("the node in {data}"))?;
-        let replication_factor = saved.core().chunk_replicas;
-        if settings
-            .replication_factor
-            .is_some_and(|given| given != replication_factor)
-        {
-            return Err(Failure::usage(format!(
-                "the node in {data} has the replication factor {replication_factor}"
-            ))
-            .with_hint(
-                "leave out --replication-factor and the config key replication_factor, or give the \
-                 new factor to 'kad-node run' on all nodes",
-            ));
-        }
+        settings.replication_factor = Some(saved.core().chunk_replicas);
         settings.network = saved.network;
         settings.parameters = saved.parameters;
-        settings.replication_factor = Some(replication_factor);
         settings.parity = settings.parity.or(saved.parity);
         settings.network_kind = Some(self.state.network_kind);
         settings.allow_private_addresses |= saved.allow_private_addresses;

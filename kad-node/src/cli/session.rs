@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::api::types::{Alive, Code, Mode, Peers, Problem};
 use crate::api::{Api, ApiOptions};
-use crate::cli::arguments::{JoinArgs, NodeArgs, PeerArgs};
+use crate::cli::arguments::{ChunkArgs, JoinArgs, NodeArgs, PeerArgs};
 use crate::cli::client::Client;
 use crate::cli::config::Settings;
 use crate::cli::data_directory::DataDirectory;
@@ -117,11 +117,30 @@ impl Session {
         Self::open_with(args, args.settings()?).await
     }
 
-    /// Like [`open`](Self::open), with settings to which the command has applied further flags.
-    pub(crate) async fn open_with(
+    /// A session that stores files. A running node decides their replication factor, so the flags and
+    /// the config file must not ask for another factor.
+    pub(crate) async fn open_for_upload(
         args: &JoinArgs,
-        mut settings: Settings,
+        chunks: &ChunkArgs,
     ) -> Result<Self, Failure> {
+        let mut settings = args.settings()?;
+        chunks.apply(&mut settings);
+        let given = settings.replication_factor;
+
+        let session = Self::open_with(args, settings).await?;
+        match (given, session.settings.replication_factor) {
+            (Some(given), Some(actual)) if given != actual => Err(Failure::usage(format!(
+                "the running node has the replication factor {actual}"
+            ))
+            .with_hint(
+                "leave out --replication-factor and the config key replication_factor, or give the \
+                 new factor to 'kad-node run' on all nodes",
+            )),
+            _ => Ok(session),
+        }
+    }
+
+    async fn open_with(args: &JoinArgs, mut settings: Settings) -> Result<Self, Failure> {
         let node = &args.network.node;
         let data = match node.directory(&settings) {
             _ if args.has_bootstrap_flag() && node.data.is_some() => {

@@ -46,7 +46,7 @@ impl TtlArgs {
     pub(crate) fn query(&self) -> WriteQuery {
         WriteQuery {
             ttl: self.ttl.map(Ttl),
-            republish: self.republish,
+            republish: self.republish.then_some(true),
             min_replicas: self.replicas.min_replicas,
         }
     }
@@ -77,7 +77,7 @@ pub(crate) fn describe(written: &Written, removal: &str) -> String {
             text.field("name", name);
             text.field("version", written.version);
         }
-        None => text.field("provider", &written.owner),
+        None => text.field("provider", &written.writer),
     }
     text.field("key", &written.key);
     describe_replicas(&mut text, written, &format!("'{removal}'"));

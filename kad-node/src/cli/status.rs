@@ -36,8 +36,8 @@ Examples:
   timeout 1h kad-node status --wait
 
 Exit status:
-  0  healthy: every pin can be read, and any one machine may now be lost
-  1  degraded: chunks lack replicas or are left to fetch, a pin is incomplete or unreadable, or a machine does not answer
+  0  healthy: the records have their replicas, all pinned files can be read, and any one machine may now be lost
+  1  degraded: records lack replicas or are left to fetch, a pinned file is incomplete, or a machine does not answer
   3  unhealthy: the node is not running, its store fails, or it cannot join its network")]
 pub(crate) struct Args {
     /// Wait until the node is running and healthy
@@ -201,7 +201,7 @@ fn describe(status: &Status) -> String {
 }
 
 fn describe_storage(storage: &Storage) -> String {
-    let [used, limit, pinned, waiting, on_disk] = [
+    let [used, limit, leased, waiting, on_disk] = [
         storage.storage_used_bytes,
         storage.storage_limit_bytes,
         storage.storage_leased_bytes,
@@ -213,8 +213,8 @@ fn describe_storage(storage: &Storage) -> String {
         "{used} of {limit} used by {}",
         counted(storage.records, "record")
     );
-    if pinned.0 > 0 {
-        text += &format!(", {pinned} pinned");
+    if leased.0 > 0 {
+        text += &format!(", {leased} leased");
     }
     if waiting.0 > 0 {
         text += &format!(", {waiting} waiting for deletion");

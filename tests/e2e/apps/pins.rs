@@ -12,12 +12,12 @@ use kad_core::record::Content;
 use kad_node::files::pins::{PinError, PinFilter, PinKind, PinProblem, PinState};
 use kad_node::files::{DEFAULT_UNDO_PERIOD, GetFileError, PutFileOptions};
 use kad_node::testing::{self};
-use kad_node::{AppNode, MutableOptions, PutOptions};
+use kad_node::{AppNode, Kind, MutableOptions, PutOptions};
 use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::support::apps::{StartApp as _, client, pins, read, server};
-use crate::support::{CHUNK, HOUR, eventually, noise};
+use crate::support::{CHUNK, HOUR, eventually, leases, noise};
 
 pub(super) async fn put_expiring(node: &AppNode, bytes: &[u8]) -> Key {
     node.files()
@@ -362,7 +362,7 @@ fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_re
 }
 
 #[test]
-fn leased_values_records_and_announcements_are_listed_until_they_are_removed() {
+fn a_leased_value_is_a_pin_and_other_leased_records_are_not() {
     testing::run(1, async |network| {
         let node = network.start_app(server()).await.unwrap();
         let mut options = MutableOptions::default();
@@ -383,16 +383,20 @@ fn leased_values_records_and_announcements_are_listed_until_they_are_removed() {
             .unwrap();
 
         let listed = Vec::from_iter(pins(&node).await.into_iter().map(|pin| (pin.kind, pin.key)));
+        assert_eq!(listed, [(PinKind::File, value)]);
+        let leased = leases(&node).await;
+        let mut expected = [(value, Kind::Provider), (record, Kind::Signed)];
+        expected.sort();
         assert_eq!(
-            listed,
-            [
-                (PinKind::File, value),
-                (PinKind::Announcement, value),
-                (PinKind::Record, record)
-            ]
+            Vec::from_iter(leased.iter().map(|lease| (lease.key, lease.kind))),
+            expected
         );
-        assert_eq!(node.pins().remove(value, None).await.unwrap().pins, 2);
-        assert_eq!(node.pins().remove(record, None).await.unwrap().pins, 1);
+
+        // The announcement has the key of the value, and keeps its lease.
+        assert_eq!(node.pins().remove(value, None).await.unwrap().pins, 1);
+        for lease in leased {
+            assert!(node.end_lease(lease.slot()).await.unwrap());
+        }
         assert!(matches!(
             node.pins().remove(record, None).await,
             Err(PinError::NotPinned)

@@ -269,7 +269,7 @@ fn a_signed_record_is_written_read_and_deleted_if_the_version_matches() {
     let first = put(&[], b"one").json();
     assert_eq!(first["replicas"], 2);
     let name = format!("status@{id}");
-    assert_eq!(first["owner"], id);
+    assert_eq!(first["writer"], id);
     assert_eq!(first["name"], name);
     let expected = format!("--expected={}", first["version"]);
     let second = put(&[&expected], b"two").json()["version"].clone();
@@ -389,7 +389,7 @@ fn providers_are_announced_and_withdrawn_and_their_payload_is_escaped() {
     );
     let payload = "here \u{1b}[31m";
     let provided = run(&[provide.as_slice(), &["--payload", payload]].concat()).json();
-    assert_eq!(provided["owner"], id.as_str());
+    assert_eq!(provided["writer"], id.as_str());
     assert_eq!(provided["replicas"], 2);
     assert_eq!(provided["republished"], false);
 

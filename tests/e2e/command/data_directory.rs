@@ -72,7 +72,10 @@ fn a_default_port_in_use_is_replaced_with_a_warning() {
 #[test]
 fn a_directory_remembers_its_network_and_refuses_another() {
     let dir = tempfile::tempdir().unwrap();
-    let [data, config] = ["data", "node.toml"].map(|name| dir.path().join(name));
+    let [data, config, other_factor] =
+        ["data", "node.toml", "other.toml"].map(|name| dir.path().join(name));
+    // Only files have a replication factor, so it cannot conflict with the put of a pair.
+    fs::write(&other_factor, "replication_factor = 3").unwrap();
     let network = "network = 'mine'\nreplication_factor = 2\nparity = '2+1'\n[parameters]\nk = 4";
     fs::write(&config, network).unwrap();
     let first = Daemon::start(&["--config", path(&config)]);
@@ -82,6 +85,9 @@ fn a_directory_remembers_its_network_and_refuses_another() {
         assert_eq!([&stored["replication_factor"], &stored["parity"]], [2, 1]);
         assert!(daemon.address.starts_with("127.0.0.1:"));
         daemon.run(&["ping", &first.address]).text();
+        daemon
+            .run(&["put", "city", "Paris", "--config", path(&other_factor)])
+            .text();
         assert_eq!(
             daemon.run(&["admin", "crawl", "--json"]).json()["reachable"],
             2

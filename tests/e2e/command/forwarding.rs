@@ -134,7 +134,7 @@ fn a_service_serves_its_allowed_peer_and_refuses_others_with_the_reason() {
             .failure(1)
             .contains("service add")
     );
-    assert!(home.pins().is_empty());
+    assert!(home.pins().is_empty() && home.leases().is_empty());
 }
 
 #[test]

@@ -16,7 +16,8 @@ fn a_value_is_written_read_watched_and_deleted_through_any_node() {
     assert_eq!(second.run(&["get", "city"]).bytes(), b"Paris");
     let read = run(&["get", "city", "--json", &second.bootstrap()]).json();
     assert_eq!(text(&read["writer"]), first.id);
-    assert_eq!(first.pins()[0]["kind"], "pair");
+    assert_eq!(first.leases()[0]["name"], "city");
+    assert!(first.pins().is_empty());
     let lookup = second.run(&["lookup", "city", "--json"]).json();
     assert_eq!(lookup["key"], read["key"]);
     assert!(
@@ -40,7 +41,7 @@ fn a_value_is_written_read_watched_and_deleted_through_any_node() {
     expect("\"Rome\"");
     expect("expired");
     assert!(
-        first.pins().is_empty(),
+        first.leases().is_empty(),
         "the overwritten value is not republished"
     );
     second.run(&["put", "city", "-1"]).text();
@@ -118,7 +119,7 @@ fn commands_for_pairs_and_for_files_name_each_other() {
 
     let error = node.run(&["put", path(&notes), "--json"]).failure(2);
     assert!(error.contains("'kad-node file put FILE'"), "{error}");
-    assert!(node.pins().is_empty());
+    assert!(node.pins().is_empty() && node.leases().is_empty());
 
     let stored = node.put(b"a file", &["--name=docs"]);
     for reference in [text(&stored["key"]), format!("docs@{}/a", node.id)] {

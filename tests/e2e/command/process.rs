@@ -347,6 +347,11 @@ impl Daemon {
             .unwrap()
     }
 
+    pub(crate) fn leases(&self) -> Vec<Value> {
+        let mut listed = self.run(&["admin", "lease", "ls", "--json"]).json();
+        serde_json::from_value(listed["leases"].take()).unwrap()
+    }
+
     /// Waits until it has a contact in its table.
     pub(crate) fn wait_for_contact(&mut self, id: &str) {
         self.wait_for_log(&format!("contact added id={id}"));

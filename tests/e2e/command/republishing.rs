@@ -57,6 +57,7 @@ fn a_running_node_republishes_only_its_own_records_and_announcements() {
         (&found["id"], &found["addresses"]),
         (&json!(daemon.id), &json!([daemon.address]))
     );
+    assert_eq!(daemon.leases().len(), 3);
     for command in [
         ["provide", "my service/1", "--withdraw"],
         ["record", "rm", "kept"],
@@ -64,7 +65,30 @@ fn a_running_node_republishes_only_its_own_records_and_announcements() {
     ] {
         daemon.run(&command).text();
     }
-    assert!(daemon.pins().is_empty());
+    assert!(daemon.leases().is_empty());
+}
+
+#[test]
+fn an_ended_lease_leaves_its_record_and_a_file_with_the_same_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = Daemon::with_data(&dir.path().join("data"), None);
+    let key = text(&daemon.run(&["put", "city", "Paris", "--json"]).json()["key"]);
+    assert_eq!(daemon.put(b"city", &[])["key"], key);
+    let listed = daemon.run(&["admin", "lease", "ls"]).text();
+    let row = Vec::from_iter(listed.lines().nth(1).unwrap().split_whitespace());
+    assert_eq!((row[0], row[1], row[5]), (key.as_str(), "pair", "city"));
+
+    daemon.run(&["admin", "lease", "rm", &key]).text();
+    assert!(daemon.leases().is_empty());
+    assert_eq!(daemon.run(&["get", "city"]).bytes(), b"Paris");
+    assert_eq!(daemon.pins().len(), 1);
+    let error = daemon.run(&["admin", "lease", "rm", &key]).failure(1);
+    assert!(error.contains("republishes no record"), "{error}");
+
+    daemon.put(b"a version", &["--name=docs"]);
+    let name = text(&daemon.leases()[0]["key"]);
+    let error = daemon.run(&["admin", "lease", "rm", &name]).failure(1);
+    assert!(error.contains("file pin rm NAME"), "{error}");
 }
 
 #[test]

@@ -162,12 +162,13 @@ fn leaving_fails_without_space_and_two_nodes_can_leave_concurrently() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
-fn a_node_that_leaves_says_that_its_pins_are_no_longer_republished() {
+fn a_node_that_leaves_says_that_its_pins_and_leases_are_no_longer_republished() {
     let mut machines = Machines::start(&[LARGE; 2]);
     let key = text(&machines.put(0, 1000).json()["key"]);
     machines.all[0]
         .run(&["file", "pin", "add", "--json", &key])
         .json();
+    machines.all[0].run(&["put", "city", "Paris"]).text();
     machines.wait_until_healthy();
     let left = machines.all[0]
         .run(&["admin", "leave", "--json"])
@@ -175,6 +176,11 @@ fn a_node_that_leaves_says_that_its_pins_are_no_longer_republished() {
     assert!(
         text(&left["warning"]).contains("no longer republishes its pins")
             && left["pins"][0]["key"] == key,
+        "{left}"
+    );
+    assert!(
+        text(&left["warning"]).contains("no longer republishes its pairs")
+            && left["leases"][0]["name"] == "city",
         "{left}"
     );
 

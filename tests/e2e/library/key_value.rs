@@ -5,22 +5,20 @@ use std::time::Duration;
 use futures::future::join_all;
 use kad_core::record::{MAX_CLOCK_SKEW, MAX_KEY, MAX_SIGNED_VALUE};
 use kad_core::{KeyValueVersion, Parameters};
-use kad_node::files::pins::PinKind;
 use kad_node::testing::{self, Network};
 use kad_node::{
-    Builder, Bytes, Change, KvOptions, ModePolicy, NetworkKind, Node, NodeError, Pair, PutOptions,
-    Record, RecordError, Watch, WatchOptions,
+    Builder, Bytes, Change, Kind, KvOptions, ModePolicy, NetworkKind, Node, NodeError, Pair,
+    PutOptions, Record, RecordError, Watch, WatchOptions,
 };
 use tokio::time::timeout;
 
-use crate::support::apps::{app, pins, with_apps};
-use crate::support::{HOUR, MINUTE, eventually_within, with_k};
+use crate::support::{HOUR, MINUTE, eventually_within, leases, with_k};
 
 const LONGEST: Duration = Duration::from_secs(4 * 3600);
 
 /// A node of a network whose records live for at most four hours.
 fn short_lived() -> Builder {
-    with_apps(Node::builder()).parameters(Parameters {
+    Node::builder().parameters(Parameters {
         k: 4,
         max_ttl: LONGEST,
         ..Parameters::default()
@@ -29,7 +27,7 @@ fn short_lived() -> Builder {
 
 async fn start(network: &Network, count: usize, builder: Builder) -> Vec<Node> {
     network.set_latency(Duration::from_millis(30)..=Duration::from_millis(70));
-    network.start_many(count, with_apps(builder)).await.unwrap()
+    network.start_many(count, builder).await.unwrap()
 }
 
 async fn put(node: &Node, key: &str, value: &str, ttl: Option<Duration>) -> u64 {
@@ -96,7 +94,7 @@ fn a_key_a_value_or_a_ttl_that_is_too_long_is_one_error_and_writes_nothing() {
             );
         }
         assert_eq!(get(&nodes[1], "k").await, None);
-        assert_eq!(pins(&nodes[0]).await, []);
+        assert_eq!(leases(&nodes[0]).await, []);
     });
 }
 
@@ -140,7 +138,7 @@ fn twenty_writers_on_both_sides_of_a_partition_end_with_one_value_and_the_next_w
                 values[0].is_some() && values.iter().all(|value| *value == values[0]),
                 "{values:?}"
             );
-            let republishing = join_all(nodes.iter().map(pins)).await.concat();
+            let republishing = join_all(nodes.iter().map(leases)).await.concat();
             assert!(republishing.len() <= 1, "{republishing:?}");
 
             put(&nodes[3], "race", "last", None).await;
@@ -204,15 +202,14 @@ fn a_value_is_republished_with_its_version_also_after_a_crash() {
             version
         );
 
-        let [pin] = &pins(&writer).await[..] else {
-            panic!("one pin")
+        let [lease] = &leases(&writer).await[..] else {
+            panic!("one lease")
         };
-        assert_eq!((pin.kind, pin.label.as_str()), (PinKind::Pair, "city"));
-        app(writer.clone())
-            .pins()
-            .remove(pin.key, None)
-            .await
-            .unwrap();
+        assert_eq!(
+            (lease.kind, &lease.name[..]),
+            (Kind::KeyValue, &b"city"[..])
+        );
+        assert!(writer.end_lease(lease.slot()).await.unwrap());
         network.sleep(LONGEST + MINUTE).await;
         assert_eq!(get(&nodes[0], "city").await, None);
     });
@@ -241,7 +238,7 @@ fn an_overwritten_or_deleted_value_is_not_republished_and_never_returns() {
                 }
                 network.sleep(HOUR).await;
             }
-            assert_eq!(pins(&first).await, []);
+            assert_eq!(leases(&first).await, []);
             assert_eq!(first.stats().await.unwrap().storage.records, 0);
         });
     }
@@ -375,7 +372,7 @@ fn a_writer_without_space_for_the_newer_value_ends_its_republication() {
         put(&nodes[0], "key", &"new".repeat(10_000), Some(MINUTE)).await;
         network.sleep(2 * LONGEST).await;
         assert_eq!(get(&nodes[1], "key").await, None);
-        assert_eq!(pins(&small).await, []);
+        assert_eq!(leases(&small).await, []);
     });
 }
 

@@ -1,4 +1,4 @@
-//! A node either pins a record or reports to the caller that it could not.
+//! A node either leases a record or reports to the caller that it could not.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use kad_store::{Limits, MIN_COUNTED_BYTES, MemoryBackend, Put, Store};
 
 use crate::support::{HOUR, eventually_within};
 
-const PIN: fn() -> PutOptions = || PutOptions::default().republish(true);
+const LEASE: fn() -> PutOptions = || PutOptions::default().republish(true);
 
 /// A node limited to the given number of its leased records, and another that accepts all records.
 async fn pair(network: &Network, own: u64) -> (Node, Node) {
@@ -20,19 +20,19 @@ async fn pair(network: &Network, own: u64) -> (Node, Node) {
 }
 
 #[test]
-fn a_put_fails_if_its_pin_exceeds_the_limit_even_though_others_stored_it() {
+fn a_put_fails_if_its_lease_exceeds_the_limit_even_though_others_stored_it() {
     testing::run(1, async |network| {
         let (node, other) = pair(&network, 1).await;
         let owner = node.keypair().clone();
-        let first = node.put("first", PIN()).await.unwrap();
-        node.put("first", PIN()).await.unwrap();
+        let first = node.put("first", LEASE()).await.unwrap();
+        node.put("first", LEASE()).await.unwrap();
         let full = |outcome: Result<Key, NodeError>| {
             let reason = outcome.as_ref().map_err(NodeError::reason);
             assert!(matches!(reason, Err(NodeError::StoreFull)), "{outcome:?}");
         };
-        full(node.put("second", PIN()).await.map(|stored| stored.key));
+        full(node.put("second", LEASE()).await.map(|stored| stored.key));
         let mut version = MutableOptions::default();
-        version.put = PIN();
+        version.put = LEASE();
         let written = node.put_mutable(&owner, b"a", "one", version).await;
         full(written.map(|stored| stored.key));
         let deleted = node
@@ -55,16 +55,16 @@ fn a_put_fails_if_its_pin_exceeds_the_limit_even_though_others_stored_it() {
 fn a_bulk_put_reports_the_records_that_did_not_fit_the_local_store() {
     testing::run(1, async |network| {
         let (node, _other) = pair(&network, 3).await;
-        let mut pinned = 0;
+        let mut leased = 0;
         let mut full = 0;
         let values = (0..10).map(|number| format!("value {number}"));
-        let result = node.put_many(values, PIN(), |one| match one.outcome {
-            Ok(_) => pinned += 1,
+        let result = node.put_many(values, LEASE(), |one| match one.outcome {
+            Ok(_) => leased += 1,
             Err(NodeError::StoreFull) => full += 1,
             Err(error) => panic!("{error}"),
         });
         let report = result.await.unwrap();
-        assert_eq!((pinned, full, report.failed), (3, 7, 7));
+        assert_eq!((leased, full, report.failed), (3, 7, 7));
         let keys = (0..5).map(|number| Key::from_limbs([number, 0, 0, 0]));
         let mut failed = 0;
         let owner = Keypair::from_secret(&[9; 32]);
@@ -75,7 +75,7 @@ fn a_bulk_put_reports_the_records_that_did_not_fit_the_local_store() {
             ));
         });
         result.await.unwrap();
-        assert_eq!(failed, 5, "withdrawals are pinned too");
+        assert_eq!(failed, 5, "withdrawals are leased too");
     });
 }
 

@@ -15,8 +15,7 @@ use kad_node::{
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use crate::support::apps::{pins, with_apps};
-use crate::support::{HOUR, MINUTE, eventually_within, with_k};
+use crate::support::{HOUR, MINUTE, eventually_within, leases, with_k};
 
 /// Scores as `PLAYER=DIGIT`. The highest score of each player lasts for an hour.
 struct Scores;
@@ -164,7 +163,7 @@ fn a_lease_is_republished_by_the_type_or_by_a_signer_or_else_fails() {
         let stranger = Keypair::from_secret(&[9; 32]);
         let nodes = network.start_many(4, player()).await.unwrap();
         let writer = network
-            .start(with_apps(player()).signer(signer.clone()))
+            .start(player().signer(signer.clone()))
             .await
             .unwrap();
         let leased = PutOptions::default().ttl(HOUR).republish(true);
@@ -214,7 +213,7 @@ fn a_lease_is_republished_by_the_type_or_by_a_signer_or_else_fails() {
                 .await
                 .unwrap()
         );
-        assert_eq!(pins(&writer).await.len(), 2);
+        assert_eq!(leases(&writer).await.len(), 2);
         network.sleep(2 * HOUR).await;
         assert!(scores(&nodes[0], "renewed").await.is_empty());
     });
@@ -528,12 +527,12 @@ fn only_a_revalidation_deletes_a_refused_record_and_never_a_lease() {
             .await
             .unwrap();
         node.kv()
-            .put("pinned", "2", KvOptions::default())
+            .put("leased", "2", KvOptions::default())
             .await
             .unwrap();
 
         *recorder.mode.lock() = "refuse";
-        for key in ["held", "pinned"] {
+        for key in ["held", "leased"] {
             assert_eq!(node.kv().get(key).await.unwrap(), None);
         }
         network.sleep(2 * HOUR).await;
@@ -546,7 +545,7 @@ fn only_a_revalidation_deletes_a_refused_record_and_never_a_lease() {
             .try_collect()
             .await
             .unwrap();
-        assert!(matches!(&left[..], [record] if record.is_leased && record.entry.name == "pinned"));
+        assert!(matches!(&left[..], [record] if record.is_leased && record.entry.name == "leased"));
 
         *recorder.mode.lock() = "accept";
         node.revalidate().await.unwrap();

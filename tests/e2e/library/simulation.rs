@@ -143,8 +143,8 @@ fn only_leased_records_are_left_after(duration: Duration, count: usize) {
         let nodes = network.start_many(count, Node::builder()).await.unwrap();
         let options = PutOptions::default().ttl(5 * MINUTE);
         let short = nodes[0].put("short", options).await.unwrap();
-        let pinned = nodes[0]
-            .put("pinned", options.republish(true))
+        let leased = nodes[0]
+            .put("leased", options.republish(true))
             .await
             .unwrap();
         network.sleep(4 * MINUTE).await;
@@ -155,7 +155,7 @@ fn only_leased_records_are_left_after(duration: Duration, count: usize) {
         network.sleep(duration).await;
         network.crash(&nodes[0]).await;
         assert!(!is_found(&nodes[count - 1], short.key).await);
-        assert!(is_found(&nodes[count - 1], pinned.key).await);
+        assert!(is_found(&nodes[count - 1], leased.key).await);
         eprintln!("{} messages", messages.load(Ordering::Relaxed));
     });
 }
@@ -192,18 +192,20 @@ fn a_record_is_no_longer_republished_after_its_lease_has_ended() {
         let [node, _, reader] = &nodes[..] else {
             unreachable!()
         };
-        let pin = PutOptions::default().ttl(10 * MINUTE).republish(true);
+        let lease = PutOptions::default().ttl(10 * MINUTE).republish(true);
         let mut version = MutableOptions::default();
-        version.put = pin;
-        let value = node.put("value", pin).await.unwrap().key;
-        node.provide(node.keypair(), value, b"", pin).await.unwrap();
+        version.put = lease;
+        let value = node.put("value", lease).await.unwrap().key;
+        node.provide(node.keypair(), value, b"", lease)
+            .await
+            .unwrap();
         let signed = node
             .put_mutable(node.keypair(), b"a", "b", version)
             .await
             .unwrap()
             .key;
         let mut options = PutFileOptions::default();
-        options.put = pin;
+        options.put = lease;
         let file = node
             .pins()
             .put("label", &b"file"[..], options, |_| ())

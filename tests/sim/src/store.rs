@@ -53,8 +53,8 @@ mod tests {
     const HOUR: u64 = 3600;
 
     /// Nodes other than the publisher that hold a value `after` the publisher has stopped, which
-    /// pinned it for `pinned_for`.
-    fn replicas_left(ttl: u64, pinned_for: u64, after: u64) -> usize {
+    /// leased it for `leased_for`.
+    fn replicas_left(ttl: u64, leased_for: u64, after: u64) -> usize {
         let mut world = World::new(7, Links::quick());
         world.grow(
             12,
@@ -73,7 +73,7 @@ mod tests {
             quorum: usize::MAX,
         };
         let _ = world.ask::<kad_core::outcome::Stored<_>>(0, command);
-        world.run_for(Duration::from_secs(pinned_for));
+        world.run_for(Duration::from_secs(leased_for));
         world.kill(0);
         world.run_for(Duration::from_secs(after));
         (1..12).filter(|&number| world.holds(number, &slot)).count()
@@ -83,9 +83,9 @@ mod tests {
     #[ignore = "slow: .ci/long slow"]
     fn a_published_value_is_republished_with_its_original_ttl() {
         let week = 7 * 24 * HOUR;
-        let pinned_for = 8 * 24 * HOUR;
-        assert_eq!(replicas_left(week, pinned_for, week / 4), 11);
-        assert_eq!(replicas_left(week, pinned_for, week + HOUR / 4), 0);
+        let leased_for = 8 * 24 * HOUR;
+        assert_eq!(replicas_left(week, leased_for, week / 4), 11);
+        assert_eq!(replicas_left(week, leased_for, week + HOUR / 4), 0);
         assert_eq!(replicas_left(600, HOUR, 200), 11);
         assert_eq!(replicas_left(600, 2 * HOUR, 900), 0);
     }

@@ -281,8 +281,8 @@ impl Attack {
             );
             self.assert_stored(&world, chunk, &placement.stored);
         }
-        let pinned = records(&mut world, STRIPE, ReplicaClass::Chunk);
-        store_in_bulk(&mut world, writers[0], &pinned, true);
+        let leased = records(&mut world, STRIPE, ReplicaClass::Chunk);
+        store_in_bulk(&mut world, writers[0], &leased, true);
 
         world.kill(1);
         world.clear_store(1);
@@ -292,7 +292,7 @@ impl Attack {
         world.run_for(2 * HOUR + 20 * MINUTE);
         self.assert_safe(&mut world, &file, "after republication and repair");
         world.kill(writers[0]);
-        self.assert_safe(&mut world, &pinned, "after republishing");
+        self.assert_safe(&mut world, &leased, "after republishing");
     }
 }
 
@@ -430,15 +430,15 @@ fn liars_at_one_address_that_report_no_difference_do_not_block_repair() {
 }
 
 #[test]
-fn sybil_clusters_at_the_lowest_pinned_keys_do_not_stop_republishing() {
+fn sybil_clusters_at_the_lowest_leased_keys_do_not_stop_republishing() {
     check([1], |seed| {
         let mut world = honest_network(seed, 200);
-        let mut pinned = records(&mut world, 30, ReplicaClass::All);
-        pinned.sort_unstable_by_key(Record::key);
+        let mut leased = records(&mut world, 30, ReplicaClass::All);
+        leased.sort_unstable_by_key(Record::key);
         let publisher = client(&mut world);
-        store_in_bulk(&mut world, publisher, &pinned, true);
+        store_in_bulk(&mut world, publisher, &leased, true);
         // A scan begins with the lowest keys, and republishes three regions at a time.
-        let attacked = [0, 4, 8].map(|number| pinned[number].key());
+        let attacked = [0, 4, 8].map(|number| leased[number].key());
         let member = |nth: usize| (next_to(&mut world, attacked[nth % 3]), Site::Scattered);
         let members: Vec<_> = (0..3 * 45).map(member).collect();
         add_swarm(
@@ -450,7 +450,7 @@ fn sybil_clusters_at_the_lowest_pinned_keys_do_not_stop_republishing() {
 
         world.run_for(HOUR + 20 * MINUTE);
         world.kill(publisher);
-        let holders: Vec<usize> = pinned
+        let holders: Vec<usize> = leased
             .iter()
             .map(|record| honest_holders(&world, record))
             .collect();

@@ -5,7 +5,7 @@ use std::io;
 use futures::future::BoxFuture;
 use kad_core::driver::Origin;
 use kad_core::record::Slot;
-use kad_core::{Key, Kind, NodeId, Record, Rules, UnixTime, Verdict};
+use kad_core::{Key, Kind, NodeId, Rules, UnixTime, Verdict};
 use kad_dht::unstable::{Application, HookFuture, StoreHooks};
 use kad_dht::{ApplicationProblem, DenyList, Node};
 use kad_store::{Meta, Put, Reader, Store, StoreError};
@@ -48,11 +48,8 @@ impl StoreHooks for State {
                 store.retain(record.key())?;
             }
         }
-        if !matches!(put.origin, Origin::Lease { .. }) || !verdict.is_acknowledgement() {
+        if !pins_a_value(put) || !verdict.is_acknowledgement() {
             return Ok(());
-        }
-        if record.kind() != Kind::Immutable {
-            return store.update_meta(|meta| tables::on_signed_leased(meta, record));
         }
         if store.update_meta(|meta| tables::is_pinned_alone(meta, record))? {
             let added = Editor::new(store, self, None).add_value(record);
@@ -72,13 +69,13 @@ impl StoreHooks for State {
         tables::on_lost(meta, slot)
     }
 
-    /// Removes the pin that [`after_put`](Self::after_put) has added for a record. The pin of a
-    /// member's value is in the shared set, and stays.
+    /// Removes the pin that [`after_put`](Self::after_put) has added for a value. The pin of a
+    /// member's value is in the shared set, and stays. A name keeps the lease of its signed record.
     fn on_lease_end(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
         match slot.kind {
             Kind::Immutable => unpin_value(meta, slot.key, self.is_member()),
-            Kind::Signed if NAMES.has_any(meta, slot.key)? => Ok(false),
-            _ => tables::remove_pins_of_signed(meta, slot).map(|_| true),
+            Kind::Signed => Ok(!NAMES.has_any(meta, slot.key)?),
+            _ => Ok(true),
         }
     }
 
@@ -195,15 +192,6 @@ impl PinList for State {
 
     fn is_name(&self, meta: &Meta<'_>, key: Key) -> Result<bool, StoreError> {
         NAMES.has_any(meta, key)
-    }
-
-    fn add_signed(&self, meta: &mut Meta<'_>, record: &Record) -> Result<(), StoreError> {
-        tables::on_signed_leased(meta, record)
-    }
-
-    fn remove_signed(&self, store: &mut Store, slot: &Slot) -> Result<(), StoreError> {
-        store.stop_republishing(slot, true)?;
-        store.update_meta(|meta| tables::remove_pins_of_signed(meta, slot).map(drop))
     }
 
     fn adopt(&self, store: &mut Store, former: Option<NodeId>) -> Result<(), StoreError> {

@@ -31,8 +31,9 @@
 //! # }
 //! ```
 //!
-//! Records that were written with [`PutOptions::republish`](kad_dht::PutOptions::republish) are
-//! listed with the pins, and so are the key-value pairs that the node republishes.
+//! An immutable value that was put with [`PutOptions::republish`](kad_dht::PutOptions::republish) is
+//! pinned as a file without a label. [`Node::leases`](kad_dht::Node::leases) lists the other records
+//! that the node republishes.
 
 pub(super) mod editor;
 mod error;
@@ -47,7 +48,7 @@ mod undo;
 mod upkeep;
 
 use futures::future::try_join_all;
-use kad_core::{ErrorChain, Key, Keypair, NodeId, Record, UnixTime};
+use kad_core::{ErrorChain, Key, Keypair, Record, UnixTime};
 use kad_store::Store;
 use tokio::io::AsyncRead;
 use tokio::sync::broadcast;
@@ -63,10 +64,9 @@ use crate::AppNode;
 use crate::files::lease::Lease;
 use crate::files::tables::leases::LeaseId;
 use crate::files::tables::{
-    self as tables, ASIDE, FILES, PAGE_SIZE, PINS, PinRow, Reason, SIGNED_BY_KEY, UNRETAINED,
-    additions,
+    self as tables, ASIDE, FILES, PAGE_SIZE, PINS, PinRow, Reason, UNRETAINED, additions,
 };
-use crate::files::{GetFileError, Name, Progress, PutFileOptions, StoredFile};
+use crate::files::{GetFileError, Progress, PutFileOptions, StoredFile};
 use crate::members::shared_set::Collection;
 use crate::members::{MemberError, NameOrId, ResolveError};
 use kad_dht::NodeError;
@@ -258,10 +258,7 @@ impl<'a> Pins<'a> {
                 return Err(PinError::CurrentVersion(name));
             }
         }
-        let mut unpinned = self.remove_all(pins).await?;
-        if only.is_none() {
-            unpinned.pins += self.remove_signed(key).await?;
-        }
+        let unpinned = self.remove_all(pins).await?;
         if unpinned.pins == 0 {
             allowed?;
             return Err(PinError::NotPinned);
@@ -274,60 +271,6 @@ impl<'a> Pins<'a> {
     #[must_use]
     pub fn changes(self) -> broadcast::Receiver<Key> {
         self.node.files_state().changed_pins.subscribe()
-    }
-
-    /// Stops republishing a signed record, which stays until it expires. A new version alone does
-    /// not end a pin.
-    ///
-    /// # Errors
-    /// [`NodeError::Store`].
-    pub async fn stop_republishing_record(self, name: &Name) -> Result<(), NodeError> {
-        let key = self.names().record_key(name);
-        self.stop_republishing(key, Reason::Record(name.salt().to_owned()))
-            .await
-    }
-
-    /// Stops republishing an announcement, which stays until it expires.
-    ///
-    /// # Errors
-    /// [`NodeError::Store`].
-    pub async fn stop_republishing_announcement(
-        self,
-        provider: NodeId,
-        key: Key,
-    ) -> Result<(), NodeError> {
-        self.stop_republishing(key, Reason::Announcement(provider))
-            .await
-    }
-
-    async fn stop_republishing(self, key: Key, reason: Reason) -> Result<(), NodeError> {
-        self.node
-            .internals()
-            .storage()
-            .shrink(move |store| tables::remove_signed(store, key, reason))
-            .await
-    }
-
-    /// Ends the republication of all signed records under a key, and returns their number.
-    async fn remove_signed(self, key: Key) -> Result<u64, NodeError> {
-        let remove_page = move |store: &mut Store| {
-            let page =
-                store.update_meta(|meta| SIGNED_BY_KEY.list(meta, &[key], None, PAGE_SIZE))?;
-            for &([_, tag], ()) in &page {
-                if let Some(pin) = store.update_meta(|meta| PINS.get(meta, [tag, key]))? {
-                    tables::remove_signed(store, key, pin.reason)?;
-                }
-            }
-            Ok(page.len())
-        };
-        let mut total = 0;
-        loop {
-            let count = self.node.internals().storage().shrink(remove_page).await?;
-            total += count as u64;
-            if count < PAGE_SIZE {
-                return Ok(total);
-            }
-        }
     }
 
     /// The owner of this node's labelled pins; `None` outside a network of members.

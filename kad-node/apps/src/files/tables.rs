@@ -8,10 +8,11 @@
 //! A *pin* is one owner's reason to keep a file: a label, or a version of a name. The pins of files
 //! are derived from their additions (`additions.rs`), on each node and in each kind of network.
 //!
-//! A *lease* is a set of records that stay pinned, as in containerd. An upload takes a lease before
-//! the key of its file is known, and adds each record before it stores the record. A lease without a
-//! file is *released* once no task uses it, also after a crash: that unpins the records which no
-//! other lease has. So the cost of an operation depends on its own file, and no body is read.
+//! The DHT republishes each leased record. The *lease of a file* is the set of records that stay
+//! leased for that file, as in containerd. An upload takes a lease before the key of its file is
+//! known, and adds each record before it stores the record. A lease without a file is *released* once
+//! no task uses it, also after a crash: the DHT then stops republishing the records that no other
+//! file needs. So the cost of an operation depends on its own file, and no body is read.
 //!
 //! A file that loses its last pin keeps its lease while a removal can be undone (`removals.rs`). That
 //! lease is *set aside*: its records end, but their bytes are protected.
@@ -25,8 +26,8 @@ pub(crate) mod names;
 pub(crate) mod removals;
 
 use kad_core::record::{Content, Slot};
-use kad_core::{Key, Kind, NodeId, Record, RecordTypeId, Subkey, UnixTime};
-use kad_store::{Meta, Store, StoreError};
+use kad_core::{Key, Kind, NodeId, Record, UnixTime};
+use kad_store::{Meta, StoreError};
 use serde::{Deserialize, Serialize};
 
 use self::leases::{Ending, LeaseId};
@@ -37,9 +38,6 @@ use crate::table::Table;
 
 /// The pins by [tag](PinRow::tag) and key.
 pub(crate) const PINS: Table<2, PinRow> = Table::new("pin/");
-
-/// An index of the pins of signed records by key and tag.
-pub(crate) const SIGNED_BY_KEY: Table<2> = Table::new("signed/");
 
 /// An index of the pins of files by key and tag.
 pub(crate) const PINS_BY_KEY: Table<2> = Table::new("pinned/");
@@ -81,8 +79,7 @@ pub(crate) struct PinRow {
     pub(crate) author: Option<NodeId>,
     /// Unix time in seconds.
     pub(crate) since: u64,
-    /// The version number of a name, of a signed record or of a key-value pair.
-    #[serde(rename = "seq")]
+    /// The version number of a name.
     pub(crate) version: Option<u64>,
     /// How often a followed name had begun again at a lower number before this version.
     pub(crate) restarts: u32,
@@ -103,7 +100,7 @@ pub(crate) struct NameRow {
     pub(crate) is_unpublished: bool,
 }
 
-/// Why a key is pinned.
+/// Why a file is pinned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Reason {
@@ -111,19 +108,6 @@ pub(crate) enum Reason {
     Label(String),
     /// A file is a version of this name, which is written without its owner.
     Name(#[serde(with = "as_text")] Name),
-    /// A signed record with this salt is republished.
-    Record(String),
-    /// An announcement of this provider is republished.
-    Announcement(#[serde(with = "as_text")] NodeId),
-    /// A key-value pair with this key is republished.
-    Pair(String),
-    /// A record of an application's type is republished.
-    Typed {
-        /// The key that the writer has chosen.
-        name: String,
-        id: RecordTypeId,
-        subkey: Subkey,
-    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -204,10 +188,6 @@ impl Reason {
         let (kind, text) = match self {
             Self::Label(label) => (0, label.clone()),
             Self::Name(name) => (1, name.to_string()),
-            Self::Record(salt) => (2, salt.clone()),
-            Self::Announcement(provider) => (3, provider.to_string()),
-            Self::Pair(name) => (4, name.clone()),
-            Self::Typed { name, id, subkey } => (id.to_u8(), format!("{name}\0{subkey}")),
         };
         let hash = blake3::keyed_hash(&[kind; 32], text.as_bytes());
         let mut prefix = [0; REASON_BYTES];
@@ -215,29 +195,6 @@ impl Reason {
         let mut sorted = text.bytes();
         prefix[..SORTED_BYTES].fill_with(|| sorted.next().unwrap_or(0));
         prefix
-    }
-
-    /// The slot of the signed record that is pinned for this reason; `None` for a file.
-    pub(crate) fn signed_slot(&self, key: Key) -> Option<Slot> {
-        let (kind, subkey) = match *self {
-            Self::Label(_) | Self::Name(_) => return None,
-            Self::Record(_) => (Kind::Signed, Subkey::NONE),
-            Self::Announcement(provider) => (Kind::Provider, provider.into()),
-            Self::Pair(_) => (Kind::KeyValue, Subkey::NONE),
-            Self::Typed { id, subkey, .. } => (Kind::Application(id), subkey),
-        };
-        Some(Slot { key, kind, subkey })
-    }
-
-    /// A topic has the key of the file that contains its text, so one key can have announcements
-    /// and a file.
-    fn index(&self) -> Table<2> {
-        match self {
-            Self::Label(_) | Self::Name(_) => PINS_BY_KEY,
-            Self::Record(_) | Self::Announcement(_) | Self::Pair(_) | Self::Typed { .. } => {
-                SIGNED_BY_KEY
-            }
-        }
     }
 }
 
@@ -249,30 +206,13 @@ fn owner_key(owner: Option<&NameOrId>) -> Key {
 
 /// Adds or replaces the row of a pin.
 fn insert(meta: &mut Meta<'_>, key: Key, pin: &PinRow) {
-    pin.reason.index().insert(meta, [key, pin.tag()], &());
+    PINS_BY_KEY.insert(meta, [key, pin.tag()], &());
     PINS.insert(meta, [pin.tag(), key], pin);
 }
 
 fn remove(meta: &mut Meta<'_>, key: Key, pin: &PinRow) {
-    pin.reason.index().remove(meta, [key, pin.tag()]);
+    PINS_BY_KEY.remove(meta, [key, pin.tag()]);
     PINS.remove(meta, [pin.tag(), key]);
-}
-
-/// Removes the row of a signed record, which this node has pinned for this reason.
-pub(crate) fn unlist_signed(meta: &mut Meta<'_>, key: Key, reason: Reason) {
-    remove(meta, key, &PinRow::new(reason, None, meta.now()));
-}
-
-/// Stops the republication of a signed record, which stays until it expires.
-pub(crate) fn remove_signed(store: &mut Store, key: Key, reason: Reason) -> Result<(), StoreError> {
-    if let Some(slot) = reason.signed_slot(key) {
-        store.stop_republishing(&slot, true)?;
-        store.update_meta(|meta| {
-            unlist_signed(meta, key, reason);
-            Ok(())
-        })?;
-    }
-    Ok(())
 }
 
 /// Gives a file a lease in place of its old one. `bytes` is its size if the lease has all records.
@@ -398,46 +338,6 @@ pub(crate) fn mark_incomplete(
     Ok(page.last().map(|(file, _)| *file))
 }
 
-/// Lists a signed record that the store has just pinned, unless it belongs to a name. So each pinned
-/// record can be found and removed, however it was written.
-pub(crate) fn on_signed_leased(meta: &mut Meta<'_>, record: &Record) -> Result<(), StoreError> {
-    let key = record.key();
-    let name = || String::from_utf8_lossy(record.name()).into_owned();
-    let subkey = record.subkey();
-    let (reason, version) = match record.kind() {
-        Kind::Immutable => return Ok(()),
-        // The node maintains its peer record by itself.
-        Kind::Signed if record.salt().is_empty() || NAMES.has_any(meta, key)? => return Ok(()),
-        Kind::Signed => (Reason::Record(name()), Some(record.version())),
-        Kind::Provider => (
-            Reason::Announcement(NodeId::from_bytes(subkey.to_bytes())),
-            None,
-        ),
-        Kind::KeyValue => (Reason::Pair(name()), Some(record.version())),
-        Kind::Application(id) => (
-            Reason::Typed {
-                name: name(),
-                id,
-                subkey,
-            },
-            None,
-        ),
-    };
-    let pin = PinRow {
-        version,
-        ..PinRow::new(reason, None, meta.now())
-    };
-    if record.is_tombstone() {
-        remove(meta, key, &pin);
-    } else if PINS
-        .get(meta, [pin.tag(), key])?
-        .is_none_or(|old| old.version != version)
-    {
-        insert(meta, key, &pin);
-    }
-    Ok(())
-}
-
 /// Whether an immutable value is pinned on its own, and not by the transfer of a file.
 pub(crate) fn is_pinned_alone(meta: &Meta<'_>, record: &Record) -> Result<bool, StoreError> {
     if record.content() != Content::PLAIN {
@@ -458,16 +358,12 @@ pub(crate) fn is_pinned_alone(meta: &Meta<'_>, record: &Record) -> Result<bool, 
     Ok(true)
 }
 
-/// The store has dropped a damaged or denied record. Its files become incomplete, and a signed
-/// record loses its pin.
+/// The store has dropped a damaged or denied record. Its files become incomplete.
 pub(crate) fn on_lost(meta: &mut Meta<'_>, slot: &Slot) -> Result<(), StoreError> {
     if slot.kind != Kind::Immutable {
-        let was_pinned = remove_pins_of_signed(meta, slot)?;
-        if was_pinned {
-            tracing::warn!(key = %slot.key, "a signed record was dropped, and is no longer republished");
-        }
         return Ok(());
     }
+
     // The download of any file restores the record for all files, so one page is enough.
     for ([_, lease], ()) in leases::BY_RECORD.list(meta, &[slot.key], None, PAGE_SIZE)? {
         for ([_, file], ()) in leases::OWNERS.list(meta, &[lease], None, 1)? {
@@ -475,18 +371,4 @@ pub(crate) fn on_lost(meta: &mut Meta<'_>, slot: &Slot) -> Result<(), StoreError
         }
     }
     Ok(())
-}
-
-/// Removes the rows of a signed record, and returns whether it had a pin.
-pub(crate) fn remove_pins_of_signed(meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
-    let mut was_pinned = false;
-    for ([key, tag], ()) in SIGNED_BY_KEY.list(meta, &[slot.key], None, PAGE_SIZE)? {
-        if let Some(pin) = PINS.get(meta, [tag, key])?
-            && pin.reason.signed_slot(key) == Some(*slot)
-        {
-            remove(meta, key, &pin);
-            was_pinned = true;
-        }
-    }
-    Ok(was_pinned)
 }

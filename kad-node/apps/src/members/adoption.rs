@@ -144,7 +144,7 @@ impl Adoption<'_> {
         {
             return Ok(());
         }
-        self.pins.remove_signed(store, slot)?;
+        store.stop_republishing(slot, true)?;
         let is_name = slot.kind == Kind::Signed
             && store
                 .reader()
@@ -158,7 +158,7 @@ impl Adoption<'_> {
         if let Some(record) = self.sign_again(&raw, ttl) {
             let verdict = store.put(Put::leased(&record, self.environment.now()))?;
             if verdict.is_acknowledgement() {
-                return store.update_meta(|meta| self.pins.add_signed(meta, &record));
+                return Ok(());
             }
         }
         tracing::warn!(key = %slot.key,

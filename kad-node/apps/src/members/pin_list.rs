@@ -1,7 +1,6 @@
 //! The interface through which the members reach the pins of files, without importing them.
 
-use kad_core::record::Slot;
-use kad_core::{Key, NodeId, Record};
+use kad_core::{Key, NodeId};
 use kad_store::{Meta, Store, StoreError};
 
 use super::membership::MemberName;
@@ -26,12 +25,6 @@ pub(crate) trait PinList: Send + Sync {
 
     /// Whether the signed record with this key publishes a name.
     fn is_name(&self, meta: &Meta<'_>, key: Key) -> Result<bool, StoreError>;
-
-    /// Lists a signed record that a new member has signed again and pinned.
-    fn add_signed(&self, meta: &mut Meta<'_>, record: &Record) -> Result<(), StoreError>;
-
-    /// Ends the pin of a signed record that is invalid in the network of a new member.
-    fn remove_signed(&self, store: &mut Store, slot: &Slot) -> Result<(), StoreError>;
 
     /// Makes a new member the owner of all pins that are not in the shared set. The store had the
     /// id `former`. Blocks, and continues after a crash.

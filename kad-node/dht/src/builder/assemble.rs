@@ -225,7 +225,7 @@ impl Builder {
         };
         let key_conflict = connectivity.detect_duplicate_key();
         if let Some(connections) = link_connections {
-            let adding = mesh::add_connected_members(connections, engine.downgrade(), id);
+            let adding = mesh::add_connected_peers(connections, engine.downgrade(), id);
             tasks.spawn("connected members", adding);
         }
         let local_network = connectivity.watch_local_network();

@@ -14,7 +14,7 @@ const PUBLIC_ENTRY_POINTS: [(&str, u16); 4] = [
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct MainlineSettings {
-    /// Whether members find each other under the info hash of the network.
+    /// Whether nodes find each other under the info hash of the network.
     pub(super) announces: bool,
     /// Keys of servers whose peer records name bootstrap nodes.
     pub(super) operators: Vec<PublicKey>,

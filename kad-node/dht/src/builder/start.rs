@@ -194,7 +194,7 @@ impl Builder {
             self.standalone_key = None;
         }
         if self.closed_network.is_some() {
-            // A later start without the membership must not trust strangers.
+            // A later start outside of the closed network must not trust strangers.
             return None;
         }
         if let Some(key) = &self.standalone_key {
@@ -260,7 +260,7 @@ impl Builder {
             is_first_node: self.peers.is_empty()
                 && !has_contacts
                 && self.mainline.entry_points().is_empty(),
-            // Members need neither proofs nor reservations.
+            // The nodes of a closed network need neither proofs nor reservations.
             is_passive: !self.nat || self.closed_network.is_some(),
             links_peers: self.closed_network.is_some(),
             ..NatConfig::default()

@@ -1,7 +1,7 @@
-//! Keeps the connected members in the routing table.
+//! Keeps the connected peers of a closed network in the routing table.
 //!
 //! The transport restores lost paths by itself (`kad-net/src/peer/connect/links.rs`). Without a
-//! PING, the state machine would skip such a member for minutes, as it has failed recently.
+//! PING, the state machine would skip such a peer for minutes, as it has failed recently.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::engine::handle::WeakDriverHandle;
 
-/// Delay of the lookup after a new connection. Members that join at the same moment are in no
+/// Delay of the lookup after a new connection. Nodes that join at the same moment are in no
 /// routing table yet when they look up their ids, so they find each other only by this lookup.
 const LOOKUP_DELAY: Duration = Duration::from_secs(1);
 
 /// Concurrent queries. Full: further connections wait.
 const MAX_QUERIES: usize = 16;
 
-/// Pings each member that has connected and then looks for further members, until the transport is
+/// Pings each peer that has connected and then looks for further peers, until the transport is
 /// dropped.
-pub(crate) async fn add_connected_members(
+pub(crate) async fn add_connected_peers(
     mut connected: broadcast::Receiver<Contact<NodeAddress>>,
     engine: WeakDriverHandle,
     local: NodeId,
@@ -39,8 +39,8 @@ pub(crate) async fn add_connected_members(
                     return;
                 }
                 lookup_at.get_or_insert_with(|| Instant::now() + LOOKUP_DELAY);
-                if let Ok(member) = received && let Some(address) = NodeAddress::new(member.address.sockets()) {
-                    queries.push(engine.ping(Contact::new(member.id, address)).map(drop).boxed());
+                if let Ok(peer) = received && let Some(address) = NodeAddress::new(peer.address.sockets()) {
+                    queries.push(engine.ping(Contact::new(peer.id, address)).map(drop).boxed());
                 }
             }
             () = sleep_until(lookup_at.unwrap_or_else(Instant::now)), if lookup_at.is_some() => {

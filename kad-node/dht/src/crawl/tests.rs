@@ -46,22 +46,22 @@ struct World {
 
 impl World {
     /// Each node has met all others, in a different order. Then some have died.
-    fn new(seed: u64, members: usize, k: usize, dead: usize) -> Self {
+    fn new(seed: u64, node_count: usize, k: usize, dead: usize) -> Self {
         let mut rng = Rng(seed);
-        let ids: Vec<NodeId> = (0..members).map(|_| rng.id()).collect();
+        let ids: Vec<NodeId> = (0..node_count).map(|_| rng.id()).collect();
         let mut tables = Vec::new();
         for &id in &ids {
             let mut table = RoutingTable::new(id, TableConfig::new(k));
-            let first = rng.below(members);
-            for step in 0..members {
-                let index = (first + 7 * step) % members;
+            let first = rng.below(node_count);
+            for step in 0..node_count {
+                let index = (first + 7 * step) % node_count;
                 let _ =
                     table.on_response(Instant::ZERO, &Contact::new(ids[index], index as u32), None);
             }
             tables.push(table);
         }
         let dead = (0..dead)
-            .map(|_| 1 + rng.below(members - 1) as u32)
+            .map(|_| 1 + rng.below(node_count - 1) as u32)
             .collect();
         Self {
             k,
@@ -133,12 +133,12 @@ proptest! {
     #[test]
     fn a_crawl_finds_all_nodes_and_counts_all_routing_tables(
         seed in any::<u64>(),
-        members in 2..120usize,
+        node_count in 2..120usize,
         k in 2..24usize,
         dead in 0..40usize,
         parallel in 1..40usize,
     ) {
-        let mut world = World::new(seed, members, k, dead);
+        let mut world = World::new(seed, node_count, k, dead);
         let mut crawler = world.crawler(usize::MAX);
         world.run(&mut crawler, parallel);
         let discoverable = world.discoverable();

@@ -64,7 +64,7 @@ impl AddressFilter {
         self.fixed.unwrap_or(Scope::Global)
     }
 
-    /// The scope of the addresses in records. The author of a record may be any member, so one
+    /// The scope of the addresses in records. The author of a record may be any node, so one
     /// public peer makes the scope global.
     pub(crate) fn record_scope(&self) -> Scope {
         self.fixed.unwrap_or_else(|| {

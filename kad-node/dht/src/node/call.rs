@@ -175,7 +175,7 @@ impl Node {
         if let Some(contact) = contact {
             let answer = self.inner.transport.request(&contact, frame.clone()).await;
             match answer.map_err(DynError::new) {
-                // The request to a member has tried all paths already.
+                // In a closed network, the request has tried all paths already.
                 Err(error) if has_dial_failed(&error) && has_quic && !self.inner.is_linked => {}
                 Err(error) => return Err(CallError::of_exchange(error)),
                 Ok(answer) => return Ok(answer.frame),

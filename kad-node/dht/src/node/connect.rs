@@ -211,8 +211,8 @@ impl PeerRecordCache {
 
 impl Node {
     /// The path that requests to a peer take, with its current round-trip time. `None` without a
-    /// QUIC connection, and for a member whose path has fallen silent, which takes up to 9 s to
-    /// detect. It sends nothing.
+    /// QUIC connection, and in a closed network if the path has fallen silent, which takes up to
+    /// 9 s to detect. It sends nothing.
     #[must_use]
     pub fn path_to(&self, peer: NodeId) -> Option<PathReport> {
         self.inner.quic.as_ref()?.path_to(&peer)
@@ -237,8 +237,8 @@ impl Node {
     /// Connects to a peer over the best path, and moves the connection to better paths as they are
     /// found, without interrupting it. Both ends verify the other's id, and the connection is
     /// encrypted end to end. A peer record that was read in the last minute is reused, and read
-    /// again if it does not help. Members need no peer record, as they keep their paths to each
-    /// other; a connection to a member fails after 5 s without a path.
+    /// again if it does not help. The nodes of a closed network need no peer record, as they keep
+    /// their paths to each other; their connections fail after 5 s without a path.
     ///
     /// A [`Provider`] can be given instead of an id: its announced address is tried during the
     /// lookup. A peer that is still connected, such as a result of a recent lookup, needs no lookup.

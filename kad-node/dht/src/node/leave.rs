@@ -35,7 +35,7 @@ const PARALLEL_READS: usize = 8;
 /// Keys that are in memory while their TTLs are handed over: 8 MiB.
 const MAX_EXTENDED_KEYS: usize = 1 << 18;
 
-/// Expiries are rounded up to 10 min, so that the chunks of a file are extended together.
+/// Expiries are rounded up to 10 min, so that values with similar expiries are extended together.
 const EXPIRY_STEP_SECS: u64 = 600;
 
 /// The progress of [`Node::leave`].
@@ -115,8 +115,8 @@ impl Node {
     /// Among trusted nodes, the other holders first read their replicas of this node's values, and
     /// remove the damaged replicas. It succeeds once each record is at all nodes that should hold
     /// it and have space, and at one at least, with the TTL that it has here. Leases are handed
-    /// over as ordinary records, which expire unless another node leases them; the pins of a
-    /// network of members stay. `progress` must not block.
+    /// over as ordinary records, which expire unless another node leases them. Records that an
+    /// application keeps for a whole closed network stay. `progress` must not block.
     ///
     /// # Errors
     /// [`LeaveError::NoOtherNode`] and [`LeaveError::NoSpace`] before anything is sent;

@@ -1,7 +1,10 @@
-//! Lists the records in this node's store, and validates them again.
+//! Lists the records and the leases in this node's store, and validates the records again.
+
+use std::future::ready;
+use std::ops::{Bound, RangeBounds};
 
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
-use kad_core::{Input, Kind, Record, Rules, UnixTime};
+use kad_core::{Input, Key, Kind, Record, Rules, UnixTime};
 use kad_store::{Reader, Scan, StoreError};
 
 use super::Node;
@@ -16,7 +19,7 @@ const PAGE_SIZE: usize = 64;
 pub struct LocalRecord {
     /// The record.
     pub entry: Entry,
-    /// Whether this node has leased the record, or keeps it for a pin of its network.
+    /// Whether this node has leased the record, or keeps it for an application of its network.
     pub is_leased: bool,
 }
 
@@ -39,8 +42,8 @@ type StoredRecord = (Record, bool);
 
 impl Node {
     /// The unexpired records in this node's store, of one kind or of all kinds, in the order of their
-    /// keys. The list has deletions too, but neither peer records nor the entries of members. The
-    /// validator is not asked.
+    /// keys. The list has deletions too, but neither peer records nor the
+    /// [shared set](crate::ReplicaClass::Shared) of a closed network. The validator is not asked.
     ///
     /// The stream reads 64 records at a time. A record that is added or removed meanwhile may be
     /// missing. It ends after an error, which is [`NodeError::Store`] or [`NodeError::Stopped`].
@@ -56,9 +59,43 @@ impl Node {
             });
             stream::iter(Vec::from_iter(items))
         };
-        self.local_pages(kind)
+        let is_wanted = move |found| kind.is_none_or(|kind| kind == found);
+        self.local_pages(Scan::all(PAGE_SIZE), is_wanted)
             .map_ok(to_items)
             .try_flatten()
+            .boxed()
+    }
+
+    /// The key-value pairs, signed records, announcements and typed records that this node
+    /// republishes, in the order of their keys. `node.leases(..)` lists all of them, and
+    /// [`end_lease`](Self::end_lease) ends a lease. The list has no immutable values, as one large
+    /// object can consist of millions.
+    ///
+    /// The stream reads the metadata of all stored records in the range, and the leased records 64 at
+    /// a time. A lease that begins or ends meanwhile may be missing. The stream ends after an error,
+    /// which is [`NodeError::Store`] or [`NodeError::Stopped`].
+    pub fn leases(
+        &self,
+        keys: impl RangeBounds<Key>,
+    ) -> BoxStream<'static, Result<Entry, NodeError>> {
+        let keys = (keys.start_bound().cloned(), keys.end_bound().cloned());
+
+        // A scan includes both of its bounds, so the filter below drops an excluded key.
+        let all = Scan::all(PAGE_SIZE);
+        let key_or = |bound, unbounded| match bound {
+            Bound::Included(key) | Bound::Excluded(key) => key,
+            Bound::Unbounded => unbounded,
+        };
+        let first = key_or(keys.0, all.first.key);
+        let last = key_or(keys.1, all.last.key);
+        let scan = Scan::keys(first, last, PAGE_SIZE).leased();
+
+        let policy = self.inner.policy.clone();
+        self.local_pages(scan, |kind| kind != Kind::Immutable)
+            .map_ok(|page| stream::iter(page).map(Ok))
+            .try_flatten()
+            .map_ok(move |(record, _)| policy.entry(&record))
+            .try_filter(move |entry| ready(keys.contains(&entry.key) && !entry.is_deletion))
             .boxed()
     }
 
@@ -78,7 +115,7 @@ impl Node {
         let policy = &self.inner.policy;
         policy.forget_decisions();
         let mut report = Revalidated::default();
-        let mut pages = self.local_pages(None);
+        let mut pages = self.local_pages(Scan::all(PAGE_SIZE), |_| true);
         while let Some(page) = pages.try_next().await? {
             let records = Vec::from_iter(page.iter().map(|(record, _)| record));
             let decisions = policy.decide_all(records, RecordOrigin::Local).await;
@@ -101,9 +138,10 @@ impl Node {
 
     fn local_pages(
         &self,
-        kind: Option<Kind>,
+        scan: Scan,
+        is_wanted: impl Fn(Kind) -> bool + Copy + Send + Sync + 'static,
     ) -> BoxStream<'static, Result<Vec<StoredRecord>, NodeError>> {
-        let start = (self.clone(), Some(Scan::all(PAGE_SIZE)));
+        let start = (self.clone(), Some(scan));
         let pages = stream::try_unfold(start, move |(node, scan)| async move {
             let Some(scan) = scan else {
                 return Ok(None);
@@ -111,7 +149,7 @@ impl Node {
             let rules = node.inner.rules.clone();
             let now = node.now();
             let (mut page, next) = node
-                .read_store(move |reader| read_page(reader, scan, kind, &rules, now))
+                .read_store(move |reader| read_page(reader, scan, is_wanted, &rules, now))
                 .await?;
             page.retain(|(record, _)| !node.inner.policy.is_own(record));
             Ok(Some((page, (node, next))))
@@ -124,14 +162,14 @@ impl Node {
 fn read_page(
     reader: &Reader,
     scan: Scan,
-    kind: Option<Kind>,
+    is_wanted: impl Fn(Kind) -> bool,
     rules: &Rules,
     now: UnixTime,
 ) -> Result<(Vec<StoredRecord>, Option<Scan>), StoreError> {
     let (entries, next) = reader.entries(&scan.unexpired_at(now))?;
     let mut records = Vec::new();
     for (slot, entry) in entries {
-        if kind.is_some_and(|kind| kind != slot.kind) {
+        if !is_wanted(slot.kind) {
             continue;
         }
         let stored = match reader.get(&slot) {

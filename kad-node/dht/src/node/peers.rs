@@ -50,7 +50,7 @@ impl Node {
     }
 
     /// Lifts the [ban](Self::ban) of exactly this target, and returns whether it was in force. The
-    /// bans of the deny list, and the revocations of members, stay.
+    /// bans of the deny list, and the revocations of a closed network, stay.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].

@@ -65,7 +65,7 @@ impl PeerContacts {
 pub struct Value {
     /// The bytes.
     pub bytes: Bytes,
-    /// A value, or an index of a file.
+    /// What the bytes are: a plain value, or a part of a large object, such as its index.
     pub content: Content,
     /// When the replica that was read expires.
     pub expires: UnixTime,

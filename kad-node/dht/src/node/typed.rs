@@ -171,13 +171,7 @@ impl Records<'_> {
             kind: self.kind(),
             subkey,
         };
-        Ok(self
-            .node
-            .inner
-            .storage
-            .stop_republishing(vec![slot])
-            .await?
-            > 0)
+        self.node.end_lease(slot).await
     }
 
     const fn kind(self) -> Kind {

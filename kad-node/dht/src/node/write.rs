@@ -48,8 +48,8 @@ pub struct PutOptions {
     /// needs one replica.
     pub min_replicas: Option<usize>,
     /// Limit on the replication factor. The record still gets all replicas of its own class, but
-    /// needs only these to count as complete. Default [`ReplicaClass::All`]; a put of a file sets
-    /// it to the class of its chunks.
+    /// needs only these to count as complete. Default [`ReplicaClass::All`]. For a record that
+    /// refers to chunks, [`ReplicaClass::Chunk`] asks for no more replicas than the chunks have.
     pub replication_factor: ReplicaClass,
     /// Whether to wait for the answers of all k closest nodes. Default false: the put succeeds once
     /// three quarters of them ([`Config::write_quorum`](kad_core::Config::write_quorum)), or
@@ -363,8 +363,8 @@ impl Node {
     }
 
     /// Ends this node's leases of all kinds of record under a key. The records are no longer
-    /// republished, and stay until they expire. Returns their number. A record that a pinned file
-    /// or a name needs stays leased, and does not count.
+    /// republished, and stay until they expire. Returns their number. A record that an application
+    /// still needs, such as a part of a pinned file, stays leased and does not count.
     ///
     /// The key of a key-value pair or a typed record is the [`topic_key`](crate::topic_key) of its
     /// chosen key.
@@ -376,6 +376,16 @@ impl Node {
             .read_store(move |reader| leased_slots(reader, key))
             .await?;
         self.inner.storage.stop_republishing(slots).await
+    }
+
+    /// Ends this node's lease of one record, which stays until it expires. Returns false if the
+    /// record is not [leased](Self::leases), or if an application needs the lease.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`]; it works on a full disk.
+    pub async fn end_lease(&self, slot: Slot) -> Result<bool, NodeError> {
+        let ended = self.inner.storage.stop_republishing(vec![slot]).await?;
+        Ok(ended > 0)
     }
 
     /// Leases a record without publishing it before `due`.

@@ -23,8 +23,8 @@ pub struct StorageStats {
     /// The bytes that count towards `max_bytes`: at least 2 KiB for each record, also after its
     /// expiry.
     pub counted_bytes: u64,
-    /// The part of `counted_bytes` that waits for deletion: expired records, and the chunks of
-    /// removed pins that can still be restored.
+    /// The part of `counted_bytes` that waits for deletion: expired records, and records that an
+    /// application has released but can still restore.
     pub expired_bytes: u64,
     /// The limit, [`Limits::max_bytes`](kad_store::Limits::max_bytes).
     pub max_bytes: u64,
@@ -34,7 +34,7 @@ pub struct StorageStats {
     pub free_bytes: u64,
     /// Bytes that the store takes on this machine's disk; 0 for a store in memory.
     pub disk_bytes: u64,
-    /// Whether the disk is so full that the store refuses chunks of files.
+    /// Whether the disk is so full that the store refuses chunks, the parts of large objects.
     pub is_disk_full: bool,
     /// Records written.
     pub puts: u64,

@@ -37,7 +37,7 @@ const MAX_MARKS: usize = 4096;
 /// The deny list and the validator, shared by the node's tasks and the store's writer.
 pub(crate) struct Policy {
     validator: Option<Arc<GuardedValidator>>,
-    /// Whether the node has the shared set of a network of members.
+    /// Whether the node has the shared set of a closed network.
     has_shared_set: bool,
     denied: RwLock<Arc<DenyList>>,
     refused: Mutex<RecentMarks>,

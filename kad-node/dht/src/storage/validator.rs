@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kad_core::record::Content;
+use kad_core::record::{Content, Slot};
 use kad_core::{Key, Kind, NodeId, PublicKey, Subkey, UnixTime};
 use tokio::time::timeout;
 
@@ -22,8 +22,9 @@ pub const VALIDATION_DEADLINE: Duration = Duration::from_secs(2);
 ///
 /// The validator gets each verified record that the application writes or reads, from peers and from
 /// the local store, and each record that the node is to store for others. It gets neither peer
-/// records nor the entries of members. It is called from several tasks concurrently, and again for
-/// each replica of a record, so keep a cache for slow lookups. It must not block its thread.
+/// records nor the [shared set](crate::ReplicaClass::Shared) of a closed network. It is called from
+/// several tasks concurrently, and again for each replica of a record, so keep a cache for slow
+/// lookups. It must not block its thread.
 ///
 /// | decision | a write of the application | a record to store | a read or a watch |
 /// |---|---|---|---|
@@ -118,7 +119,8 @@ pub struct Entry {
     pub version: u64,
     /// The value, or the payload of a provider without its address.
     pub value: Bytes,
-    /// Whether an immutable value is a part of a file; [`Content::PLAIN`] for all other records.
+    /// Whether an immutable value is a part of a large object; [`Content::PLAIN`] for all other
+    /// records.
     pub content: Content,
     /// The signing key of a signed record, an announcement or a key-value pair.
     pub author: Option<PublicKey>,
@@ -126,6 +128,18 @@ pub struct Entry {
     pub is_deletion: bool,
     /// The time from which readers no longer get the value, unless it is republished.
     pub expires: UnixTime,
+}
+
+impl Entry {
+    /// The slot that all versions of the record share.
+    #[must_use]
+    pub const fn slot(&self) -> Slot {
+        Slot {
+            key: self.key,
+            kind: self.kind,
+            subkey: self.subkey,
+        }
+    }
 }
 
 /// The reason why a [`Validator`] or the deny list has refused a record, as a sentence for the user.

@@ -420,13 +420,14 @@ impl Writer {
 
     pub(super) fn remove(&mut self, slots: &[Slot]) -> Result<(), StoreError> {
         for slot in slots {
+            let was_leased = self.store.is_leased(slot)?;
             match self.store.remove(slot) {
                 Err(StoreError::BatchFull) => {
                     self.store.flush().and_then(|()| self.store.remove(slot))?
                 }
                 removed => removed?,
             };
-            self.on_lost(slot)?;
+            self.on_lost(slot, was_leased)?;
         }
         Ok(())
     }
@@ -467,7 +468,11 @@ impl Writer {
         Ok(true)
     }
 
-    fn on_lost(&mut self, slot: &Slot) -> Result<(), StoreError> {
+    fn on_lost(&mut self, slot: &Slot, was_leased: bool) -> Result<(), StoreError> {
+        // An application can fetch an immutable value again, but only a new write restores another lease.
+        if was_leased && slot.kind != Kind::Immutable {
+            tracing::warn!(key = %slot.key, "a leased record was dropped, and is no longer republished");
+        }
         for hook in self.hooks.iter() {
             self.store.update_meta(|meta| hook.on_lost(meta, slot))?;
         }
@@ -482,10 +487,12 @@ impl Writer {
         {
             return;
         }
+        // The metadata may be damaged too, and `remove_damaged` reports a failing store.
+        let was_leased = self.store.is_leased(&slot).unwrap_or(false);
         let discarded = self.store.remove_damaged(&slot);
         let discarded = discarded.and_then(|discarded| {
             if discarded {
-                self.on_lost(&slot)?;
+                self.on_lost(&slot, was_leased)?;
             }
             self.store.flush().map(|()| discarded)
         });
@@ -616,15 +623,8 @@ fn put_with_hooks(
     }
     // This fails if the batch has no space for rows, which belong in the commit of their record.
     store.update_meta(|_| Ok(()))?;
-    let slot = put.record.slot();
-    let was_leased_pair = slot.kind == Kind::KeyValue && store.is_leased(&slot)?;
     let verdict = store.put(put)?;
-    // A newer version ends the lease of a key-value pair.
-    let has_lost_lease = was_leased_pair && !store.is_leased(&slot)?;
     for hook in hooks.iter() {
-        if has_lost_lease {
-            store.update_meta(|meta| hook.on_lease_end(meta, &slot))?;
-        }
         hook.after_put(store, put, verdict)?;
     }
     Ok(verdict)

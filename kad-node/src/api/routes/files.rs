@@ -58,9 +58,10 @@ pub(super) async fn put(
         .transpose()?;
     check_combination(&query)?;
     extract::count("keep", query.keep, MAX_KEEP.into())?;
+    let needs_pin = query.local || name.is_some() || query.label.is_some();
     let write = WriteQuery {
         ttl: query.ttl,
-        republish: query.local || name.is_some() || query.label.is_some(),
+        republish: needs_pin.then_some(true),
         min_replicas: query.min_replicas,
     };
     let put = api.put_options(&write, DEFAULT_TTL)?;

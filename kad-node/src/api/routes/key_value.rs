@@ -13,7 +13,7 @@ use percent_encoding::percent_decode_str;
 
 use super::records::{describe, etag, last_event_id, respond_with_events, respond_with_value};
 use crate::api::Api;
-use crate::api::extract::{Query, small_body};
+use crate::api::extract::{NoParameters, Query, small_body};
 use crate::api::server::Connection;
 use crate::api::types::{Code, Problem, Record, WRITER_HEADER, WriteQuery, Written};
 use crate::{KvOptions, Stored, WatchOptions};
@@ -95,6 +95,7 @@ pub(super) async fn put(
 pub(super) async fn delete(
     State(api): State<Api>,
     KeyPath(key): KeyPath,
+    _: Query<NoParameters>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     check_unconditional(&headers)?;

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytesize::ByteSize;
-use futures::stream::{self, StreamExt as _};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use kad_core::{ErrorChain, Event, NetworkKind};
 use tokio::sync::broadcast;
 use tokio::time::sleep;
@@ -198,6 +198,8 @@ pub(super) async fn leave(
             .await?
             .pins
             .is_empty();
+    let has_leases = node.leases(..).try_next().await?.is_some();
+
     let mut sent = 0;
     let mut warnings = Vec::new();
     if query.force {
@@ -221,8 +223,11 @@ pub(super) async fn leave(
 
     let unpinned = "this node no longer republishes its pins; run 'kad-node file pin add KEY' on another \
         node within 12 hours";
+    let unleased = "this node no longer republishes its pairs, records and announcements; write them \
+        again on another node before they expire";
     let warnings = warnings
         .into_iter()
+        .chain(has_leases.then(|| unleased.to_owned()))
         .chain(has_pins.then(|| unpinned.to_owned()))
         .chain(node.members().name_of(node.id()).map(|name| {
             format!(

@@ -230,10 +230,6 @@ impl From<pins::Pin> for Pin {
         let kind = match pin.kind {
             pins::PinKind::File => PinKind::File,
             pins::PinKind::Version => PinKind::Version,
-            pins::PinKind::Record => PinKind::Record,
-            pins::PinKind::Announcement => PinKind::Announcement,
-            pins::PinKind::Pair => PinKind::Pair,
-            pins::PinKind::Typed => PinKind::Typed,
         };
         Self {
             key: pin.key.to_string(),

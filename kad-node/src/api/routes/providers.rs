@@ -13,13 +13,13 @@ use kad_core::{Key, Listing};
 use super::Reply;
 use super::events::{self, event};
 use crate::api::Api;
-use crate::api::extract::{self, Path, Query, small_body};
+use crate::api::extract::{self, NoParameters, Path, Query, small_body};
 use crate::api::server::Connection;
 use crate::api::status::addresses;
 use crate::api::types::{
     Problem, Provider, Providers, ProvidersQuery, Timestamp, Value, WriteQuery, Written,
 };
-use crate::{AppNode, DEFAULT_TTL, NodeError, topic_key};
+use crate::{AppNode, DEFAULT_TTL, Kind, NodeError, Slot, topic_key};
 
 /// A topic names a service, whose provider should leave the list soon after its node has died.
 const TOPIC_TTL: Duration = Duration::from_secs(600);
@@ -77,11 +77,14 @@ pub(super) async fn add(
     let options = api.write_options(&query, ttl).await?;
     let stored = api.node.provide(signer, key, &payload, options).await?;
     if !options.republish {
-        api.node
-            .pins()
-            .stop_republishing_announcement(signer.node_id(), key)
-            .await
-            .map_err(NodeError::unconfirmed)?;
+        // A new announcement alone does not end the lease of its predecessor.
+        let slot = Slot {
+            key,
+            kind: Kind::Provider,
+            subkey: signer.node_id().into(),
+        };
+        let ended = api.node.end_lease(slot).await;
+        ended.map_err(NodeError::unconfirmed)?;
     }
     Ok(Json(api.written(
         &stored,
@@ -90,7 +93,11 @@ pub(super) async fn add(
     )))
 }
 
-pub(super) async fn remove(State(api): State<Api>, Path(topic): Path<String>) -> Reply<Written> {
+pub(super) async fn remove(
+    State(api): State<Api>,
+    Path(topic): Path<String>,
+    _: Query<NoParameters>,
+) -> Reply<Written> {
     let stored = api
         .node
         .stop_providing(api.signer(), parse(&topic).0)

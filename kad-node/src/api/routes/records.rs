@@ -10,14 +10,14 @@ use bytes::Bytes;
 use futures::future::ready;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use kad_core::record::{MAX_RECORD, MAX_SIGNED_VALUE, RawRecord};
-use kad_core::{Key, NodeId, RecordError, UnixTime};
+use kad_core::record::{MAX_RECORD, MAX_SIGNED_VALUE, RawRecord, Slot};
+use kad_core::{Key, Kind, NodeId, RecordError, UnixTime};
 
 use super::events::{self, event};
 use super::{ATTACHMENT, Reply};
 use crate::api::Api;
 use crate::api::content::is_unmodified;
-use crate::api::extract::{Query, RecordPath, Target, header, parse, small_body};
+use crate::api::extract::{NoParameters, Query, RecordPath, Target, header, parse, small_body};
 use crate::api::server::Connection;
 use crate::api::types::{
     Code, EXPIRES_HEADER, KEY_HEADER, Problem, Record, Timestamp, Value, WriteQuery, Written,
@@ -192,6 +192,7 @@ pub(super) async fn put(
 pub(super) async fn delete(
     State(api): State<Api>,
     RecordPath(name): RecordPath<Name>,
+    _: Query<NoParameters>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     write(&api, &name, None, &WriteQuery::default(), &headers).await
@@ -234,8 +235,9 @@ async fn write(
         _ => error.into(),
     })?;
     if !put.republish {
-        let stopped = node.pins().stop_republishing_record(&name).await;
-        stopped.map_err(NodeError::unconfirmed)?;
+        // A new version alone does not end the lease of its predecessor.
+        let ended = node.end_lease(Slot::new(stored.key, Kind::Signed)).await;
+        ended.map_err(NodeError::unconfirmed)?;
     }
     let written = Written {
         name: Some(format!(
@@ -248,7 +250,11 @@ async fn write(
     Ok(([(ETAG, etag(stored.version))], Json(written)).into_response())
 }
 
-pub(super) async fn put_signed(State(api): State<Api>, body: Body) -> Reply<Written> {
+pub(super) async fn put_signed(
+    State(api): State<Api>,
+    _: Query<NoParameters>,
+    body: Body,
+) -> Reply<Written> {
     let bytes = small_body(body, MAX_RECORD).await?;
     let now = UnixTime::system();
     let record = RawRecord::parse(bytes, now)

@@ -276,7 +276,7 @@ pub struct Pins {
     pub next: Option<String>,
 }
 
-/// Something that the node keeps until it is removed. A file has one pin for each of its labels and
+/// A file that the node keeps until it is removed. A file has one pin for each of its labels and
 /// names.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -285,14 +285,14 @@ pub struct Pin {
     pub key: String,
     /// What is pinned.
     pub kind: PinKind,
-    /// The label of a file, or the name of a version or of a record. May be empty.
+    /// The label of a file, or the name of a version. May be empty.
     pub label: String,
     /// The member that owns the pin of a file. Outside a network of members, a version has the id of the
     /// node that publishes its name.
     pub owner: Option<String>,
     /// Whether the pin has no owner, or this node is its owner.
     pub own: bool,
-    /// The version of a name or record.
+    /// The version of a name.
     pub version: Option<u64>,
     /// When the pin was added.
     pub since: Timestamp,
@@ -319,14 +319,6 @@ pub enum PinKind {
     File,
     /// A version of a name.
     Version,
-    /// A signed record.
-    Record,
-    /// An announcement of a provider.
-    Announcement,
-    /// A key-value pair.
-    Pair,
-    /// A record of an application's type.
-    Typed,
 }
 
 /// The progress of a pin.

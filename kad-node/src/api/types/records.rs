@@ -1,4 +1,4 @@
-//! Key-value pairs, signed records and providers.
+//! Key-value pairs, signed records, providers and leases.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
@@ -12,9 +12,9 @@ use super::{Replicas, Timestamp, Ttl};
 pub struct WriteQuery {
     /// Makes it expire after this time. Default: the node republishes it until it is removed.
     pub ttl: Option<Ttl>,
-    /// Republishes it despite `ttl`, which then is the time for which it outlasts the node. Default
-    /// false.
-    pub republish: bool,
+    /// Whether the node republishes it; `ttl` then is the time for which it outlasts the node.
+    /// Default: only without `ttl`. If it is false, the default of `ttl` is 24 h.
+    pub republish: Option<bool>,
     /// The nodes that must acknowledge, 1 to 32. Default: a majority of the replica set.
     #[cfg_attr(test, param(minimum = 1, maximum = 32))]
     pub min_replicas: Option<u8>,
@@ -26,8 +26,8 @@ pub struct WriteQuery {
 pub struct Written {
     /// The key in the DHT.
     pub key: String,
-    /// The id of its signer.
-    pub owner: String,
+    /// The id of the node or key file that has signed it.
+    pub writer: String,
     /// The key of a pair as text, or the name of a record with its owner, as other nodes write it.
     pub name: Option<String>,
     /// The version.
@@ -134,4 +134,60 @@ pub struct Provider {
     pub payload: Value,
     /// When the announcement expires without a republication.
     pub expires: Timestamp,
+}
+
+/// The parameters for listing leases.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct LeasesQuery {
+    /// `next` of the previous page.
+    #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
+    pub after: Option<String>,
+    /// The most leases of the page, 1 to 1000; a page also has all further leases of its last key.
+    /// Default 100.
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
+    pub limit: Option<u16>,
+}
+
+/// A page of leases.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Leases {
+    /// The leases, sorted by key.
+    pub leases: Vec<Lease>,
+    /// The position of the next page; null after the last page.
+    pub next: Option<String>,
+}
+
+/// A record that the node republishes.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Lease {
+    /// The key in the DHT.
+    pub key: String,
+    /// The kind of record.
+    pub kind: LeaseKind,
+    /// The key that the writer has chosen, or the name of a signed record; null for an announcement,
+    /// whose topic is not stored.
+    pub name: Option<String>,
+    /// The version.
+    pub version: u64,
+    /// When it expires without a republication.
+    pub expires: Timestamp,
+}
+
+/// The kind of a leased record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum LeaseKind {
+    /// A key-value pair.
+    Pair,
+    /// A signed record.
+    Record,
+    /// An announcement of a provider.
+    Announcement,
+    /// A record of an application's type.
+    Typed,
 }

@@ -5,7 +5,8 @@ use std::time::Instant;
 use clap::Args;
 use serde::Serialize;
 
-use crate::api::types::{Alive, Code, Forgotten, LeaveQuery, Leaving, Left, Pin, Status};
+use super::lease;
+use crate::api::types::{Alive, Code, Forgotten, Lease, LeaveQuery, Leaving, Left, Pin, Status};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
 use crate::cli::client::events::Events;
@@ -23,7 +24,8 @@ use crate::members::NameOrId;
     The other nodes first read their replicas of this node's records, so that no damaged replica counts.\n\n\
     Exit status 0 without --force: other nodes hold all records, and the node has stopped; its data directory can be \
     deleted. After a failure or Ctrl-C, the node continues as before.\n\n\
-    A network of members keeps its pins. Otherwise the command lists the pins, so that you can add them on another node.")]
+    The command lists the records and files that the node has republished, so that another node can take them over. A \
+    network of members keeps its pins.")]
 pub(crate) struct LeaveArgs {
     /// Leave immediately and hand nothing over, even if this node has the last replica of a record
     #[arg(long)]
@@ -49,6 +51,8 @@ pub(crate) struct ForgetArgs {
 struct Retired {
     #[serde(flatten)]
     left: Left,
+    /// The records that the node no longer republishes.
+    leases: Vec<Lease>,
     /// The pins that the node no longer republishes.
     pins: Vec<Pin>,
 }
@@ -60,6 +64,7 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
         confirm: node_id(&client).await?,
         force,
     };
+    let leases = lease::all(&client).await?;
     let mut pins = list::pins(&client, &Filter::All, List::Present).await?;
     let events = Events::open(&client, "/v1/events").await?;
     let left: Left = alongside(
@@ -68,7 +73,9 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
     )
     .await?;
     data.released().await;
-    pins.retain(|pin| !(left.keeps_pins && list::is_file(pin)));
+    if left.keeps_pins {
+        pins.clear();
+    }
 
     if let Some(warning) = &left.warning {
         warn(warning);
@@ -83,13 +90,17 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
             daemon::name()
         );
     }
+    if !leases.is_empty() {
+        text += "\n\nThe node has republished these records. To keep a record, write it again on another \
+                 node.\n";
+        text += &lease::table(&leases);
+    }
     if !pins.is_empty() {
         text += "\n\nThe node had these pins. To keep a file, run 'kad-node file pin add KEY --label \
-                 LABEL' on another node.\nTo keep a pair, a signed record or an announcement, write it \
-                 again there.\n";
+                 LABEL' on another node.\n";
         text += &list::table(&pins);
     }
-    Ok(Output::new(Retired { left, pins }, text))
+    Ok(Output::new(Retired { left, leases, pins }, text))
 }
 
 async fn node_id(client: &Client) -> Result<String, Failure> {

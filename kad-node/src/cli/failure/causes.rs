@@ -11,7 +11,9 @@ use crate::files::GetFileError;
 use crate::files::directory::{DirectoryError, ExtractError, PackError};
 use crate::identity::KeyFileError;
 use crate::members::AdoptionError;
-use crate::{DenyFileError, JoinError, NodeError, SpawnError, StoreError};
+use crate::{
+    DenyFileError, JoinError, NodeError, PeerError, PeerErrorKind, SpawnError, StoreError,
+};
 
 impl From<NodeError> for Failure {
     fn from(error: NodeError) -> Self {
@@ -31,6 +33,11 @@ impl From<JoinError> for Failure {
                  --data DIR",
             )
             .with_hint("or join a network with --bootstrap HOST:PORT, KAD_BOOTSTRAP or --mainline"),
+            JoinError::Unreachable { ref bootstrap, .. } if are_unresolved(bootstrap) => Self::new(
+                Code::NoPeers,
+                format!("no bootstrap node can be used: {error}"),
+            )
+            .with_hint("check the host name, or give an IP address"),
             JoinError::Unreachable { .. } => Self::new(
                 Code::NoPeers,
                 format!("no bootstrap node can be used: {error}"),
@@ -45,6 +52,12 @@ impl From<JoinError> for Failure {
         };
         failure.with_status(EXIT_USAGE)
     }
+}
+
+/// Whether no host name of these bootstrap nodes was resolved, so that no node was asked.
+fn are_unresolved(bootstrap: &[PeerError]) -> bool {
+    let is_unresolved = |error: &PeerError| matches!(error.kind, PeerErrorKind::Unresolved(_));
+    !bootstrap.is_empty() && bootstrap.iter().all(is_unresolved)
 }
 
 impl From<SpawnError> for Failure {
@@ -83,6 +96,10 @@ impl From<SpawnError> for Failure {
                 }
                 _ => "",
             },
+            SpawnError::Store(StoreError::Corrupt { .. }) => {
+                "; restore it from a backup; or move it away, and the node fetches the replicas that \
+                 other nodes have"
+            }
             SpawnError::Store(_) => "; move it away, or give another directory with --data",
             SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => io_hint(source),
             SpawnError::Key(
@@ -135,6 +152,9 @@ fn io_hint(error: &io::Error) -> &'static str {
         }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => {
             "; make space there, or give another directory with --data"
+        }
+        io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
+            "; the path names a file, so give a directory with --data"
         }
         _ => "; give another directory with --data",
     }
@@ -243,6 +263,22 @@ mod tests {
             source: io::ErrorKind::StorageFull.into(),
         }));
         assert!(key.to_string().contains("make space there"), "{key:?}");
+    }
+
+    #[test]
+    fn the_advice_for_a_damaged_file_is_a_backup() {
+        let damaged = [
+            SpawnError::Store(StoreError::Corrupt {
+                what: "it is truncated".to_owned(),
+            }),
+            SpawnError::Key(KeyFileError::Malformed {
+                path: "/data/key".into(),
+            }),
+        ];
+        for error in damaged {
+            let failure = Failure::from(error);
+            assert!(failure.to_string().contains("from a backup"), "{failure:?}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `file pin`: what a running node keeps until it is removed.
+//! `file pin`: the files that a running node keeps until they are removed.
 
 mod add;
 pub(crate) mod list;
@@ -11,7 +11,7 @@ use crate::cli::output::CommandResult;
 pub(crate) enum Command {
     /// Pin a stored file, so that it does not expire, or undo the removal of a pin
     Add(add::Args),
-    /// List the files, versions, records and announcements that the node or its network keeps
+    /// List the files and versions that the node or its network keeps
     Ls(list::Args),
     /// Remove pins, so that their files expire
     Rm(remove::Args),

@@ -134,9 +134,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         Input::open(&args.path).await?
     };
 
-    let mut settings = args.join.settings()?;
-    args.chunks.apply(&mut settings);
-    let session = Session::open_with(&args.join, settings).await?;
+    let session = Session::open_for_upload(&args.join, &args.chunks).await?;
     session
         .run(async |client| {
             args.check_has_files(client, &input.origin).await?;

@@ -311,16 +311,24 @@ async fn latencies(args: &Args, report: &mut Report) -> Measured {
         &network.puts(keys(1), concurrency, options).await,
     );
     report.add_latencies("get", "", &network.gets(keys(1), concurrency).await);
-    report.add_latencies("kv_put", "", &network.pair_puts(keys(2), concurrency).await);
-    report.add_latencies("kv_get", "", &network.pair_gets(keys(2), concurrency).await);
+    report.add_latencies(
+        "pair_put",
+        "",
+        &network.pair_puts(keys(2), concurrency).await,
+    );
+    report.add_latencies(
+        "pair_get",
+        "",
+        &network.pair_gets(keys(2), concurrency).await,
+    );
     // With fewer nodes, the old keys get other readers.
     network.kill(args.kill.unwrap_or(15));
     for (name, summary) in [
         ("get", network.gets(keys(1), concurrency).await),
-        ("kv_get", network.pair_gets(keys(2), concurrency).await),
+        ("pair_get", network.pair_gets(keys(2), concurrency).await),
         ("lookup", network.lookups(keys(3), concurrency).await),
         ("put", network.puts(keys(4), concurrency, options).await),
-        ("kv_put", network.pair_puts(keys(5), concurrency).await),
+        ("pair_put", network.pair_puts(keys(5), concurrency).await),
     ] {
         report.add_latencies(name, "_with_dead", &summary);
     }

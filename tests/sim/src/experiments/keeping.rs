@@ -111,7 +111,7 @@ fn run(setup: &Setup<'_>) -> Report {
     report
 }
 
-/// Publishes a pinned chunk, as `kad_node::file` stores it.
+/// Publishes a pinned chunk, as `kad_node::files` stores it.
 fn publish(world: &mut World, publisher: usize) -> Slot {
     let mut value = vec![0; CHUNK];
     value[..32].copy_from_slice(&world.rng().key().to_bytes());

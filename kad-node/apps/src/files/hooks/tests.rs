@@ -1,8 +1,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::Keypair;
 use kad_core::record::Content;
+use kad_core::{Keypair, Record};
 use kad_dht::unstable::Environment;
 use kad_store::Limits;
 

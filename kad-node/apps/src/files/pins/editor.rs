@@ -160,7 +160,7 @@ impl<'a> Editor<'a> {
         Ok(())
     }
 
-    /// Gives a value that the store has just pinned a pin without a label.
+    /// Gives a value that the store has just leased a pin without a label.
     pub(in crate::files) fn add_value(&mut self, record: &Record) -> Result<(), EditError> {
         let key = record.key();
         let now = self.state.environment.now();

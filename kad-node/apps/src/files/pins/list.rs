@@ -15,7 +15,7 @@ use crate::files::tables::additions::FOLLOWED;
 use crate::files::tables::leases::LeaseId;
 use crate::files::tables::removals::{self, Removal};
 use crate::files::tables::{
-    FILES, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, SIGNED_BY_KEY, names,
+    FILES, INCOMPLETE, PAGE_SIZE, PINS, PINS_BY_KEY, PinRow, Reason, names,
 };
 use crate::members::NameOrId;
 
@@ -26,19 +26,18 @@ pub const MAX_PAGE: usize = 1000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pin {
-    /// The key of the file or record.
+    /// The key of the file.
     pub key: Key,
     /// What is pinned.
     pub kind: PinKind,
-    /// The label of a file, the name of a version with its owner, the salt of a signed record, or
-    /// the key that a writer has chosen. May be empty.
+    /// The label of a file, or the name of a version with its owner. May be empty.
     pub label: String,
     /// The member that owns the pin of a file. Outside a network of members, a version has the id of
     /// the node that publishes its name. All other pins have none.
     pub owner: Option<NameOrId>,
     /// Whether the pin has no owner, or this node is its owner.
     pub is_own: bool,
-    /// The version number of a name, a signed record or a key-value pair.
+    /// The version number of a name.
     pub version: Option<u64>,
     /// When the pin was added.
     pub since: UnixTime,
@@ -56,14 +55,6 @@ pub enum PinKind {
     File,
     /// A file that is a version of a [name](super::Names).
     Version,
-    /// A signed record.
-    Record,
-    /// A provider record.
-    Announcement,
-    /// A key-value pair.
-    Pair,
-    /// A record of an application's [type](kad_dht::RecordType).
-    Typed,
 }
 
 /// The progress of a [`Pin`].
@@ -315,13 +306,9 @@ pub(super) fn rows_of_key(
     limit: usize,
 ) -> Result<Vec<([Key; 2], PinRow)>, StoreError> {
     let mut rows = Vec::new();
-    for index in [PINS_BY_KEY, SIGNED_BY_KEY] {
-        for ([_, tag], ()) in index.list(meta, &[key], after.map(|tag| [key, tag]), limit)? {
-            rows.extend(PINS.get(meta, [tag, key])?.map(|row| ([tag, key], row)));
-        }
+    for ([_, tag], ()) in PINS_BY_KEY.list(meta, &[key], after.map(|tag| [key, tag]), limit)? {
+        rows.extend(PINS.get(meta, [tag, key])?.map(|row| ([tag, key], row)));
     }
-    rows.sort_unstable_by_key(|(position, _)| *position);
-    rows.truncate(limit);
     Ok(rows)
 }
 
@@ -358,11 +345,7 @@ pub(super) fn describe(
     key: Key,
     row: PinRow,
 ) -> Result<Pin, StoreError> {
-    let is_file = row.reason.signed_slot(key).is_none();
     let mut pin = pin_of(node, key, row);
-    if !is_file {
-        return Ok(pin);
-    }
     let attempts = INCOMPLETE.get(meta, [key])?;
     let file = FILES.get(meta, [key])?;
     let leases = &node.files_state().leases;
@@ -401,10 +384,6 @@ fn pin_of(node: &AppNode, key: Key, row: PinRow) -> Pin {
     let (kind, label) = match row.reason {
         Reason::Label(label) => (PinKind::File, label),
         Reason::Name(bare) => (PinKind::Version, name.unwrap_or(bare).to_string()),
-        Reason::Record(salt) => (PinKind::Record, salt),
-        Reason::Announcement(_) => (PinKind::Announcement, String::new()),
-        Reason::Pair(name) => (PinKind::Pair, name),
-        Reason::Typed { name, .. } => (PinKind::Typed, name),
     };
     let local = node.members().name_or_id(node.id());
     Pin {

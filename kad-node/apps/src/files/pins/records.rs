@@ -4,7 +4,8 @@
 //! follower pins each version that it finds, and serves the newest version that it has completely.
 
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
-use kad_core::{ErrorChain, Key, QueryError, UnixTime};
+use kad_core::record::Slot;
+use kad_core::{ErrorChain, Key, Kind, QueryError, UnixTime};
 use kad_dht::{Change, MutableOptions, NodeError, PutOptions, WatchOptions};
 use kad_store::{Meta, Store, StoreError};
 
@@ -12,9 +13,7 @@ use super::editor::{EditError, Editor};
 use super::names::{Names, PREFIX, Version, version_of};
 use super::{PinError, Queue};
 use crate::files::Name;
-use crate::files::tables::{
-    self, INCOMPLETE, NAMES, NameRow, PinRow, Reason, additions, names as table,
-};
+use crate::files::tables::{INCOMPLETE, NAMES, NameRow, PinRow, additions, names as table};
 use crate::members::NameOrId;
 
 impl Names<'_> {
@@ -82,8 +81,6 @@ impl Names<'_> {
         move |editor| {
             if has_record {
                 editor.meta(|meta| {
-                    // A signed record that becomes a name is listed by its versions.
-                    tables::unlist_signed(meta, key, Reason::Record(row.name.salt().to_owned()));
                     NAMES.insert(meta, [key], &row);
                     Ok(())
                 })?;
@@ -134,7 +131,10 @@ impl Names<'_> {
             }
             Err(error) => return Err(error),
         };
-        self.pins.stop_republishing_record(name).await?;
+        // `Node::end_lease` would refuse, as the name still has its row.
+        let slot = Slot::new(self.record_key(name), Kind::Signed);
+        let end_lease = move |store: &mut Store| store.stop_republishing(&slot, true);
+        node.internals().storage().shrink(end_lease).await?;
         self.set_row(name, None).await?;
         let options = MutableOptions::default().version(version);
         let deleted = node.delete_mutable(node.keypair(), name.salt().as_bytes(), options);
@@ -169,7 +169,6 @@ impl Names<'_> {
                     follower_keep: keep,
                     ..known.unwrap_or_else(|| NameRow::new(found.name.clone()))
                 };
-                tables::unlist_signed(meta, key, Reason::Record(row.name.salt().to_owned()));
                 NAMES.insert(meta, [key], &row);
                 Ok(())
             })?;

@@ -116,7 +116,6 @@ fn is_well_formed(payload: &AdditionPayload) -> bool {
     match &payload.reason {
         Reason::Label(_) => payload.version.is_none(),
         Reason::Name(name) => name.owner().is_none() && payload.version.is_some(),
-        _ => false,
     }
 }
 

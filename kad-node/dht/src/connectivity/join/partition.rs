@@ -45,7 +45,7 @@ pub(super) async fn check_for_partition(
     }
 }
 
-/// Joins again through a member if it knows unknown nodes near to this one. The request also makes
+/// Joins again through a peer if it knows unknown nodes near to this one. The request also makes
 /// the two known to each other.
 pub(crate) async fn merge_partitions(
     engine: &WeakDriverHandle,

@@ -57,7 +57,7 @@ struct Dial {
     holder: SocketAddr,
     at: Instant,
     lookup: u64,
-    /// A dial counts as failed until a member has answered.
+    /// A dial counts as failed until a peer has answered.
     is_charged: bool,
 }
 
@@ -75,7 +75,7 @@ impl Entries {
         }
     }
 
-    /// A member has answered at an address, so its dial costs nothing.
+    /// A peer has answered at an address, so its dial costs nothing.
     pub(super) fn confirm(&mut self, address: SocketAddr) {
         if let Some(dial) = self.dials.iter_mut().rfind(|dial| dial.to == address) {
             dial.is_charged = false;
@@ -188,7 +188,7 @@ impl DialCounts {
 
     /// The earlier dials to an address, and the failures of its host and its holder; `None` if it
     /// may not be dialled now. Repeated dials use only half of each limit, so that entries of
-    /// members that have left do not block new ones.
+    /// peers that have left do not block new ones.
     fn rank(
         &self,
         now: Instant,
@@ -216,7 +216,7 @@ impl DialCounts {
 mod tests {
     use super::*;
 
-    const MEMBER: SocketAddr = at(50, 0, 4000);
+    const PEER: SocketAddr = at(50, 0, 4000);
 
     const fn at(network: u8, subnet: u8, port: u16) -> SocketAddr {
         SocketAddr::new(
@@ -252,25 +252,25 @@ mod tests {
         for position in 0..8 {
             let mut entries = Entries::default();
             let mut holders = liars(31, 0);
-            holders.insert(position, (at(49, 0, 6881), vec![MEMBER]));
+            holders.insert(position, (at(49, 0, 6881), vec![PEER]));
             entries.replace(holders);
             let dialled = all_batches(&mut entries, after(0));
-            assert_eq!((dialled[position], dialled.len()), (MEMBER, MAX_PER_LOOKUP));
+            assert_eq!((dialled[position], dialled.len()), (PEER, MAX_PER_LOOKUP));
         }
     }
 
     #[test]
-    fn hosts_with_600_ports_take_turns_with_a_member_and_get_eight_dials_each() {
+    fn hosts_with_600_ports_take_turns_with_a_peer_and_get_eight_dials_each() {
         let ports: Vec<_> = (2000..2600)
             .flat_map(|port| [at(40, 0, port), at(41, 0, port)])
             .collect();
         let mut holders: Vec<_> = (0..8)
             .map(|holder| (at(holder, 0, 6881), ports.clone()))
             .collect();
-        holders[7].1.push(MEMBER);
+        holders[7].1.push(PEER);
         let mut entries = Entries::default();
         entries.replace(holders.clone());
-        assert_eq!(entries.next_batch(after(0), &[])[2], MEMBER);
+        assert_eq!(entries.next_batch(after(0), &[])[2], PEER);
         entries.replace(holders);
         assert_eq!(
             all_batches(&mut entries, after(1)).len(),
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_dialled_in_two_batches_after_seven_restarts_with_new_ports() {
+    fn a_peer_is_dialled_in_two_batches_after_seven_restarts_with_new_ports() {
         let ports: Vec<_> = (0..8).map(|restart| at(50, 0, 4000 + restart)).collect();
         let mut entries = Entries::default();
         entries.replace(
@@ -311,12 +311,12 @@ mod tests {
         let own = at(51, 0, 4000);
         entries.replace(
             (0..8)
-                .map(|holder| (at(holder, 0, 6881), vec![MEMBER, own]))
+                .map(|holder| (at(holder, 0, 6881), vec![PEER, own]))
                 .collect(),
         );
         let mut dials = |second: &u64| match &entries.next_batch(after(*second), &[own])[..] {
             [] => false,
-            batch => batch == [MEMBER] || panic!("{batch:?}"),
+            batch => batch == [PEER] || panic!("{batch:?}"),
         };
         assert_eq!(
             (0..3600).filter(&mut dials).collect::<Vec<_>>(),
@@ -325,23 +325,23 @@ mod tests {
     }
 
     #[test]
-    fn members_that_come_and_go_at_one_host_are_all_dialled_immediately() {
+    fn peers_that_come_and_go_at_one_host_are_all_dialled_immediately() {
         let mut entries = Entries::default();
         let holder = at(0, 0, 6881);
         entries.replace(vec![(holder, Vec::new())]);
         let mut announced = Vec::new();
         for number in 0..300 {
-            let member = at(50, 0, 2000 + number);
-            announced.push(member);
+            let peer = at(50, 0, 2000 + number);
+            announced.push(peer);
             entries.update(
                 holder,
                 announced[announced.len().saturating_sub(100)..].to_vec(),
             );
             assert_eq!(
                 entries.next_batch(after(10 * u64::from(number)), &[])[0],
-                member
+                peer
             );
-            entries.confirm(member);
+            entries.confirm(peer);
         }
         assert_eq!(entries.dials.len(), MAX_HISTORY);
     }

@@ -1,4 +1,4 @@
-//! Where the members of a network meet in the Mainline DHT.
+//! Where the nodes of a network meet in the Mainline DHT.
 
 use kad_core::crypto::{self, Domain};
 use kad_core::mainline::Id;
@@ -13,9 +13,10 @@ const OVERLAP: u64 = 3600;
 /// Bytes of the salt of peer records.
 const SALT_BYTES: usize = 16;
 
-/// Derives info hashes and the salt, which Mainline nodes see, from what only members know.
+/// Derives info hashes and the salt, which Mainline nodes see, from what only the nodes of this
+/// network know.
 pub(crate) struct Rendezvous {
-    /// The id of the network, or the seed from the join file of a member.
+    /// The id of the network, or the seed of a closed network.
     seed: [u8; 32],
 }
 

@@ -1,10 +1,11 @@
-//! The task that looks for members in the Mainline DHT, and announces this node there.
+//! The task that looks for peers in the Mainline DHT, and announces this node there. A *peer* is a
+//! node of this network, not a Mainline node.
 //!
 //! It works in rounds:
 //!
 //! | state of the node | round | between rounds |
 //! |---|---|---|
-//! | it cannot join through known nodes | look up, dial; without a member: announce, and become the first server | poll |
+//! | it cannot join through known nodes | look up, dial; without a peer: announce, and become the first server | poll |
 //! | joined, server mode | store the peer record; about 20 servers look up, dial unknown entries, and announce | poll, while it is not proven reachable |
 //! | joined, client mode | nothing | nothing |
 //!
@@ -44,7 +45,7 @@ use crate::peer::identify_at;
 /// minutes.
 const ROUND_INTERVAL: Duration = Duration::from_secs(25 * 60);
 
-/// The interval after the first round without a member; it doubles up to [`ROUND_INTERVAL`].
+/// The interval after the first round without a peer; it doubles up to [`ROUND_INTERVAL`].
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The interval after a round in which the Mainline DHT did not answer; it doubles up to
@@ -56,7 +57,7 @@ const OFFLINE_RETRY_DELAY: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const FIRST_POLL_DELAY: Duration = Duration::from_secs(1);
 
-/// The time after which a search counts as failed, although it continues: a member behind a NAT
+/// The time after which a search counts as failed, although it continues: a peer behind a NAT
 /// polls twice in it.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -77,7 +78,7 @@ const ANNOUNCERS: u64 = 20;
 /// Contacts whose NAT mappings each poll keeps open.
 const MAX_PINGED: usize = 8;
 
-/// The task that searches for members, and announces this node.
+/// The task that searches for peers, and announces this node.
 pub(crate) struct Search {
     pub(crate) dht: Dht,
     pub(crate) environment: Environment,
@@ -150,7 +151,7 @@ impl Search {
         }
     }
 
-    /// Ends the wait of the application if the first search finds no member.
+    /// Ends the wait of the application if the first search finds no peer.
     async fn report_timeout(&self, bootstrap_failed: &watch::Receiver<bool>) {
         if wait_until(bootstrap_failed, |failed| *failed).await {
             sleep(SEARCH_TIMEOUT).await;
@@ -181,12 +182,12 @@ impl Search {
         let mut retry = Backoff::new(RETRY_DELAY, ROUND_INTERVAL);
         let mut offline_retry = Backoff::new(OFFLINE_RETRY_DELAY, RETRY_DELAY);
         loop {
-            let needs_member = *bootstrap_failed.borrow_and_update();
+            let needs_peer = *bootstrap_failed.borrow_and_update();
             let initial_mode = *mode.borrow();
             let is_server = initial_mode == Mode::Server;
             state.holders.clear();
-            let outcome = if needs_member || is_server && self.announces {
-                self.round(&mut state, needs_member).await
+            let outcome = if needs_peer || is_server && self.announces {
+                self.round(&mut state, needs_peer).await
             } else {
                 Ok(())
             };
@@ -197,7 +198,7 @@ impl Search {
                     self.fail(error);
                     retry_in
                 }
-                Ok(()) if needs_member => retry.next_delay(),
+                Ok(()) if needs_peer => retry.next_delay(),
                 Ok(()) => {
                     retry.reset();
                     offline_retry.reset();
@@ -213,19 +214,19 @@ impl Search {
                 () = sleep(delay - jitter) => {}
                 () = self.poll(&mut state) => {}
                 Ok(()) = bootstrap_failed.changed() => {}
-                // A node that has become a server for lack of a member has just announced itself.
-                true = wait_until(&mode, |mode| *mode != initial_mode), if !needs_member || is_server => {}
+                // A node that has become a server for lack of a peer has just announced itself.
+                true = wait_until(&mode, |mode| *mode != initial_mode), if !needs_peer || is_server => {}
                 Ok(()) = network_changes.changed() => {}
             }
         }
     }
 
-    async fn round(&self, state: &mut RoundState, needs_member: bool) -> Result<(), JoinError> {
+    async fn round(&self, state: &mut RoundState, needs_peer: bool) -> Result<(), JoinError> {
         let families = self.dht.connect().await?;
-        let has_operator = needs_member && self.dial_operators(&families).await;
-        if self.announces && !has_operator && (needs_member || self.is_announcer().await) {
+        let has_operator = needs_peer && self.dial_operators(&families).await;
+        if self.announces && !has_operator && (needs_peer || self.is_announcer().await) {
             self.look_up(state, &families).await?;
-            if needs_member {
+            if needs_peer {
                 self.search(state).await;
             } else {
                 self.announce(state).await;
@@ -287,7 +288,7 @@ impl Search {
         Ok(())
     }
 
-    /// Dials entries until a member answers. Otherwise this node is the first of its network.
+    /// Dials entries until a peer answers. Otherwise this node is the first of its network.
     async fn search(&self, state: &mut RoundState) {
         for _ in 0..MAX_BATCHES {
             if !self.dial_entries(state).await || !self.is_isolated() {
@@ -388,8 +389,8 @@ impl Search {
             .entries
             .next_batch(self.dht.clock.now().monotonic, &known);
         let dials = join_all(batch.iter().map(|address| self.dial(*address, None)));
-        for (address, is_member) in batch.iter().zip(dials.await) {
-            if is_member {
+        for (address, has_answered) in batch.iter().zip(dials.await) {
+            if has_answered {
                 state.entries.confirm(*address);
             }
         }
@@ -401,7 +402,7 @@ impl Search {
         !batch.is_empty()
     }
 
-    /// Dials an address, and returns whether a member is there. A server becomes a contact, through
+    /// Dials an address, and returns whether a peer is there. A server becomes a contact, through
     /// which a node without contacts joins.
     async fn dial(&self, address: SocketAddr, expected: Option<NodeId>) -> bool {
         let id = match identify_at(&*self.transport, &address.into()).await {

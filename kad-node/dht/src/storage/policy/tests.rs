@@ -180,18 +180,18 @@ async fn a_panic_and_a_timeout_postpone_a_record_which_is_fetched_again() {
 }
 
 #[tokio::test]
-async fn entries_of_the_shared_set_bypass_the_validator_only_on_members() {
+async fn entries_of_the_shared_set_bypass_the_validator_only_in_a_closed_network() {
     let expiry = NOW + Duration::from_secs(60);
     let entry =
         Record::with_content(Content::SHARED, b"much too long", expiry, &rules(), NOW).unwrap();
-    for is_member in [false, true] {
+    for has_shared_set in [false, true] {
         let policy = Policy::new(
             Some(GuardedValidator::new(Short)),
             DenyList::default(),
-            is_member,
+            has_shared_set,
         );
         let decision = policy.decide(&entry, RecordOrigin::Holder(PEER)).await;
-        assert_eq!(decision == Decision::Accept, is_member);
+        assert_eq!(decision == Decision::Accept, has_shared_set);
     }
 }
 

@@ -106,7 +106,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     let mut pins = Vec::new();
     let mut replicas = ReplicasByKey::new();
     for (filter, found) in selected {
-        if list == List::Present && found.iter().any(is_file) {
+        if list == List::Present && !found.is_empty() {
             replicas.extend(count_replicas(&client, &filter).await);
         }
         pins.extend(found);
@@ -194,10 +194,6 @@ pub(super) async fn select(
     Err(Failure::new(Code::NotPinned, message).with_hint(hint))
 }
 
-pub(crate) const fn is_file(pin: &Pin) -> bool {
-    matches!(pin.kind, PinKind::File | PinKind::Version)
-}
-
 pub(super) fn by_key(files: Vec<FileReplicas>) -> ReplicasByKey {
     files
         .into_iter()
@@ -219,7 +215,7 @@ async fn count_replicas(client: &Client, filter: &Filter) -> ReplicasByKey {
 
 /// The count of an incomplete file covers only some chunks, so it proves only a loss.
 fn replicas_of<'a>(pin: &Pin, replicas: &'a ReplicasByKey) -> Option<&'a FileReplicas> {
-    let file = replicas.get(&pin.key).filter(|_| is_file(pin))?;
+    let file = replicas.get(&pin.key)?;
     (pin.state == PinState::Pinned || file.missing_chunks > 0).then_some(file)
 }
 
@@ -274,10 +270,6 @@ pub(super) fn kind(pin: &Pin) -> String {
     match pin.kind {
         PinKind::File => "file".to_owned(),
         PinKind::Version => format!("version {}", pin.version.unwrap_or_default()),
-        PinKind::Record => "record".to_owned(),
-        PinKind::Announcement => "announcement".to_owned(),
-        PinKind::Pair => "key-value".to_owned(),
-        PinKind::Typed => "typed record".to_owned(),
     }
 }
 

@@ -93,9 +93,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
             until(time)
         ),
         None if total.pins == 0 => "stopped following; the pins of the owner remain".to_owned(),
-        None => format!(
-            "removed {removed}\nthe records are no longer republished, and expire within 7 days"
-        ),
+        None => format!("removed {removed}"),
     };
     Ok(Output::new(total, text))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::list::{Filter, List, by_key, is_file, pins, select, table_with_replicas};
+use super::list::{Filter, List, by_key, pins, select, table_with_replicas};
 use crate::api::types::{FileReplicas, Pin, PinState, Verified};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::events::Events;
@@ -55,7 +55,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     let has_problem = |pin: &Pin| {
         pin.state == PinState::Failed || replicas.get(&pin.key).is_some_and(lacks_replicas)
     };
-    listed.retain(|pin| is_file(pin) && has_problem(pin));
+    listed.retain(has_problem);
     let summary = format!(
         "read the replicas of {} in {}: {} damaged, {} restored",
         counted(total.chunks, "chunk"),

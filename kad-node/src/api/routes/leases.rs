@@ -1,0 +1,83 @@
+//! `/v1/leases`: the records that this node republishes.
+
+use std::ops::Bound::{Excluded, Unbounded};
+
+use axum::Json;
+use axum::extract::State;
+use futures::TryStreamExt as _;
+use kad_core::{Key, Kind};
+
+use super::Reply;
+use crate::Entry;
+use crate::api::Api;
+use crate::api::extract::{self, Path, Query, parse};
+use crate::api::types::{Code, Lease, LeaseKind, Leases, LeasesQuery, Problem, Timestamp};
+
+pub(super) async fn list(
+    State(api): State<Api>,
+    Query(query): Query<LeasesQuery>,
+) -> Reply<Leases> {
+    let limit = extract::limit(query.limit)?;
+    let mut entries = match query.after {
+        Some(after) => {
+            let after: Key = parse("after", &after)?;
+            api.node.leases((Excluded(after), Unbounded))
+        }
+        None => api.node.leases(..),
+    };
+
+    let mut leases = Vec::new();
+    let mut last_key = None;
+    while let Some(entry) = entries.try_next().await? {
+        // The position is a key, so a page cannot end between two leases of one key.
+        if leases.len() >= limit && last_key != Some(entry.key) {
+            let next = last_key.as_ref().map(Key::to_string);
+            return Ok(Json(Leases { leases, next }));
+        }
+        last_key = Some(entry.key);
+        leases.extend(describe(&entry));
+    }
+    Ok(Json(Leases { leases, next: None }))
+}
+
+pub(super) async fn end(State(api): State<Api>, Path(key): Path<Key>) -> Reply<Leases> {
+    let entries: Vec<Entry> = api.node.leases(key..=key).try_collect().await?;
+    if entries.is_empty() {
+        let problem = Problem::new(
+            Code::NotFound,
+            format!("this node republishes no record with the key {key}"),
+        );
+        return Err(problem.with_hint("'kad-node admin lease ls' lists the leases with their keys"));
+    }
+
+    let mut leases = Vec::new();
+    for entry in &entries {
+        if api.node.end_lease(entry.slot()).await? {
+            leases.extend(describe(entry));
+        }
+    }
+    if leases.is_empty() {
+        let problem = Problem::new(Code::Conflict, "the record publishes the name of a file");
+        return Err(problem.with_hint("'kad-node file pin rm NAME' removes the name"));
+    }
+    Ok(Json(Leases { leases, next: None }))
+}
+
+/// `None` for an immutable value, which the node does not list as a lease.
+fn describe(entry: &Entry) -> Option<Lease> {
+    let kind = match entry.kind {
+        Kind::Immutable => return None,
+        Kind::KeyValue => LeaseKind::Pair,
+        Kind::Signed => LeaseKind::Record,
+        Kind::Provider => LeaseKind::Announcement,
+        Kind::Application(_) => LeaseKind::Typed,
+    };
+    let has_name = kind != LeaseKind::Announcement;
+    Some(Lease {
+        key: entry.key.to_string(),
+        kind,
+        name: has_name.then(|| String::from_utf8_lossy(&entry.name).into_owned()),
+        version: entry.version,
+        expires: Timestamp(entry.expires),
+    })
+}
