@@ -30,6 +30,29 @@ step() {
     summary+=("$(printf '%-6s %5d s  %s' "$result" $((SECONDS - began)) "$name")")
 }
 
+# concurrently FOREGROUND BACKGROUND: runs two functions that consist of steps. BACKGROUND has the lowest priority, and its
+# output follows the output of FOREGROUND.
+concurrently() {
+    local work job
+    work=$(mktemp --directory)
+    (
+        renice 19 "$BASHPID" >/dev/null
+        summary=()
+        failures=0
+        "$2"
+        printf '%s (in the background)\n' "${summary[@]}" >"$work/summary"
+        exit "$failures"
+    ) &>"$work/log" &
+    job=$!
+
+    "$1"
+
+    wait "$job" || failures=$((failures + $?))
+    cat "$work/log"
+    mapfile -t -O "${#summary[@]}" summary <"$work/summary"
+    rm -r "$work"
+}
+
 # Prints the result of each step, and exits with 1 if any step failed.
 finish() {
     printf '\n'

@@ -1,4 +1,4 @@
-"""How `.ci/long` records its results. It runs in a repository of its own, with three suites that are stubs."""
+"""How the scripts of `.ci` record results. `.ci/long` runs in a repository of its own, with stubs as suites."""
 
 import re
 import shutil
@@ -101,3 +101,21 @@ def test_a_result_counts_only_for_its_commit(repository: Repository) -> None:
 def test_an_edit_during_a_run_gives_results_for_no_commit(repository: Repository) -> None:
     repository.set_suite("portability", "touch new")
     assert repository.long()[2].count("+changes |") == 2
+
+
+@pytest.mark.parametrize("foreground", ["true", "false"])
+@pytest.mark.parametrize("background", ["true", "false"])
+def test_each_failure_of_concurrent_steps_counts(foreground: str, background: str) -> None:
+    script = f"""
+        source ./steps.sh
+        tests() {{ step test {foreground}; }}
+        checks() {{ step lint {background}; step documents echo checked; }}
+        concurrently tests checks
+        finish
+    """
+    result = subprocess.run(["bash", "-c", script], cwd=CI, capture_output=True, text=True, check=False)
+
+    failures = [foreground, background].count("false")
+    assert result.returncode == min(failures, 1)
+    assert result.stdout.count("FAILED") == failures
+    assert "checked" in result.stdout and f"{failures} failed" in result.stdout
