@@ -6,7 +6,11 @@ mod command {
     mod commands;
     #[allow(dead_code, reason = "the target `command` uses the rest")]
     mod outcome;
-    #[allow(dead_code, reason = "the target `command` uses the rest")]
+    #[allow(
+        dead_code,
+        unused_imports,
+        reason = "the target `command` uses the rest"
+    )]
     mod process;
 }
 mod history;

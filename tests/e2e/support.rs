@@ -12,7 +12,7 @@ use futures::TryStreamExt as _;
 use kad_core::{Contact, Key, Keypair, NodeId, Parameters};
 use kad_node::testing::Network;
 use kad_node::{Builder, Entry, ModePolicy, NetworkKind, Node, WireAddress as _};
-pub(crate) use kad_test_support::{eventually, eventually_within};
+pub(crate) use kad_test_support::{eventually, eventually_within, noise};
 
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
@@ -124,14 +124,4 @@ impl Messages {
             .filter(|((sender, kind), _)| *sender == socket(from) && *kind < 0x80);
         requests.map(|((_, kind), count)| (kind, count)).collect()
     }
-}
-
-/// Bytes without a pattern, the same in every run.
-pub(crate) fn noise(seed: u8, length: usize) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    blake3::Hasher::new()
-        .update(&[seed])
-        .finalize_xof()
-        .fill(&mut bytes);
-    bytes
 }

@@ -224,7 +224,7 @@ pub(super) fn docs_of(member: &str) -> Name {
 
 /// A file of five chunks.
 pub(super) fn content(seed: u8) -> Vec<u8> {
-    noise(seed, 5 * CHUNK)
+    noise(seed.into(), 5 * CHUNK)
 }
 
 /// The options of the HTTP API.

@@ -15,7 +15,7 @@ use crate::support::{CHUNK, eventually, noise};
 
 async fn publish(node: &AppNode, keep: Option<u16>, seed: u8) -> Result<Version, PinError> {
     let name = "docs".parse().unwrap();
-    let bytes = noise(seed, 3 * CHUNK);
+    let bytes = noise(seed.into(), 3 * CHUNK);
     let put = node
         .names()
         .put(&name, &bytes[..], PutFileOptions::default(), |_| ());

@@ -81,7 +81,7 @@ fn docs() -> Name {
 }
 
 fn content(seed: u8) -> Vec<u8> {
-    noise(seed, 3 * CHUNK)
+    noise(seed.into(), 3 * CHUNK)
 }
 
 fn options() -> PutFileOptions {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use kad_core::UnixTime;
 use kad_node::api::types::Timestamp;
+pub(crate) use kad_test_support::noise;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -162,16 +163,6 @@ pub(crate) fn http(address: &str, request: &str, headers: &str) -> String {
 /// A path as an argument.
 pub(crate) fn path(path: &Path) -> &str {
     path.to_str().unwrap()
-}
-
-/// Pseudorandom bytes.
-pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    blake3::Hasher::new()
-        .update(&seed.to_le_bytes())
-        .finalize_xof()
-        .fill(&mut bytes);
-    bytes
 }
 
 /// A `kad-node run` that has printed its id and address. Killed when dropped.
