@@ -31,6 +31,7 @@ pub fn is_exposed(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 != 0)
 }
 
+/// Always false, as only Unix has modes.
 #[cfg(not(unix))]
 pub fn is_exposed(_: &Path) -> bool {
     false
@@ -42,6 +43,7 @@ pub fn is_listable(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o066 != 0)
 }
 
+/// Always false, as only Unix has modes.
 #[cfg(not(unix))]
 pub fn is_listable(_: &Path) -> bool {
     false
