@@ -67,6 +67,12 @@ def test_a_failed_write_of_a_pair_says_whether_its_value_may_spread(network: Net
     assert node.get("/v1/leases")["leases"] == []
 
 
+def test_a_lease_has_the_exact_bytes_of_its_name(network: Network) -> None:
+    node = network.start()
+    node.request("PUT", "/v1/kv/%ff%00", b"value").json()
+    assert [lease["name_base64"] for lease in node.get("/v1/leases")["leases"]] == ["/wA="]
+
+
 def test_leases_are_listed_in_pages_and_follow_the_parameter_republish(network: Network) -> None:
     node, _ = network.servers(2)
     keys = sorted(node.request("PUT", f"/v1/kv/{name}", b"value").json()["key"] for name in "abc")

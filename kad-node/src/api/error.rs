@@ -418,7 +418,7 @@ fn remedy(count: &ReplicaCount) -> String {
         None => [
             "raise --max-storage on the full nodes, make space on their disks, or add a node",
             "see 'kad-node status' on the failing nodes",
-            "check the deny lists and clocks of the nodes",
+            "check the validators, record types, deny lists and clocks of the nodes",
             "start the unreachable nodes, or run 'kad-node admin forget ID' (among members: 'member \
              revoke NAME') for one that is gone for good",
         ],

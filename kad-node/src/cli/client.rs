@@ -227,7 +227,7 @@ pub(crate) fn invalid_response(error: impl Display) -> Failure {
         Code::Internal,
         format!("invalid response from the node: {error}"),
     )
-    .with_hint("restart the node if it has another version than this CLI")
+    .with_hint("if the node has another version, use the CLI of that version")
 }
 
 pub(crate) fn disconnected(error: impl Display) -> Failure {

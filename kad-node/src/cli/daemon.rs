@@ -58,7 +58,8 @@ impl Daemon {
     ///
     /// The name replaces `kad-node` in the help, in the hints of commands, and in the default paths:
     /// `~/.local/share/NAME`, and `/var/lib/NAME` and `/etc/NAME.toml` for a system service. Hints
-    /// in the log, the HTTP API and the dashboard still say `kad-node`.
+    /// in the log, the HTTP API and the dashboard still say `kad-node`. `status` and `ping` show the
+    /// version of this library, which determines the protocol.
     #[must_use]
     pub fn new(name: &'static str, version: &'static str) -> Self {
         Self {
@@ -142,6 +143,7 @@ impl Daemon {
     /// block, and [`Handle::current`](tokio::runtime::Handle::current) returns the runtime of the
     /// node. `run` fails if `open` fails, if there is no data directory, or if `--store` names
     /// another database. The node stores at most 1 GB, unless the operator gives `--max-storage`.
+    /// `admin store copy` cannot read the backend; [`kad_store::copy()`] can.
     ///
     /// ```
     /// use kad_node::cli::Daemon;

@@ -118,22 +118,19 @@ pub(crate) fn describe(settings: &Settings) -> Option<String> {
     }
 }
 
-/// Keeps a node from starting with an empty embedded store because its `--store` was reset, or
-/// could not be saved.
-pub(crate) fn check_not_used_by(data: &Path) -> Result<(), Failure> {
+/// Fails if the node of this directory uses an external store, so that its embedded store is empty
+/// or stale. `remedy` says how the command can reach the external store.
+pub(crate) fn check_not_used_by(data: &Path, remedy: &str) -> Result<(), Failure> {
     let marker = data.join(MARKER_FILE);
-    if marker.exists() {
-        Err(
-            Failure::usage("the records and pins of this node are in an external store").with_hint(
-                format!(
-                    "give --store, or delete {} to use the embedded store",
-                    marker.display()
-                ),
-            ),
-        )
-    } else {
-        Ok(())
+    if !marker.exists() {
+        return Ok(());
     }
+
+    let failure = Failure::usage("the records and pins of this node are in an external store");
+    Err(failure.with_hint(remedy).with_hint(format!(
+        "to use the embedded store instead, delete {}",
+        marker.display()
+    )))
 }
 
 /// Records that the node of this directory uses an external store.

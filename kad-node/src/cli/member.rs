@@ -216,9 +216,9 @@ impl AddArgs {
             .and_then(|()| out.sync_all())
             .map_err(unwritable)?;
         let id = file.certificate().id().to_string();
-        Ok(Output::new(
+        Ok(Output::with_commands(
             json!({ "member": self.name.as_str(), "id": id, "file": path.display().to_string() }),
-            instructions(&file),
+            &instructions(&file),
         ))
     }
 }
@@ -308,7 +308,7 @@ async fn restore(member: &MemberName, query: RecoverQuery, args: &AuthorityArgs)
             pin_list::table(&recovered.later_removed)
         );
     }
-    Ok(Output::new(recovered, text))
+    Ok(Output::with_commands(recovered, &text))
 }
 
 /// The table of `member ls`, `peers` and `ping`.

@@ -34,6 +34,12 @@ impl Output {
         Self { status: 0, content }
     }
 
+    /// A result whose text suggests commands, in which a custom daemon replaces `kad-node` with its
+    /// own name. The text must not contain a stored value.
+    pub(crate) fn with_commands(json: impl Serialize, text: &str) -> Self {
+        Self::new(json, daemon::rename_commands(text))
+    }
+
     /// Output that is printed only with `--json`.
     pub(crate) fn json_only(json: impl Serialize) -> Self {
         Self::new(json, String::new())

@@ -24,7 +24,9 @@ pub(crate) enum Command {
     #[command(after_help = "\
 Examples:
   kad-node record put state idle --expected 0
-  kad-node record put profile - < profile.json")]
+  kad-node record put profile - < profile.json
+
+A version never expires before its predecessor, so --ttl cannot shorten the TTL of an existing record.")]
     Put {
         #[command(flatten)]
         ttl: TtlArgs,

@@ -214,7 +214,8 @@ async fn spawn(
     } else if let Some(store) = ExternalStore::of(settings) {
         builder = builder.store(store.open(settings.object_retention).await?);
     } else if let Some(data) = data {
-        external_store::check_not_used_by(&data.path)?;
+        let remedy = "give --store, or run the daemon that has the custom storage backend";
+        external_store::check_not_used_by(&data.path, remedy)?;
     }
     if let Some(data) = data {
         builder = builder.data(&data.path);

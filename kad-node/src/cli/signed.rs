@@ -7,6 +7,7 @@ use crate::UnixTime;
 use crate::api::types::{Ttl, WriteQuery, Written};
 use crate::cli::arguments::{JoinArgs, ReplicasArgs};
 use crate::cli::client::{Client, Request};
+use crate::cli::daemon;
 use crate::cli::failure::Failure;
 use crate::cli::format::{self, Columns, time_left, until};
 use crate::cli::output::{CommandResult, Output, warn};
@@ -80,7 +81,8 @@ pub(crate) fn describe(written: &Written, removal: &str) -> String {
         None => text.field("provider", &written.writer),
     }
     text.field("key", &written.key);
-    describe_replicas(&mut text, written, &format!("'{removal}'"));
+    let end = daemon::rename_commands(&format!("'{removal}'"));
+    describe_replicas(&mut text, written, &end);
     text.to_string()
 }
 

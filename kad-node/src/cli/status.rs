@@ -11,10 +11,10 @@ use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
 use crate::cli::failure::{EXIT_FAILURE, Failure};
 use crate::cli::format::{self, Columns, counted};
+use crate::cli::member;
 use crate::cli::output::{CommandResult, Output, notice};
 use crate::cli::progress::NOTICE_INTERVAL;
 use crate::cli::session::running_node;
-use crate::cli::{daemon, member};
 
 /// A running node answers `--alive` from memory.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,10 +77,9 @@ async fn check(args: &Args) -> CommandResult {
                 health.problems.into_iter().next().unwrap_or_default()
             }
             Ok(status) => {
-                let text = daemon::rename_commands(&describe(&status));
-                return Ok(
-                    Output::new(&status, text).with_status(status.health.health.exit_status())
-                );
+                let text = describe(&status);
+                return Ok(Output::with_commands(&status, &text)
+                    .with_status(status.health.health.exit_status()));
             }
             Err(failure) if args.wait && failure.status == EXIT_FAILURE => failure.to_string(),
             Err(failure) => return Err(failure),
@@ -231,9 +230,9 @@ pub(crate) async fn peers(args: NodeArgs) -> CommandResult {
         return Ok(Output::new(&found, member::table(&found.members)));
     }
     if found.peers.is_empty() {
-        return Ok(Output::new(
+        return Ok(Output::with_commands(
             found,
-            "the node has no peers; 'kad-node status' says what to do".to_owned(),
+            "the node has no peers; 'kad-node status' says what to do",
         ));
     }
     let metadata = format::metadata_head(found.peers.iter().map(|peer| &peer.contact));

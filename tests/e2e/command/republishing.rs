@@ -83,7 +83,9 @@ fn an_ended_lease_leaves_its_record_and_a_file_with_the_same_key() {
     assert_eq!(daemon.run(&["get", "city"]).bytes(), b"Paris");
     assert_eq!(daemon.pins().len(), 1);
     let error = daemon.run(&["admin", "lease", "rm", &key]).failure(1);
-    assert!(error.contains("republishes no record"), "{error}");
+    assert!(error.contains("lists no lease"), "{error}");
+    let error = daemon.run(&["admin", "lease", "rm", "city"]).failure(2);
+    assert!(error.contains("admin lease ls"), "{error}");
 
     daemon.put(b"a version", &["--name=docs"]);
     let name = text(&daemon.leases()[0]["key"]);

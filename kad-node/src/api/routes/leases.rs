@@ -4,6 +4,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use axum::Json;
 use axum::extract::State;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::TryStreamExt as _;
 use kad_core::{Key, Kind};
 
@@ -45,9 +46,11 @@ pub(super) async fn end(State(api): State<Api>, Path(key): Path<Key>) -> Reply<L
     if entries.is_empty() {
         let problem = Problem::new(
             Code::NotFound,
-            format!("this node republishes no record with the key {key}"),
+            format!("this node lists no lease with the key {key}"),
         );
-        return Err(problem.with_hint("'kad-node admin lease ls' lists the leases with their keys"));
+        return Err(problem.with_hint(
+            "'kad-node admin lease ls' lists the leases; for a file, use 'kad-node file pin rm'",
+        ));
     }
 
     let mut leases = Vec::new();
@@ -77,6 +80,7 @@ fn describe(entry: &Entry) -> Option<Lease> {
         key: entry.key.to_string(),
         kind,
         name: has_name.then(|| String::from_utf8_lossy(&entry.name).into_owned()),
+        name_base64: has_name.then(|| BASE64_STANDARD.encode(&entry.name)),
         version: entry.version,
         expires: Timestamp(entry.expires),
     })

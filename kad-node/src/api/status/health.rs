@@ -161,8 +161,9 @@ impl Api {
                  gone for good"
             }
             Problem::OneReplica(_) | Problem::UnderReplicated(_) => {
-                "repair copies them to nodes that answer and have space; if this lasts, add a \
-                 node, raise --max-storage on the others, or make space on their disks"
+                "repair restores replicas on nodes that answer, have space and accept the record; if \
+                 this lasts, add a node, raise --max-storage on the others, or make space on their \
+                 disks"
             }
             Problem::Unreachable(node) => {
                 let since = Timestamp(node.last_seen);

@@ -169,12 +169,22 @@ pub struct Lease {
     /// The kind of record.
     pub kind: LeaseKind,
     /// The key that the writer has chosen, or the name of a signed record; null for an announcement,
-    /// whose topic is not stored.
+    /// whose topic is not stored. U+FFFD replaces bytes that are not UTF-8.
     pub name: Option<String>,
+    /// The exact bytes of the name, in base64 with padding (RFC 4648).
+    pub name_base64: Option<String>,
     /// The version.
     pub version: u64,
     /// When it expires without a republication.
     pub expires: Timestamp,
+}
+
+impl Lease {
+    /// The exact bytes of the name; `None` for an announcement, or if `name_base64` is invalid.
+    #[must_use]
+    pub fn name_bytes(&self) -> Option<Vec<u8>> {
+        BASE64_STANDARD.decode(self.name_base64.as_ref()?).ok()
+    }
 }
 
 /// The kind of a leased record.

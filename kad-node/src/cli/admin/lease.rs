@@ -9,6 +9,7 @@ use crate::cli::failure::Failure;
 use crate::cli::format::{Columns, counted, date};
 use crate::cli::output::{CommandResult, Output};
 use crate::cli::session::running_node;
+use crate::cli::untrusted::Untrusted;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -18,15 +19,22 @@ pub(crate) enum Command {
     /// Stop republishing the records under a key, which stay until they expire
     #[command(after_help = "\
 Example:
-  kad-node admin lease rm KEY
+  kad-node admin lease rm DHT_KEY
 
-To delete a record immediately, use 'kad-node rm', 'kad-node record rm' or 'kad-node provide --withdraw'.")]
+To delete a record immediately, give its name to 'kad-node rm' or 'kad-node record rm', or its topic to \
+'kad-node provide --withdraw'.")]
     Rm {
         /// Key in the DHT, as 'kad-node admin lease ls' prints it
+        #[arg(value_name = "DHT_KEY", value_parser = parse_dht_key)]
         key: Key,
         #[command(flatten)]
         node: NodeArgs,
     },
+}
+
+fn parse_dht_key(text: &str) -> Result<Key, &'static str> {
+    text.parse()
+        .map_err(|_| "give the 64 hexadecimal digits that 'admin lease ls' prints beside the name")
 }
 
 pub(super) async fn execute(command: Command) -> CommandResult {
@@ -75,7 +83,7 @@ pub(super) async fn all(client: &Client) -> Result<Vec<Lease>, Failure> {
 }
 
 pub(super) fn table(leases: &[Lease]) -> String {
-    let mut table = Columns::with_head(&["key", "kind", "expires", "name"]);
+    let mut table = Columns::with_head(&["DHT key", "kind", "expires", "name"]);
     for lease in leases {
         let kind = match lease.kind {
             LeaseKind::Pair => "pair",
@@ -83,8 +91,11 @@ pub(super) fn table(leases: &[Lease]) -> String {
             LeaseKind::Announcement => "announcement",
             LeaseKind::Typed => "typed",
         };
-        let name = lease.name.as_deref().unwrap_or("-");
-        table.row([&lease.key, kind, &date(lease.expires), name]);
+        let name = match lease.name_bytes() {
+            Some(bytes) => Untrusted(&bytes).to_string(),
+            None => "-".to_owned(),
+        };
+        table.row([&lease.key, kind, &date(lease.expires), &name]);
     }
     table.to_string()
 }

@@ -23,7 +23,8 @@ use crate::members::NameOrId;
 #[command(after_help = "Example:\n  kad-node admin leave\n\n\
     The other nodes first read their replicas of this node's records, so that no damaged replica counts.\n\n\
     Exit status 0 without --force: other nodes hold all records, and the node has stopped; its data directory can be \
-    deleted. After a failure or Ctrl-C, the node continues as before.\n\n\
+    deleted, except for the key if it owns signed records or names. After a failure or Ctrl-C, the node \
+    continues as before.\n\n\
     The command lists the records and files that the node has republished, so that another node can take them over. A \
     network of members keeps its pins.")]
 pub(crate) struct LeaveArgs {
@@ -92,7 +93,8 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
     }
     if !leases.is_empty() {
         text += "\n\nThe node has republished these records. To keep a record, write it again on another \
-                 node.\n";
+                 node.\nSigned records and names belong to the key of this node, so keep its key file \
+                 ('key' in the data directory, or --identity).\n";
         text += &lease::table(&leases);
     }
     if !pins.is_empty() {
@@ -100,7 +102,7 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
                  LABEL' on another node.\n";
         text += &list::table(&pins);
     }
-    Ok(Output::new(Retired { left, leases, pins }, text))
+    Ok(Output::with_commands(Retired { left, leases, pins }, &text))
 }
 
 async fn node_id(client: &Client) -> Result<String, Failure> {

@@ -76,10 +76,8 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
 }
 
 async fn copy(args: CopyArgs) -> CommandResult {
-    if !is_url(&args.from) && !Path::new(&args.from).join(RECORDS_FILE).exists() {
-        return Err(Failure::usage(
-            "the source is neither a data directory with a store, nor a URL",
-        ));
+    if !is_url(&args.from) {
+        check_source(Path::new(&args.from))?;
     }
     let destination = DataDirectory {
         path: args.to.clone().into(),
@@ -114,6 +112,19 @@ async fn copy(args: CopyArgs) -> CommandResult {
         json!({ "records": copied.records, "bytes": copied.bytes }),
         text,
     ))
+}
+
+/// Fails unless the embedded store of a data directory has the records of its node.
+fn check_source(data: &Path) -> Result<(), Failure> {
+    let remedy = "give its PostgreSQL URL; this command cannot read a custom storage backend";
+    external_store::check_not_used_by(data, remedy)?;
+
+    if !data.join(RECORDS_FILE).exists() {
+        return Err(Failure::usage(
+            "the source is neither a data directory with a store, nor a URL",
+        ));
+    }
+    Ok(())
 }
 
 fn is_url(location: &str) -> bool {

@@ -12,7 +12,8 @@ use crate::files::directory::{DirectoryError, ExtractError, PackError};
 use crate::identity::KeyFileError;
 use crate::members::AdoptionError;
 use crate::{
-    DenyFileError, JoinError, NodeError, PeerError, PeerErrorKind, SpawnError, StoreError,
+    DenyFileError, JoinError, NodeError, PeerError, PeerErrorKind, QueryError, SpawnError,
+    StoreError,
 };
 
 impl From<NodeError> for Failure {
@@ -38,6 +39,15 @@ impl From<JoinError> for Failure {
                 format!("no bootstrap node can be used: {error}"),
             )
             .with_hint("check the host name, or give an IP address"),
+            JoinError::Unreachable {
+                lookup: Some(QueryError::NotAdmitted),
+                ..
+            } => Self::new(
+                Code::NoPeers,
+                format!("no bootstrap node can be used: {error}"),
+            )
+            .with_hint("ask its operator about its bans and its rule for peers")
+            .with_hint("a network of members admits only nodes that run with --join FILE"),
             JoinError::Unreachable { .. } => Self::new(
                 Code::NoPeers,
                 format!("no bootstrap node can be used: {error}"),
@@ -97,8 +107,8 @@ impl From<SpawnError> for Failure {
                 _ => "",
             },
             SpawnError::Store(StoreError::Corrupt { .. }) => {
-                "; restore it from a backup; or move it away, and the node fetches the replicas that \
-                 other nodes have"
+                "; restore it from a backup; or move it away or give another directory with --data, \
+                 and the node fetches the replicas that other nodes have"
             }
             SpawnError::Store(_) => "; move it away, or give another directory with --data",
             SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => io_hint(source),

@@ -190,7 +190,7 @@ impl Args {
             stored,
             problems: &problems,
         };
-        match Output::new(outcome, text).write().await {
+        match Output::with_commands(outcome, &text).write().await {
             Ok(()) if is_whole => Ok(Output::default()),
             Ok(()) => Ok(Output::default().with_status(EXIT_FAILURE)),
             Err(error) if self.prints_secret() => Err(discard(client, stored, error).await),

@@ -140,9 +140,9 @@ async fn join(path: &Path, data: &DataDirectory) -> CommandResult {
     let member = file.certificate().name();
     text.field("network", &file.network);
     text.field("member", member);
-    Ok(Output::new(
+    Ok(Output::with_commands(
         json!({ "network": file.network.as_str(), "member": member.as_str() }),
-        format!("{text}\n\n{next}"),
+        &format!("{text}\n\n{next}"),
     ))
 }
 
@@ -237,9 +237,9 @@ async fn create(args: Args) -> CommandResult {
         Some(_) => format!("Start the node with '{}'.", data.run_command()),
         None => "The node has restarted as a member.".to_owned(),
     };
-    Ok(Output::new(
+    Ok(Output::with_commands(
         json!({ "network": args.name.as_str(), "member": member.as_str(), "authority": path }),
-        format!(
+        &format!(
             "{text}\n\nKeep a copy of the authority's key away from this machine: members can be added and revoked only with it.\n\
              {next} Add a machine with 'kad-node member add NAME > NAME.join'."
         ),

@@ -68,5 +68,5 @@ pub(super) async fn shut_down(
         "invalid_responses": stats.invalid_responses,
         "clock_offset": stats.clock_offset,
     });
-    Ok(Output::new(fields, text))
+    Ok(Output::with_commands(fields, &text))
 }

@@ -120,7 +120,10 @@ async fn restore(args: &Args) -> Result<Option<Output>, Failure> {
         counted(pins.len() as u64, "pin"),
         table(&pins)
     );
-    Ok(Some(Output::new(Pins { pins, next: None }, text)))
+    Ok(Some(Output::with_commands(
+        Pins { pins, next: None },
+        &text,
+    )))
 }
 
 /// Whether a name exists, and a member owns it.
@@ -165,7 +168,7 @@ async fn add(
         (PinState::Pinned, Some(bytes)) => format!("pinned {key} ({})", DecimalBytes(bytes)),
         _ => format!("fetching {key} {IN_BACKGROUND}"),
     };
-    Ok(Output::new(pin, text))
+    Ok(Output::with_commands(pin, &text))
 }
 
 async fn follow(
@@ -195,7 +198,7 @@ async fn follow(
     } else {
         format!("following {name}\npinned version {version}: {key}")
     };
-    Ok(Output::new(current, text))
+    Ok(Output::with_commands(current, &text))
 }
 
 /// Shows the download of the selected pin until the request ends.

@@ -124,7 +124,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
         replicas: replicas_of(pin, &replicas),
     });
     let json = json!({ "pins": Vec::from_iter(counted), "next": null });
-    Ok(Output::new(json, text))
+    Ok(Output::with_commands(json, &text))
 }
 
 /// The pins of all pages, by their label and with the newest first.

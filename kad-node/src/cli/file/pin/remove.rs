@@ -95,7 +95,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
         None if total.pins == 0 => "stopped following; the pins of the owner remain".to_owned(),
         None => format!("removed {removed}"),
     };
-    Ok(Output::new(total, text))
+    Ok(Output::with_commands(total, &text))
 }
 
 /// `has_authority` lets a label select the pins of other members.

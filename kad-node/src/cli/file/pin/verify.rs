@@ -70,7 +70,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
         "{summary}\nThese files have problems, and 'kad-node status' says what to do:\n{}",
         table_with_replicas(&listed, &replicas)
     );
-    Ok(Output::new(total, text).with_status(EXIT_FAILURE))
+    Ok(Output::with_commands(total, &text).with_status(EXIT_FAILURE))
 }
 
 async fn verify(client: &Client, filter: &Filter) -> Result<Verified, Failure> {
